@@ -131,6 +131,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has not joined the cluster"
           description: "Writes to this node are not being replicated. `kvgossip status` shows the result for each seed. The usual cause is a wrong secret, cluster name or port."
+      - alert: KvgossipNoMajority
+        expr: kvgossip_trouble{kind="no-majority"} == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} reaches no majority of the members"
+          description: "Majority reads and writes cannot be confirmed, and no member is forgotten automatically. `kvgossip status` names the absent members. Bring them back, or run `kvgossip forget NAME` for each that will never return."
+      - alert: KvgossipMergeRefused
+        expr: kvgossip_trouble{kind="merge-refused"} == 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} is split from another cluster of the same name"
+          description: "The two share no writes, and each confirms majorities on its own. If they belong together, run the `kvgossip join` command from the log event cluster-differs. Otherwise, correct --seeds or the peer address."
       - alert: KvgossipSeedsFail
         expr: sum by (instance) (kvgossip_seeds{state=~"refused|unreachable|unresolved"}) > 0 and on (instance) kvgossip_joined == 1
         for: 15m

@@ -39,6 +39,10 @@ class HealthProblem(StrEnum):
     """The node has restarted, and has not caught up since."""
     ISOLATED = "isolated"
     """The node has other members, but none of them is live."""
+    NO_MAJORITY = "no-majority"
+    """At least half of the members are stopped or unreachable."""
+    MERGE_REFUSED = "merge-refused"
+    """The node stays apart from a cluster of the same name that it was probably meant for."""
     REPLICATION_STALLED = "replication-stalled"
     FAULT_RULES = "fault-rules"
     """The node drops the frames of some peers, as an operator has requested (``/v1/faults``)."""
@@ -98,8 +102,10 @@ REACTIONS: Mapping[str, Reaction] = {
     HealthProblem.CATCHING_UP: _UNREADY,
     HealthProblem.MAYBE_INCOMPLETE: Reaction.FAILS_STATUS,
     HealthProblem.NOT_JOINED: Reaction.FAILS_STATUS,
+    HealthProblem.MERGE_REFUSED: Reaction.FAILS_STATUS,
     HealthProblem.FAULT_RULES: Reaction.WARNS,
     HealthProblem.ISOLATED: Reaction.WARNS,
+    HealthProblem.NO_MAJORITY: Reaction.WARNS,
     HealthProblem.REPLICATION_STALLED: Reaction.FAILS_STATUS,
     HealthProblem.ACTIVITY_FAILING: Reaction.WARNS,
     HealthProblem.LOOP_STALLED: Reaction.GOSSIPED,
@@ -107,6 +113,7 @@ REACTIONS: Mapping[str, Reaction] = {
 }
 """In order of precedence: if several problems cause a reaction, the first one explains it."""
 
+NO_MAJORITY_SYMPTOM = "reaches no majority of the members, so it cannot confirm majority reads or writes"
 DESCRIPTIONS: Mapping[str, str] = {
     HealthProblem.NOT_SERVING: "is starting or stopping",
     HealthProblem.STARTING: "does not yet know whether its cluster has data",
@@ -121,9 +128,14 @@ DESCRIPTIONS: Mapping[str, str] = {
     HealthProblem.CATCHING_UP: "has restarted, and is catching up with the writes that it has missed",
     HealthProblem.MAYBE_INCOMPLETE: "may lack data that its seeds hold",
     HealthProblem.NOT_JOINED: "has not joined its cluster",
+    HealthProblem.MERGE_REFUSED: "refuses to merge with another cluster of the same name, so they share no"
+    " writes: if they belong together, run `kvgossip join HOST` as its log event cluster-differs says, and"
+    " otherwise correct --seeds or the peer address",
     HealthProblem.FAULT_RULES: "drops the messages of some peers because of its own fault rules, which"
     " DELETE /v1/faults removes",
     HealthProblem.ISOLATED: "reaches no other member, so it may lack their latest writes",
+    HealthProblem.NO_MAJORITY: f"{NO_MAJORITY_SYMPTOM}: bring the absent members back, or run `kvgossip"
+    " forget NAME` for each that was replaced or will never return",
     HealthProblem.REPLICATION_STALLED: "makes no progress in replicating from a reachable peer",
     HealthProblem.ACTIVITY_FAILING: "keeps retrying background work that fails",
     HealthProblem.LOOP_STALLED: "has recently been too busy to respond in time",

@@ -2,9 +2,11 @@
 
 from collections.abc import Iterator
 
-from kvgossip.model.health import DESCRIPTIONS, Finding, HealthProblem, Reaction, Verdict
+from kvgossip.model.health import DESCRIPTIONS, NO_MAJORITY_SYMPTOM, Finding, HealthProblem, Reaction, Verdict
 from kvgossip.runtime.node import Node
 
+STARTUP_PROBES = 10
+"""How many probe intervals a node has to find its members, before it reports that a majority is missing."""
 _ANNOUNCED = (HealthProblem.STARTING, HealthProblem.STOPPING, HealthProblem.LOOP_STALLED)
 """The problems for which the member record is the source."""
 _STEERING = Reaction.DECLINES_SENTINEL | Reaction.MOVES_FOLLOWERS
@@ -86,12 +88,25 @@ def _find_peer_problems(node: Node) -> Iterator[Finding]:
         yield _finding(HealthProblem.NOT_JOINED)
     if (cause := replica.catch_up_cause) is not None:
         yield _finding(cause)
-    if faults is not None and (faults.dropping_to or faults.dropping_from):
+    if replica.is_merge_refused(node.now()):
+        yield _finding(HealthProblem.MERGE_REFUSED)
+    has_fault_rules = faults is not None and bool(faults.dropping_to or faults.dropping_from)
+    if not replica.has_live_majority and not _is_starting(node):
+        # The usual remedy would remove healthy members if the cause lies with this node.
+        is_own_fault = has_fault_rules or node.refused_because is not None
+        yield _finding(HealthProblem.NO_MAJORITY, NO_MAJORITY_SYMPTOM if is_own_fault else None)
+    if has_fault_rules:
         yield _finding(HealthProblem.FAULT_RULES)
     if replica.is_isolated:
         yield _finding(HealthProblem.ISOLATED)
     if replica.stalls:
         yield _finding(HealthProblem.REPLICATION_STALLED)
+
+
+def _is_starting(node: Node) -> bool:
+    uptime_ms = node.now().monotonic_ms - node.created_ms
+    is_early = uptime_ms < STARTUP_PROBES * node.settings.tuning.probe_interval_ms
+    return is_early or node.replica.catch_up_cause is HealthProblem.CATCHING_UP
 
 
 def _finding(problem: HealthProblem, detail: str | None = None) -> Finding:

@@ -120,6 +120,8 @@ def _explain(
         reason = "has left" if status.state == "left" else "is down"
         forget = f"`kvgossip forget {quote(name)}`"
         advice = f"Start or reconnect {name}, or, only if it is stopped for good, run {forget}."
+        if any(other.name == name and other.replica != member.replica for other in (local, *responders)):
+            advice = f"Only if the running {name} has replaced it, run {forget}."
         return Unconfirmed(name, reason, Cause.ABSENT, advice)
     if member.features < ACCOUNTS_SINCE:
         reason = f"runs kvgossip {member.software}, which ignores replicated accounts"

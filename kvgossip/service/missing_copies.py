@@ -9,6 +9,7 @@ NAMES_MAX = 5
 """The most members to name. The text is sent in a response header, whose size proxies limit."""
 SILENT_NAMES_MAX = 10
 """An error names at most this many of the nodes that did not respond."""
+FORGET_REPLACED = "run `kvgossip forget NAME` if the running node of that name has replaced the absent one"
 
 
 def describe_missing(report: WriteAckReport) -> str:
@@ -29,6 +30,9 @@ def describe_missing(report: WriteAckReport) -> str:
         names += f" and {len(missing) - NAMES_MAX:,} more"
     if missing[0].state == "alive":
         return f"missing on {names}; allow more time, or look for the cause with `kvgossip check`"
+    running = {member.name for member in report.members if member.state == "alive"}
+    if all(member.name in running for member in missing):
+        return f"missing on {names}; {FORGET_REPLACED}"
     return (
         f"missing on {names}; start or reconnect each absent node, or run `kvgossip forget NAME` if it will"
         " never return"
@@ -56,18 +60,23 @@ def describe_failed_catch_up(node: Node, report: ReadQuorumReport, goal: AckGoal
     requirement = f"{report.required_count} of {report.member_count} nodes must respond"
     if not wait_ms:
         return f"{requirement}, but max-wait left them no time; increase it, or omit it"
-    absent = {status.member.name for status in node.replica.members(node.now()) if status.state != "alive"}
-    return f"{requirement}, but only {report.response_count} did {_describe_silent(report, absent)}"
+    statuses = node.replica.members(node.now())
+    absent = {status.member.name for status in statuses if status.state != "alive"}
+    running = {status.member.name for status in statuses if status.state == "alive"}
+    silent = _describe_silent(report, absent=absent, running=running)
+    return f"{requirement}, but only {report.response_count} did {silent}"
 
 
-def _describe_silent(report: ReadQuorumReport, absent: set[str]) -> str:
+def _describe_silent(report: ReadQuorumReport, *, absent: set[str], running: set[str]) -> str:
     silent = sorted(report.silent, key=lambda name: name not in report.stopped)
     names = ", ".join(
         f"{name} (stopped)" if name in report.stopped else name for name in silent[:SILENT_NAMES_MAX]
     )
     if len(silent) > SILENT_NAMES_MAX:
         names += f" and {len(silent) - SILENT_NAMES_MAX} more"
-    if report.stopped or absent.intersection(silent):
+    if absent.intersection(silent) and running.issuperset(silent):
+        remedy = f"or {FORGET_REPLACED}"
+    elif report.stopped or absent.intersection(silent):
         remedy = "start the missing nodes, or remove those that are gone for good with `kvgossip forget`"
     else:
         remedy = "or look for the cause with `kvgossip check`"

@@ -251,6 +251,32 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="KvgossipNotJoined", alertstate="firing", severity="critical", instance="n1"}'
             value: 1
+  - name: a majority is lost for long, and not just during a restart
+    interval: 1m
+    input_series:
+      - series: 'kvgossip_trouble{instance="n1",kind="no-majority"}'
+        values: '1+0x10'
+      - series: 'kvgossip_trouble{instance="n2",kind="no-majority"}'
+        values: '0+0x5 1 1 0 0'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 7m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipNoMajority", alertstate="firing", severity="critical", instance="n1", kind="no-majority"}'
+            value: 1
+  - name: a merge stays refused
+    interval: 1m
+    input_series:
+      - series: 'kvgossip_trouble{instance="n1",kind="merge-refused"}'
+        values: '1+0x10'
+      - series: 'kvgossip_trouble{instance="n2",kind="merge-refused"}'
+        values: '0+0x5 1 1 0 0'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 7m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipMergeRefused", alertstate="firing", severity="critical", instance="n1", kind="merge-refused"}'
+            value: 1
   - name: one of two seeds is gone for long
     interval: 1m
     input_series:

@@ -21,6 +21,7 @@ from kvgossip.api.admin.member_json import (
     NO_LINK,
     join_status_json,
     link_states,
+    reused_names,
     statuses_json,
     stopped_names,
 )
@@ -122,6 +123,7 @@ async def check(node: Node, request: Request) -> BufferedResponse:
             "accounts": accounts.status_json(node),
             "members": members_json,
             "stopped": stopped_names(list(statuses.values())),
+            "reused_names": reused_names(list(statuses.values())),
         }
     )
 

@@ -92,6 +92,13 @@ def stopped_names(statuses: Sequence[MemberStatus]) -> list[Json]:
     ]
 
 
+def reused_names(statuses: Sequence[MemberStatus]) -> list[Json]:
+    """Return the names of the stopped or down members that a live one has too, and may have replaced."""
+    live = {status.member.name for status in statuses if status.state in ("alive", "suspect")}
+    absent = {status.member.name for status in statuses if status.is_stopped or status.state == "down"}
+    return [*sorted(live & absent)]
+
+
 def event_json(event: MemberEvent) -> Json:
     return {
         "kind": kind_of(event).value,

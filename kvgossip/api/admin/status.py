@@ -9,7 +9,7 @@ from contextlib import suppress
 from kvgossip.api.admin import accounts
 from kvgossip.api.admin.gc import gc_status_json
 from kvgossip.api.admin.lag import lag_json, reported_problems, stall_json
-from kvgossip.api.admin.member_json import join_status_json, stopped_names
+from kvgossip.api.admin.member_json import join_status_json, reused_names, stopped_names
 from kvgossip.api.http.cors import SAFE_METHODS
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, json_response
@@ -107,6 +107,7 @@ def _members_json(node: Node) -> Json:
         "down": [status.member.name for status in current if status.state == "down"],
         "stopped": stopped_names(members),
         "replaced": [status.member.name for status in members if status.replaced_by is not None],
+        "reused_names": reused_names(members),
         "has_majority": node.replica.has_majority,
     }
 

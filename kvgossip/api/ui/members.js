@@ -60,6 +60,7 @@ function describeMember(member) {
   const problems = member.troubles.map((problem) => HEALTH_PROBLEMS[problem] || problem).join(", and ");
   const seen = member.heard_ms_ago == null ? "" : ` It was last seen ${formatDuration(member.heard_ms_ago)} ago.`;
   const link = member.link_trouble ? ` The connection to it failed (${member.link_trouble}).` : "";
+  if (member.isNameReused) return `${name} is absent, and a running node has the same name. If it was replaced, run kvgossip forget ${name}.`;
   if (member.is_stopped) return `${name} is stopped, and still counts toward a majority. Start it, or forget it if it will never return.`;
   if (member.state === "left") return `${name} has left the cluster.`;
   if (hasFaultRule(member)) return `${name} is blocked by this node's fault rules${member.state === "down" ? ", and so is considered down" : ""}.${seen}`;

@@ -21,7 +21,7 @@ from kvgossip.cli.cluster.status_format import (
     DISK_STALLED_REMEDY,
     INCOMPLETE_REMEDY,
     account_warnings,
-    describe_stopped,
+    advise_on_absent,
     explain_not_joined,
     unreached_seeds_warning,
 )
@@ -30,7 +30,7 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.humanize import format_duration
 from kvgossip.errors import REJECTED_BY_PREFIX, SELF_ADDRESS_PREFIX
 from kvgossip.formats.text import pluralize
-from kvgossip.model.health import BLOCKED_BY_FAULT_RULES, HealthProblem, Reaction, causes
+from kvgossip.model.health import BLOCKED_BY_FAULT_RULES, NO_MAJORITY_SYMPTOM, HealthProblem, Reaction, causes
 
 if TYPE_CHECKING:
     from kvgossip.cli.remote.client import Client
@@ -106,8 +106,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         print_note(account_warning["text"])
     if warning := unreached_seeds_warning(report):
         print_note(warning)
-    if arguments.output != "table" and report.get("stopped"):  # releases up to 0.7.0 do not report them
-        print_note(describe_stopped(report["stopped"]))
+    if arguments.output != "table":
+        for advice in advise_on_absent(report):
+            print_note(advice)
     if incomplete := _incomplete_names(members):
         print_note(f"incomplete data on {', '.join(incomplete)}: {INCOMPLETE_REMEDY}")
     for member in members:
@@ -133,9 +134,11 @@ def _print_diagnosis(report: dict[str, Any], member_count: int | None) -> None:
 
     members = report["members"]
     stopped, alone_reason = report.get("stopped"), explain_not_joined(report)
-    if stopped and report["refused_because"] is None:  # a rejected node cannot see them return
-        print(escape(describe_stopped(stopped)))
-    elif not stopped and len(members) == 1 and not report["seeds"]:
+    is_split = any(each["problem"] == HealthProblem.MERGE_REFUSED for each in members[0].get("warnings", ()))
+    if report["refused_because"] is None:  # a rejected node cannot see them return
+        for advice in advise_on_absent(report):
+            print(escape(advice))
+    if not stopped and not is_split and len(members) == 1 and not report["seeds"]:
         advice = "to form a cluster, run `kvgossip invite`, or start it with --seeds"
         sys.stdout.flush()
         print(f"this node has no peers; {advice}", file=sys.stderr)
@@ -146,7 +149,9 @@ def _print_diagnosis(report: dict[str, Any], member_count: int | None) -> None:
             print(f"the disk of {escape(member['name'])} does not respond: {DISK_STALLED_REMEDY}")
     for member in members[1:] if alone_reason else members:
         for warning in member.get("warnings", ()):  # releases up to 0.6.0 report none
-            print(escape(f"{member['name']} {warning['detail']}"))
+            # For a lost majority, the other lines have the remedy that fits each absent member.
+            is_majority = warning["problem"] == HealthProblem.NO_MAJORITY
+            print(escape(f"{member['name']} {NO_MAJORITY_SYMPTOM if is_majority else warning['detail']}"))
     print(
         escape(alone_reason)
         if alone_reason
@@ -221,10 +226,10 @@ def convergence_summary(
 ) -> str:
     roots = {member["root"] for member in members} - {None}
     unresponsive = [member for member in members if member["root"] is None]
+    live_names = {member["name"] for member in members if member["state"] in _LIVE_STATES}
+    advice = _advice_for_unresponsive(unresponsive, live_names)
     if member_count is not None and member_count != len(members):
-        return "; ".join(
-            (_describe_size_mismatch(len(members), member_count), *_advice_for_unresponsive(unresponsive))
-        )
+        return "; ".join((_describe_size_mismatch(len(members), member_count), *advice))
     if len(roots) == 1 and not unresponsive:
         if incomplete := _incomplete_names(members):
             return f"not converged: the data is incomplete on {pluralize(len(incomplete), 'node')}"
@@ -242,7 +247,7 @@ def convergence_summary(
         summary = f"{len(roots)} different roots, and replication is stalled"
     else:
         summary = f"{len(roots)} different roots; if clients are writing, check again"
-    return "; ".join((f"not converged: {summary}", *_advice_for_unresponsive(unresponsive)))
+    return "; ".join((f"not converged: {summary}", *advice))
 
 
 def _incomplete_names(members: Sequence[Mapping[str, Any]]) -> list[str]:
@@ -262,14 +267,17 @@ def _describe_size_mismatch(known: int, expected: int) -> str:
     return summary
 
 
-def _advice_for_unresponsive(unresponsive: Sequence[Mapping[str, Any]]) -> Iterator[str]:
-    """Yield advice for three groups of members: long down, recently down, and not down but silent."""
+def _advice_for_unresponsive(
+    unresponsive: Sequence[Mapping[str, Any]], live_names: set[str]
+) -> Iterator[str]:
+    """Yield advice for members that are perhaps replaced, long down, recently down, or only silent."""
     from shlex import quote
 
     from kvgossip.cli.terminal.output import escape
 
     down: set[str] = set()
     recent: set[str] = set()
+    reused: set[str] = set()
     others: set[str] = set()
     for member in unresponsive:
         if member["link_trouble"].startswith(_LINK_ONLY_PROBLEMS):
@@ -277,10 +285,14 @@ def _advice_for_unresponsive(unresponsive: Sequence[Mapping[str, Any]]) -> Itera
         name = escape(member["name"])
         if member["state"] != "down":
             others.add(name)
+        elif member["name"] in live_names:
+            reused.add(name)
         elif member.get("silent_ms", RECENT_MS) < RECENT_MS:  # 0.3.0 does not report it
             recent.add(name)
         else:
             down.add(name)
+    for name in sorted(reused):
+        yield f"another {name} is down: if it was replaced, run `kvgossip forget {quote(name)}`"
     if len(down) == 1:
         (name,) = down
         yield f"{name} is down: restart it or, if it will never return, run `kvgossip forget {quote(name)}`"

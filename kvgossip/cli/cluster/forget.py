@@ -1,6 +1,7 @@
 """``kvgossip forget``: remove members that will not return from every node's member table."""
 
 import argparse
+import shlex
 from typing import TYPE_CHECKING, Any
 
 from kvgossip.cli.flags.arguments import Commands, add_url
@@ -36,7 +37,7 @@ def add_command(commands: Commands) -> None:
         "--all-down",
         action="store_true",
         help="forget every member that the node sees as down; first make sure that they are not just behind"
-        " a network partition",
+        " a network partition. Stopped members are skipped and listed",
     )
     add_url(parser)
 
@@ -73,7 +74,13 @@ def _forget_all_down(client: "Client") -> None:
             f"skipped members that are suspect but not yet down: {', '.join(suspects)}; run this again once"
             f" they are down"
         )
-    left = sorted({str(member["name"]) for member in members if member["state"] == "left"})
+    stopped = {str(member["name"]) for member in members if member.get("is_stopped")}
+    for name in sorted(stopped):
+        print_note(
+            f"skipped {name}, which is stopped and still counts toward `majority` and `all`; if it will never"
+            f" return, run `kvgossip forget {shlex.quote(name)}`"
+        )
+    left = sorted({str(member["name"]) for member in members if member["state"] == "left"} - stopped)
     if left:
         print_note(
             f"skipped members that have left, because they may be restarting: {', '.join(left)}; run"

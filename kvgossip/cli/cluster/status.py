@@ -29,7 +29,8 @@ def add_command(commands: Commands) -> None:
         help="show the health and state of a node",
         description="The exit code is 5 if the node rejects writes, may lack data that other nodes hold,"
         " makes no progress in replicating from a reachable peer, or has seeds but has not joined through any"
-        " of them. --wide shows every field and counter under its API name.",
+        " of them, or refuses to merge with the cluster that it was meant for."
+        " --wide shows every field and counter under its API name.",
         epilog="example: kvgossip status --url http://127.0.0.1:7700",
     )
     parser.add_argument(

@@ -40,6 +40,8 @@ HEALTH_PROBLEM_TEXTS: dict[str, str] = {
     HealthProblem.FAULT_RULES: "it has fault rules",
     HealthProblem.ISOLATED: "it is isolated",
     HealthProblem.LOOP_STALLED: "it is too busy to respond in time",
+    HealthProblem.MERGE_REFUSED: "it is split from another cluster",
+    HealthProblem.NO_MAJORITY: "it has no majority",
     HealthProblem.PAUSED: "it is catching up",
     HealthProblem.REPLICATION_STALLED: "replication is stalled",
     HealthProblem.STOPPING: "it is stopping",
@@ -104,6 +106,9 @@ def describe_status(status: StatusJson, key_count: int | None) -> Iterator[tuple
     verdict = {finding["problem"]: finding["detail"] for finding in read_health(status)}
     others = {name: detail for name, detail in verdict.items() if name not in _SUMMARIZED_PROBLEMS}
     yield "health", "; ".join(_health(status, list(others)))
+    members = status.get("members")  # release 0.3.0 does not report it
+    if members is not None and not members["has_majority"]:
+        others.pop(HealthProblem.NO_MAJORITY, None)  # explained below, with the absent members
     for detail in others.values():
         yield "warning", f"this node {detail}"
     has_remedy = "declare-complete" in (status.get("incomplete_because") or "")
@@ -119,14 +124,13 @@ def describe_status(status: StatusJson, key_count: int | None) -> Iterator[tuple
         yield "warning", warning["text"]
     if lag := status.get("lag"):  # a node of 0.3.0 does not report it
         yield from describe_lag(lag)
-    members = status.get("members")  # release 0.3.0 does not report it
     if members is not None:
         yield "members", _members(members)
         stopped = members.get("stopped", [])  # releases up to 0.7.0 do not report them
-        if stopped:
-            yield "warning", describe_stopped(stopped)
+        for advice in advise_on_absent(members):
+            yield "warning", advice
         if not members["has_majority"] and HealthProblem.FAULT_RULES not in verdict:
-            yield "warning", NO_MAJORITY_RUNNING if stopped else NO_MAJORITY
+            yield "warning", NO_MAJORITY_RUNNING if stopped or members.get("reused_names") else NO_MAJORITY
     gc_status = status["retirement"]
     if key_count is None:
         yield "entries", f"{status['entries']:,} (keys, elements, history records and tombstones)"
@@ -157,7 +161,21 @@ def account_warnings(response: dict[str, Any]) -> list[dict[str, Any]]:
     return list(response.get("accounts", {}).get("warnings", ()))
 
 
-def describe_stopped(names: list[str]) -> str:
+def advise_on_absent(summary: dict[str, Any]) -> Iterator[str]:
+    """Yield the remedies for the stopped members, and for absent ones whose name a running node has."""
+    from shlex import quote
+
+    reused = summary.get("reused_names", ())  # releases up to 0.8.0 do not report them
+    if stopped := [name for name in summary.get("stopped", ()) if name not in reused]:
+        yield _describe_stopped(stopped)
+    for name in reused:
+        yield (
+            f"an absent member has the same name as the running {name}, and still counts toward `majority`"
+            f" and `all`: if it was replaced, run `kvgossip forget {quote(name)}`; the running node stays"
+        )
+
+
+def _describe_stopped(names: list[str]) -> str:
     """Explain what the stopped members mean for quorums, and the remedy."""
     from shlex import quote
 
@@ -256,10 +274,19 @@ def unreached_seeds_warning(status: dict[str, Any]) -> str | None:
     seeds = status.get("unreached_seeds")  # release 0.4.0 does not report them
     if not seeds or not status["has_joined"]:
         return None
-    return (
-        f"never reached {'seed' if len(seeds) == 1 else 'seeds'} {', '.join(seeds)} since this node started,"
-        " so it may be missing members and their data; check the network path, or correct --seeds"
-    )
+    refusals = {
+        seed["seed"]: seed["reason"] for seed in status.get("seeds", ()) if seed["state"] == "refused"
+    }
+    warnings = [
+        f"seed {seed} responds, but is not joined: {refusals[seed]}" for seed in seeds if seed in refusals
+    ]
+    if silent := [seed for seed in seeds if seed not in refusals]:
+        warnings.append(
+            f"never reached {'seed' if len(silent) == 1 else 'seeds'} {', '.join(silent)} since this node"
+            " started, so it may be missing members and their data; check the network path, or correct"
+            " --seeds"
+        )
+    return "; ".join(warnings)
 
 
 def _seeds(seeds: list[Seed]) -> Iterator[tuple[str, str]]:

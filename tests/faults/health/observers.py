@@ -46,7 +46,8 @@ class Observers(ExitStack):
     def observe(self, expected: Row) -> Row:
         subject = self._cluster.subject
         if expected.problem is not None:
-            until(lambda: expected.problem in problems(subject), f"the subject reports {expected.problem}")
+            names = set(expected.problem.split(", "))
+            until(lambda: names <= problems(subject), f"the subject reports {expected.problem}")
         self._add_clients()
         return Row(
             max_staleness=self._max_staleness(expected.max_staleness),

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 class Row(NamedTuple):
     problem: str | None
-    """The health problem that the subject reports. It must report none if this is None."""
+    """The health problems that the subject reports, sorted. It must report none if this is None."""
     readyz: str
     """The status code of ``/readyz``."""
     status: str
@@ -40,7 +40,7 @@ TABLE = {
     "restart behind a backlog":
         Row("catching-up", "503", "passes", "stays", "moves", "moves", "rejected", "unaffected"),
     "isolation":
-        Row("isolated", "200", "passes", "stays", "stays", "stays", "rejected", "unaffected"),
+        Row("isolated, no-majority", "200", "passes", "stays", "stays", "stays", "rejected", "unaffected"),
     "lost large packets":
         Row("replication-stalled", "200", "fails, except with --local",
             "stays", "stays", "stays", "rejected", "unaffected"),
