@@ -10,7 +10,7 @@ one. A problem that repair would cure, such as catching up, must therefore never
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from enum import Flag, StrEnum, auto
+from enum import Enum, Flag, StrEnum, auto
 from typing import NamedTuple
 
 
@@ -50,6 +50,17 @@ class HealthProblem(StrEnum):
     """Background work, such as logging or accepting connections, fails and is being retried."""
     LOOP_STALLED = "loop-stalled"
     CLOCK_WRONG = "clock-wrong"
+
+
+class ClockStep(Enum):
+    """What a node's peers reveal about a pause that only its wall clock shows."""
+
+    UNANSWERED = auto()
+    """No peer has responded yet."""
+    HARMLESS = auto()
+    """No peer is known to have missed the node, so its clock was probably just set."""
+    PAUSE = auto()
+    """The peers have moved on without the node, or stay silent."""
 
 
 class Reaction(Flag):

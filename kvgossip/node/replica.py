@@ -417,14 +417,14 @@ class Replica(ReplicaQueries):
         """Tell convergence checks where to read the health problems that are not gossiped."""
         self._components.convergence_checks.read_problems = read_problems
 
-    def begin_catch_up(self, cause: HealthProblem, now: Now) -> None:
+    def begin_catch_up(self, cause: HealthProblem, now: Now, *, is_clock_step: bool = False) -> None:
         """Report that this node has restarted or was paused (``node/lifecycle/catch_up.py``).
 
         Call this before passing in the frames that arrived meanwhile.
         """
         if cause is HealthProblem.PAUSED:
             self._components.freshness.handle_pause(now)
-        self._components.catch_up.begin(cause, now.monotonic_ms)
+        self._components.catch_up.begin(cause, now.monotonic_ms, is_clock_step=is_clock_step)
         self._registry.invalidate_deadlines(self._components.catch_up)
 
     def handle_timer(self, now: Now) -> None:

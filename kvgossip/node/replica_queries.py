@@ -14,7 +14,7 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.digest import format_digest
 from kvgossip.model.gc.horizon import GcHorizon
-from kvgossip.model.health import HealthProblem
+from kvgossip.model.health import ClockStep, HealthProblem
 from kvgossip.model.history.policy import Policies
 from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.model.member import AccountMode, SuspensionCause
@@ -275,6 +275,11 @@ class ReplicaQueries:
     def catch_up_cause(self) -> HealthProblem | None:
         """Why this node is catching up with the writes that it has missed, or None if it is not."""
         return self._components.catch_up.cause
+
+    @property
+    def clock_step(self) -> ClockStep | None:
+        """What the latest catch-up has shown about the clock step that caused it, if one did."""
+        return self._components.catch_up.clock_step
 
     def synchronized_since(self, monotonic_ms: int) -> set[ReplicaId]:
         """Return the members from which anti-entropy has delivered all their data as of ``monotonic_ms``."""

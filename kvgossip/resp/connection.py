@@ -62,6 +62,7 @@ class RedisConnection(asyncio.Protocol):
         """Excludes the requests that were served from the read cache."""
         self.writer = SocketWriter(on_stalled=self._apply_backpressure, on_unblocked=self._on_unblocked)
         self._owner = owner
+        self._failover = owner.server.failover
         self._parser = CommandParser()
         self._is_reading = True
         self._can_use_cache = False
@@ -97,7 +98,9 @@ class RedisConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self.client.sentinel.follows_discovery and self._accepts_commands:
-            self.client.server.failover.check_input(self.client, data)
+            self._failover.check_input(self.client, data)
+        if self._failover.is_holding:
+            self._can_use_cache = False
         if self._can_use_cache and not self.writer.is_blocked and len(data) <= REQUEST_BYTES_MAX:
             replies = find_replies(self.client, data)
             if replies is not None:
@@ -173,6 +176,9 @@ class RedisConnection(asyncio.Protocol):
             self._can_use_cache = False
             self._apply_backpressure()
             return
+        if self._failover.is_holding and self.client.sentinel.follows_master:
+            self._wait_for(NextStep.FAILOVER)
+            return
         step = self._pipeline.run()
         if step is NextStep.TRANSACTION and self._parser.is_drained and not self._has_output_or_memory():
             self._wait_for(step)  # the fast path for one short write: there is nothing to send or to report
@@ -220,6 +226,8 @@ class RedisConnection(asyncio.Protocol):
             self._task = asyncio.create_task(self._resume_after(self._wait_for_overdraft))
         elif step is NextStep.PUBLISH:
             self._task = asyncio.create_task(self._resume_after(client.server.broker.wait_until_sent))
+        elif step is NextStep.FAILOVER:
+            self._task = asyncio.create_task(self._resume_after(self._failover.wait_until_released))
         elif step is NextStep.YIELD:
             self._task = asyncio.create_task(self._resume_after(client.node.streams.time_slices.take))
 

@@ -87,6 +87,8 @@ class NextStep(Enum):
     """Call ``CommandPipeline.wait`` for a blocking command."""
     PUBLISH = auto()
     """Run again once the pub/sub backlog is sent. Only the connection chooses this step, never a run."""
+    FAILOVER = auto()
+    """Run again once the node knows whether it keeps its Sentinel clients. The connection chooses it too."""
     CLOSE = auto()
 
 

@@ -379,7 +379,8 @@ class Engine:
         step = {"clock_step_ms": pause.clock_step_ms} if pause.clock_step_ms else {}
         self._log.write(Event("node-paused", {"duration_ms": pause.duration_ms, **step}))
         if self.is_started:
-            self._feed(self._replica.begin_catch_up, HealthProblem.PAUSED, pause.ended)
+            begin = self._replica.begin_catch_up
+            self._feed(begin, HealthProblem.PAUSED, pause.ended, is_clock_step=pause.is_clock_step)
 
     def _handle_commit_stalled(self) -> None:
         self._stalled_at_s = time.monotonic()

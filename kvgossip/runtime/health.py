@@ -2,7 +2,15 @@
 
 from collections.abc import Iterator
 
-from kvgossip.model.health import DESCRIPTIONS, NO_MAJORITY_SYMPTOM, Finding, HealthProblem, Reaction, Verdict
+from kvgossip.model.health import (
+    DESCRIPTIONS,
+    NO_MAJORITY_SYMPTOM,
+    ClockStep,
+    Finding,
+    HealthProblem,
+    Reaction,
+    Verdict,
+)
 from kvgossip.runtime.node import Node
 
 STARTUP_PROBES = 10
@@ -87,7 +95,8 @@ def _find_peer_problems(node: Node) -> Iterator[Finding]:
     if not node.has_joined:
         yield _finding(HealthProblem.NOT_JOINED)
     if (cause := replica.catch_up_cause) is not None:
-        yield _finding(cause)
+        keeps_clients = replica.clock_step in (ClockStep.UNANSWERED, ClockStep.HARMLESS)
+        yield Finding(cause, DESCRIPTIONS[cause], _STEERING if keeps_clients else Reaction.WARNS)
     if replica.is_merge_refused(node.now()):
         yield _finding(HealthProblem.MERGE_REFUSED)
     has_fault_rules = faults is not None and bool(faults.dropping_to or faults.dropping_from)

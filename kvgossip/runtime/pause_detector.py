@@ -6,7 +6,7 @@ because timers do not count a suspend. Whatever must not act before a pause is n
 clock itself: the staging of writes, a peer's frame, a new client connection and the health verdict.
 
 A large forward step of the wall clock counts as a suspend, because a paused virtual machine shows no other
-sign.
+sign. The peers then tell which of the two it was (``node/lifecycle/catch_up.py``).
 """
 
 from collections.abc import Callable
@@ -27,6 +27,11 @@ class Pause(NamedTuple):
     """True if the host may have slept, so that its kernel received nothing either."""
     clock_step_ms: int
     """The part of the duration that only the wall clock shows, which may just have been set."""
+
+    @property
+    def is_clock_step(self) -> bool:
+        """True if there would be no pause without the step."""
+        return self.duration_ms - self.clock_step_ms < PAUSE_MS
 
 
 class PauseDetector:

@@ -119,6 +119,8 @@ def test_pause_is_a_gap_in_the_steady_clock(monkeypatch, clock):
     assert [(each.duration_ms, each.was_suspended, each.clock_step_ms) for each in pauses] == [
         (PAUSE_MS, clock != "monotonic_ms", PAUSE_MS * (clock == "stepped_ms"))
     ]
+    assert pauses[0].is_clock_step == (clock == "stepped_ms")
+    assert not pauses[0]._replace(duration_ms=2 * PAUSE_MS).is_clock_step
 
 
 def test_first_verdict_after_a_pause_reports_it():

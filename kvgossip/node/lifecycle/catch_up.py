@@ -14,13 +14,17 @@ always end up ready, so the node also stops waiting in three cases:
   A member that is down or has left is skipped once a responder regards it as absent too. This node's own view
   is not enough, because the member may have returned during the pause.
 * ``catch_up_ms_max`` has passed.
+
+The same poll tells a step of the wall clock from a paused virtual machine (``ClockStep``). The step was a
+pause if a peer has suspected this node or regards it as down, if no live peer responds within ``SILENCE_MS``,
+or if the node still lacks the writes of its own zone after ``CONTACT_MS``.
 """
 
 from dataclasses import dataclass, field
 
 from kvgossip.config import HANDOVER_SINCE
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.health import HealthProblem, Reaction, causes
+from kvgossip.model.health import ClockStep, HealthProblem, Reaction, causes
 from kvgossip.model.ids import ReplicaId
 from kvgossip.node.interface.effects import EffectQueue
 from kvgossip.node.replication.clock_polls import ClockPoll, ClockPolls, ClockReport
@@ -30,6 +34,8 @@ from kvgossip.protocol.swim.member_table import MemberTable
 
 CONTACT_MS = 4_000
 """How long the node waits for a ready peer. A TLS connection over a link of 500 ms takes most of that."""
+SILENCE_MS = 2_000
+"""How long the peers may take to respond after a clock step, which leaves the connections to them open."""
 RETRY_MS = 200
 PEERS_PER_ROUND = 4
 EXCHANGE_AFTER_MS = 500
@@ -42,6 +48,8 @@ class _Wait:
     poll: ClockPoll
     contact_deadline_ms: int
     next_round_ms: int
+    refuted_count: int
+    """How many suspicions this node had refuted when the wait began."""
     source: ReplicaId | None = None
     """The ready peer whose clock is the ``target``."""
     target: NodeClock = field(default_factory=NodeClock)
@@ -67,19 +75,45 @@ class CatchUp:
         self._effects = effects
         self._wait_ms_max = wait_ms_max
         self._wait: _Wait | None = None
+        self.clock_step: ClockStep | None = None
+        """None unless the latest cause was a clock step. The value outlasts the wait."""
 
     @property
     def cause(self) -> HealthProblem | None:
         """Why the node is catching up, or None if it is not."""
         return None if self._wait is None else self._wait.cause
 
-    def begin(self, cause: HealthProblem, now_ms: int) -> None:
+    @property
+    def may_be_needless(self) -> bool:
+        """True if the only cause is a clock step, and nothing shows that the node was paused."""
+        return self.clock_step in (ClockStep.UNANSWERED, ClockStep.HARMLESS)
+
+    def begin(self, cause: HealthProblem, now_ms: int, *, is_clock_step: bool = False) -> None:
         """Start to catch up, or start again. Members that have left count, because they may have returned."""
+        self.clock_step = self._classify_new_step() if is_clock_step else None
         if self._wait_ms_max and next(self._table.known(), None) is not None:
             if self._wait is not None:
                 self._polls.close(self._wait.poll)
             poll = self._polls.open(now_ms, self._handle_report, accepts_unnumbered=True, lists_absent=True)
-            self._wait = _Wait(cause, poll, now_ms + CONTACT_MS, now_ms)
+            self._wait = _Wait(cause, poll, now_ms + CONTACT_MS, now_ms, self._table.refuted_count)
+
+    def _classify_new_step(self) -> ClockStep:
+        if self._wait is not None and not self.may_be_needless:
+            return ClockStep.PAUSE  # the earlier cause still applies
+        can_ask = any(peer.member.features >= HANDOVER_SINCE for peer in self._table.live())
+        return ClockStep.UNANSWERED if can_ask and self._wait_ms_max else ClockStep.HARMLESS
+
+    def _classify_step(self, wait: _Wait, source: TrackedMember | None, now_ms: int) -> ClockStep:
+        table, reports, waited_ms = self._table, wait.poll.reports.values(), now_ms - wait.poll.started_ms
+        was_missed = table.refuted_count > wait.refuted_count or any(
+            table.local_member.replica in report.absent for report in reports
+        )
+        is_behind = waited_ms >= CONTACT_MS and source is not None and not table.is_in_other_zone(source)
+        if was_missed or is_behind:
+            return ClockStep.PAUSE
+        if reports or self.clock_step is ClockStep.HARMLESS:
+            return ClockStep.HARMLESS
+        return ClockStep.UNANSWERED if waited_ms < min(SILENCE_MS, self._wait_ms_max) else ClockStep.PAUSE
 
     def _handle_report(self, report: ClockReport, now_ms: int) -> None:
         wait, peer, clock = self._wait, self._table.peers.get(report.replica), report.clock
@@ -102,6 +136,8 @@ class CatchUp:
         if wait.source is not None and (source is None or not _is_fit_source(source)):
             self._drop_source(wait, now_ms)
             source = None
+        if self.may_be_needless:
+            self.clock_step = self._classify_step(wait, source, now_ms)
         if self._has_caught_up(wait):
             self._end(wait, now_ms)
         elif now_ms >= wait.poll.started_ms + self._wait_ms_max:
@@ -125,6 +161,7 @@ class CatchUp:
     def check_invariants(self) -> None:
         wait = self._wait
         assert wait is None or wait.source is not None or not wait.target.ranges, "a target has no source"
+        assert wait is not None or self.clock_step is not ClockStep.UNANSWERED, "no poll is open"
 
     def _has_caught_up(self, wait: _Wait) -> bool:
         if wait.source is not None:
@@ -161,6 +198,8 @@ class CatchUp:
 
     def _end(self, wait: _Wait, now_ms: int, failure: str = "") -> None:
         self._wait = None
+        if self.clock_step is ClockStep.UNANSWERED:  # all members were forgotten meanwhile
+            self.clock_step = ClockStep.HARMLESS
         self._polls.close(wait.poll)
         duration_ms = now_ms - wait.poll.started_ms
         if failure:

@@ -7,6 +7,9 @@ Clients move in two ways, and most know only one of them: they follow an announc
 when their connection is closed. No error would do, because most pass even ``READONLY`` on to the application.
 A node can recognize the connections to close only by their host, so it tells the member that it names which
 host to expect.
+
+A node resigns after a pause. If only the wall clock shows one, the node keeps its role, and *holds* the
+commands of the connections that it would close, until its peers have shown whether it was paused.
 """
 
 import asyncio
@@ -17,7 +20,7 @@ from dataclasses import replace
 from math import inf
 from time import monotonic
 
-from kvgossip.model.health import Reaction
+from kvgossip.model.health import ClockStep, Reaction
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.master_election import Candidate, MasterElection, ZoneView, choose_master
 from kvgossip.model.member import STOPPING, Member
@@ -35,12 +38,16 @@ from kvgossip.runtime.addresses.address_discovery import normalize_ip
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.health import assess
 from kvgossip.runtime.node import Node
+from kvgossip.runtime.pause_detector import Pause
 from kvgossip.runtime.streams.member_feed import MemberEventKind
 
 DEFAULT_SERVICE = b"mymaster"
 POLL_S = 1.0
 """No event announces a change of the verdict, so it is polled."""
 UNFIT_POLL_S = 0.2
+HOLD_POLL_S = 0.01
+HOLD_S = 0.5
+"""How long commands wait for the catch-up after a clock step. They wait longer only for a first response."""
 REFERRAL_INTERVAL_S = 0.5
 """How often the named member is told about the same host. It is well within the discovery window."""
 BROADCAST_INTERVAL_S = 10.0
@@ -64,6 +71,8 @@ class FailoverCoordinator:
         """Why it names none, phrased to follow "the node"."""
         self.is_serving = False
         """True if it names itself."""
+        self.is_holding = False
+        """True while the connections that follow the master must ``wait_until_released``."""
         self.peers: dict[ReplicaId, Member] = {}
         """The other live members of the zone that have a Redis port."""
         self._node = node
@@ -86,13 +95,16 @@ class FailoverCoordinator:
         self._was_paused_as_master = False
         self._served_s = self._next_in_line_s = -inf
         """When this node last named itself, and when it was last first among the standbys."""
+        self._stepped_s: float | None = None
+        """When the wall clock stepped, as long as that may yet turn out to be a pause."""
         self._has_changed = asyncio.Event()
+        self._is_released = asyncio.Event()
 
     def start(self) -> None:
         node = self._node
         for kind in MemberEventKind:
             node.on_member(kind, lambda _: self._has_changed.set())
-        node.pauses.on_pause(lambda _: self._handle_pause())
+        node.pauses.on_pause(self._handle_pause)
         node.on_referral(self._handle_referral)
         self.update()
         node.activities.start(Activity.FAILOVER, self._run)
@@ -108,6 +120,12 @@ class FailoverCoordinator:
                 self._next_in_line_s = monotonic()
         if not self.is_serving and (self.is_shared or self.discoveries.hosts_sent_here.times_s):
             self._close_sentinel_clients()
+        if self.is_holding and not self._must_hold():
+            self.is_holding = False
+            self._is_released.set()
+
+    async def wait_until_released(self) -> None:
+        await self._is_released.wait()
 
     def refresh(self) -> None:
         """Choose whom to name for a running command, and move clients afterwards."""
@@ -235,12 +253,36 @@ class FailoverCoordinator:
             self._has_changed.clear()
             self.update()
             with suppress(TimeoutError):
-                async with asyncio.timeout(
-                    UNFIT_POLL_S if self._election.role is RedisRole.UNFIT else POLL_S
-                ):
+                async with asyncio.timeout(self._poll_interval_s()):
                     await self._has_changed.wait()
 
-    def _handle_pause(self) -> None:
+    def _poll_interval_s(self) -> float:
+        if self.is_holding:
+            return HOLD_POLL_S
+        is_settled = self._election.role is not RedisRole.UNFIT and self._stepped_s is None
+        return POLL_S if is_settled else UNFIT_POLL_S
+
+    def _handle_pause(self, pause: Pause) -> None:
+        if pause.is_clock_step:
+            self._stepped_s, self.is_holding = monotonic(), True
+            self._is_released.clear()
+            self._has_changed.set()
+        else:
+            self._resign()
+
+    def _check_clock_step(self) -> None:
+        if self._node.replica.clock_step is ClockStep.PAUSE:
+            self._resign()
+        elif self._node.replica.catch_up_cause is None:
+            self._stepped_s = None
+
+    def _must_hold(self) -> bool:
+        if self._stepped_s is None or not self.is_serving:
+            return False
+        return self._node.replica.clock_step is ClockStep.UNANSWERED or monotonic() < self._stepped_s + HOLD_S
+
+    def _resign(self) -> None:
+        self._stepped_s = None
         self._election.handle_pause()
         self._resumed_s, self._was_paused_as_master = monotonic(), self.is_serving
         self.is_serving = False
@@ -251,6 +293,8 @@ class FailoverCoordinator:
         """Publish this node's role, and set ``named``. Return the master of the zone."""
         node = self._node
         finding = assess(node).find(Reaction.DECLINES_SENTINEL)
+        if self._stepped_s is not None:
+            self._check_clock_step()
         local, *others = node.replica.members(node.now())
         self._local = local.member
         self._zone = [status for status in others if status.member.zone == local.member.zone]

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.model.health import HealthProblem
+from kvgossip.model.health import ClockStep, HealthProblem
 from kvgossip.node.health import Vitals
 from kvgossip.node.interface.effects import Send
-from kvgossip.node.lifecycle.catch_up import CONTACT_MS
+from kvgossip.node.lifecycle.catch_up import CONTACT_MS, SILENCE_MS
 from kvgossip.node.membership.handshake import MEMBER_MESSAGES
 from kvgossip.wire import codec, messages
 from tests.node.manual_replica import ManualReplica, kv, run, with_tuning
@@ -164,3 +164,60 @@ def test_a_member_that_has_left_is_awaited_if_the_peer_has_seen_it_return() -> N
         node.replica.begin_catch_up(HealthProblem.PAUSED, node.now)
     run([n1, n2], 100, drops=lambda send: isinstance(codec.decode(send.data), MEMBER_MESSAGES))
     assert is_catching_up(n1)
+
+
+def step_clock(*nodes: ManualReplica) -> None:
+    for node in nodes:
+        node.replica.begin_catch_up(HealthProblem.PAUSED, node.now, is_clock_step=True)
+
+
+@pytest.mark.parametrize(("stepped_count", "running_count"), [(1, 3), (3, 3), (2, 2)])
+def test_a_clock_step_is_harmless_if_a_peer_responds(stepped_count: int, running_count: int) -> None:
+    nodes = cluster(3)[:running_count]
+    stepped = nodes[:stepped_count]
+    step_clock(*stepped, *stepped)
+    assert {node.replica.clock_step for node in stepped} == {ClockStep.UNANSWERED}
+    for duration_ms in (10, CONTACT_MS):
+        run(nodes, duration_ms)
+        assert {node.replica.clock_step for node in stepped} == {ClockStep.HARMLESS}
+
+
+@pytest.mark.parametrize(("size", "wait_ms_max"), [(1, WAIT_MS_MAX), (2, WAIT_MS_MAX), (2, 0)])
+def test_a_clock_step_is_harmless_if_there_is_nobody_to_ask(size: int, wait_ms_max: int) -> None:
+    node = cluster(size, wait_ms_max)[0]
+    run([node], 60_000 if wait_ms_max else 0)
+    step_clock(node)
+    assert node.replica.clock_step is ClockStep.HARMLESS
+    run([node], CONTACT_MS)
+    assert node.replica.clock_step is ClockStep.HARMLESS
+
+
+def test_a_clock_step_was_a_pause_if_the_peers_stay_silent() -> None:
+    node = cluster(2)[0]
+    step_clock(node)
+    run([node], SILENCE_MS - 1)
+    assert node.replica.clock_step is ClockStep.UNANSWERED
+    run([node], 10)
+    assert node.replica.clock_step is ClockStep.PAUSE
+
+
+def test_a_clock_step_was_a_pause_if_the_peers_have_given_the_node_up() -> None:
+    guest, *peers = cluster(3)
+    run(peers, 60_000)
+    step_clock(guest)
+    run([guest, *peers], 10)
+    assert guest.replica.clock_step is ClockStep.PAUSE
+
+
+def test_a_clock_step_was_a_pause_if_the_node_stays_behind() -> None:
+    n1, n2 = cluster(2)
+    n1.write(kv("missed"), b"v")
+    step_clock(n2)
+    run([n1, n2], 2 * CONTACT_MS, drops=carries_data)
+    assert n2.replica.clock_step is ClockStep.PAUSE
+
+
+def test_a_clock_step_does_not_hide_a_restart() -> None:
+    node = restart(cluster(2)[0])
+    step_clock(node)
+    assert node.replica.clock_step is ClockStep.PAUSE

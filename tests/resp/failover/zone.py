@@ -117,7 +117,7 @@ class Node:
             peer.silent_since_s = self.zone.now_s  # SWIM discounts a stall
         if self.zone.rng.random() < 0.5:  # the links have timed out
             self.referrals.clear()
-        self._handle_pause(None)
+        self._handle_pause(SimpleNamespace(is_clock_step=False))
 
     def connect(self, host):
         if not self.is_listening:

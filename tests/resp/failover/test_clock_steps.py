@@ -1,0 +1,66 @@
+"""A step of the wall clock moves no master and closes no connection, unless the node really was paused."""
+
+import pytest
+
+from kvgossip.model.health import Reaction
+from kvgossip.node.lifecycle import catch_up
+from kvgossip.runtime.health import assess
+from tests.resp.port import cluster, encode
+from tests.resp.test_failover import ASK, named_by, wait_for_roles
+from tests.runtime.test_pauses import LONG_MS, pause
+from tests.waiting import until
+
+
+@pytest.fixture(autouse=True)
+def patient_nodes(monkeypatch):
+    """A busy host must not pass for silent peers."""
+    monkeypatch.setattr(catch_up, "SILENCE_MS", LONG_MS)
+    monkeypatch.setattr(catch_up, "CONTACT_MS", LONG_MS)
+
+
+def step_clock(port):
+    """Return the first verdict after the step."""
+    return port.http.in_loop(lambda: (pause(port.node, "stepped_ms"), assess(port.node))[1])
+
+
+def sentinel_client(port):
+    assert int(port.connect()(ASK, "mymaster")[1]) == port.port
+    client = port.connect()
+    assert [client("set k old"), client("get k"), client("get k")] == ["OK", b"old", b"old"]
+    return client
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize(("mode", "size"), [("shared", 2), ("shared", 3), ("self", 2), ("shared", 1)])
+def test_a_clock_step_changes_no_role_and_closes_no_connection(mode, size):
+    with cluster(size, redis_master=mode) as ports:
+        if size > 1:
+            wait_for_roles(ports)
+        client = sentinel_client(ports[0])
+        offers = [port.node.replica.redis_offer for port in ports]
+        for stepped in (ports[:1], ports):
+            for port in stepped:
+                assert not step_clock(port).find(Reaction.DECLINES_SENTINEL | Reaction.MOVES_FOLLOWERS)
+            assert client.pipeline("set k new", "get k") == ["OK", b"new"]
+            until(lambda: all(port.http.get("/readyz").status == 200 for port in ports))
+            assert named_by(ports[0]) == ports[0].port
+        assert [port.node.replica.redis_offer for port in ports] == offers
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("command", ["get k", "set k new"])
+@pytest.mark.parametrize("mode", ["shared", "self"])
+def test_commands_wait_for_the_peers_and_never_run_if_those_stay_silent(monkeypatch, mode, command):
+    with cluster(2, redis_master=mode) as ports:
+        wait_for_roles(ports)
+        master = ports[0]
+        client = sentinel_client(master)
+        monkeypatch.setattr(catch_up.ClockPolls, "handle_request", lambda *_, **__: None)
+        step_clock(master)
+        client.sock.sendall(encode(*command.split()))
+        clients = master.listener._connections.server.clients
+        until(lambda: any(each.output.is_busy for each in list(clients)), "the command is held")
+        monkeypatch.setattr(catch_up, "SILENCE_MS", 0)
+        assert client.is_closed()
+        assert master.http.get("/v1/kv/k").body == b"old"
+        until(lambda: named_by(master) == ports[1].port, "the standby takes over")
