@@ -5,7 +5,7 @@
 #   docker compose -f docker/compose.yaml exec n1 kvgossip set greeting hello
 #   docker compose -f docker/compose.yaml exec n5 kvgossip get greeting
 #
-# Optional profiles: scale (extra nodes: --profile scale up -d --scale node=4), observability and chaos.
+# `up -d --scale node=4` adds four nodes. The optional profiles are observability and chaos.
 # docs/operations/containers.md shows how to connect with curl and redis-cli, and lists the variables that this file substitutes.
 # The nodes' own settings start with KVGOSSIP_. Add compose.open.yaml to run without a secret, TLS and accounts.
 # This file sets no `name`: that would detach existing clusters from their volumes, and Compose v1 rejects it.
@@ -188,7 +188,10 @@ services:
   # (docker compose port --index 2 node 7700).
   node:
     <<: *node
-    profiles: [scale]
+    # A profile would hide these nodes from `docker compose down`. Versions of Compose differ in which of the two fields they read.
+    scale: 0
+    deploy:
+      replicas: 0
     environment:
       <<: *environment
       # Without a named volume, a removed node never returns, so the cluster forgets it after 30 seconds.

@@ -1,7 +1,9 @@
 """docker/compose.yaml: what can be checked without a Docker engine."""
 
+import os
 import subprocess
 from dataclasses import fields
+from pathlib import Path
 
 import pytest
 
@@ -55,3 +57,58 @@ def test_an_invalid_cluster_size_is_rejected(size: str) -> None:
     result = subprocess.run(["bash", DOCKER / "up.sh", size], capture_output=True, text=True, check=False)
     assert result.returncode == 2
     assert result.stderr.startswith("usage: docker/up.sh NODES")
+
+
+def test_no_profile_hides_the_extra_nodes_from_down() -> None:
+    assert "profiles" not in mapping(SERVICES["node"])
+    assert at(SERVICES["node"], "scale") == at(SERVICES["node"], "deploy", "replicas") == 0
+
+
+FAKE_DOCKER = """#!/bin/sh
+echo "$*" >>"$0.log"
+case $* in
+    *"kvgossip members"*) printf '%s\\talive\\n' $MEMBERS ;;
+    *"kvgossip check"*) exit "$CHECK_CODE" ;;
+    *"ps --services") printf '%s\\n' $RUNNING ;;
+    *"ps --all --quiet node") seq "$EXTRA" | sort ;;
+    inspect*) echo "node-$4" ;;
+esac
+"""
+FIVE = "n1 n2 n3 n4 n5"
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize("has_converged", [False, True])
+@pytest.mark.parametrize(
+    ("size", "cluster", "surplus"),
+    [
+        pytest.param(3, (FIVE, FIVE, 0), ["n4", "n5"], id="named"),
+        pytest.param(1, ("n1 n2", "n1", 0), ["n2"], id="stopped"),
+        pytest.param(1, ("n1", "n1 n2", 0), ["n2"], id="unknown-to-n1"),
+        pytest.param(14, (FIVE, FIVE, 10), ["node-10"], id="extra"),
+        pytest.param(4, (FIVE, FIVE, 1), ["node-1", "n5"], id="both"),
+        pytest.param(7, (FIVE, FIVE, 1), [], id="growing"),
+    ],
+)
+def test_a_cluster_shrinks_only_if_all_its_nodes_have_converged(
+    tmp_path: Path, size: int, cluster: tuple[str, str, int], surplus: list[str], has_converged: bool
+) -> None:
+    members, running, extra = cluster
+    (tmp_path / "docker").write_text(FAKE_DOCKER)
+    (tmp_path / "docker").chmod(0o755)
+    environment = {
+        "PATH": f"{tmp_path}:{os.environ['PATH']}",
+        "MEMBERS": members,
+        "RUNNING": running,
+        "EXTRA": str(extra),
+        "CHECK_CODE": "0" if has_converged else "5",
+    }
+    result = subprocess.run(["bash", DOCKER / "up.sh", str(size)], env=environment, check=False)
+    assert (result.returncode == 0) == has_converged
+    log = (tmp_path / "docker.log").read_text()
+    before, check, after = log.partition(f"check --members {size + len(surplus)} ")
+    assert check
+    assert not extra or f"--scale node={max(extra, size - 5)} " in before
+    assert not {"stop", "rm", "forget"} & set((before if has_converged else log).split())
+    stopped = [line.split()[-1] for line in after.splitlines() if "stop" in line.split()]
+    assert stopped == (surplus if has_converged else [])

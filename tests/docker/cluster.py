@@ -85,18 +85,18 @@ class Cluster:
         return dict(zip(names, apis, strict=True))
 
     def scale(self, count: int) -> None:
-        """Run ``count`` replicas of the service ``node``, in addition to the five."""
+        """Run ``count`` replicas of the service ``node``, in addition to the five, as 0.8.0 documented it."""
         self.compose(
             "--profile", "scale", "up", "-d", "--no-build", "--no-recreate", "--scale", f"node={count}"
         )
 
     def down(self) -> None:
         """Remove the containers, networks and volumes."""
-        self.compose("--profile", "scale", "--profile", "chaos", "down", "--volumes", "--timeout", "1")
+        self.compose("--profile", "chaos", "down", "--volumes", "--timeout", "1")
 
     def containers(self, service: str) -> list[str]:
         """Return the IDs of the running containers of ``service``."""
-        return self.compose("--profile", "scale", "ps", "-q", service).split()
+        return self.compose("ps", "-q", service).split()
 
     def container(self, name: str) -> str:
         """Return the container ID of a node, whether or not it is running."""

@@ -154,7 +154,7 @@ def test_chaos_runs_its_rounds(cluster: Cluster) -> None:
 
 
 def test_compose_reads_every_profile_and_every_file_it_mounts_is_there(cluster: Cluster) -> None:
-    profiles = [word for name in ("scale", "chaos", "observability") for word in ("--profile", name)]
+    profiles = [word for name in ("chaos", "observability") for word in ("--profile", name)]
     services = set(cluster.compose(*profiles, "config", "--services").split())
     assert services == {*NODES, "node", "setup", "chaos", "prometheus", "grafana"}
     resolved = cluster.compose(*profiles, "config")

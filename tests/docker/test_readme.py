@@ -67,7 +67,7 @@ def trial(image: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tria
         cluster.follow(START, f"{STARTED}…")  # a note on a link that is still opening may follow
         yield cluster
     finally:
-        cluster.paste("docker compose --profile scale down -v")
+        cluster.paste("docker compose down -v")
         attempt("docker", "image", "rm", cluster.project)
 
 
@@ -144,18 +144,28 @@ def test_tuning_variables_reach_the_nodes(trial: TrialCluster) -> None:
 def test_faults_are_on_by_default_only_in_the_trial_cluster_on_loopback(
     trial: TrialCluster, variables: str, expected: str
 ) -> None:
-    config = json.loads(trial.paste(f"{variables} docker compose --profile scale config --format json"))
+    config = json.loads(trial.paste(f"{variables} docker compose config --format json"))
     for name in (*NODES, "node"):
         assert config["services"][name]["environment"]["KVGOSSIP_ALLOW_FAULTS"] == expected
 
 
 def test_one_command_resizes_the_cluster(trial: TrialCluster) -> None:
-    """This test must be the last, because it leaves three nodes. Six cover the same steps as nine."""
+    """This leaves three nodes, so only the removal may follow. Six cover the same steps as nine."""
     (resize,) = scripts(section(PAGE, "Choosing the size"))
     benchmark, _ = scripts(section(PAGE, "Partitioning the network"))
     assert "converged: all 6 nodes" in trial.paste(resize.replace("9", "6 --no-build"))
     assert "correct on all 6 nodes" in trial.paste(f"{benchmark.strip()} --keys 200 --duration 1s")
     assert "converged: all 3 nodes" in trial.paste(resize.replace("9", "3 --no-build"))
-    assert sorted(trial.paste("docker compose --profile scale ps --services").split()) == ["n1", "n2", "n3"]
+    assert sorted(trial.paste("docker compose ps --services").split()) == ["n1", "n2", "n3"]
     reply = trial.api("n1").request("PUT", "/v1/kv/size?copies=all&max-wait=30", body=b"3")
     assert reply.headers["Kv-Copies"] == "3/3"
+
+
+def test_down_removes_the_extra_nodes_too(trial: TrialCluster) -> None:
+    trial.paste("docker compose up -d --no-build --no-deps --scale node=1 node")
+    assert "node" in trial.paste("docker compose ps --services").split()
+    trial.paste("docker compose down -v")
+    for listing in ("ps --all", "volume ls", "network ls"):
+        assert not trial.paste(
+            f"docker {listing} -q --filter label=com.docker.compose.project={trial.project}"
+        )

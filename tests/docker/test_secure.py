@@ -112,7 +112,7 @@ def test_new_account_has_its_permissions_on_every_node(secure: Cluster, curl: Cu
 
 
 def test_a_further_node_joins_with_the_same_certificate(secure: Cluster, curl: Curl) -> None:
-    secure.compose("--profile", "scale", "up", "-d", "--no-build", "--no-recreate", "node")
+    secure.compose("up", "-d", "--no-build", "--no-recreate", "--scale", "node=1", "node")
     until(lambda: _is_converged(secure, extra=1), "it is a member", pause_s=1.0)
     assert _exec(secure, "node", "kvgossip get older").strip() == "kept"
 
