@@ -342,7 +342,14 @@ class Engine:
     def receive(self, sender: Address, data: bytes) -> None:
         self._commit_delay.record_input()
         account_mode = self._replica.account_mode
-        self._feed(self._replica.receive, sender, data, self._pauses.observe())
+        now = self._pauses.observe()
+        clock_step = self._replica.clock_step
+        self._feed(self._replica.receive, sender, data, now)
+        if clock_step is not None and self._replica.clock_step is not clock_step:
+            # A Redis master's resignation must leave together with its refutation. Otherwise a provisional
+            # successor would yield to it, and close its own clients' connections.
+            self._feed(self._pauses.on_step_classified)
+            self._feed(self._replica.flush, now)
         if self._replica.account_mode is not account_mode:
             self._feed(self.on_accounts_required)
 

@@ -37,6 +37,8 @@ class Pause(NamedTuple):
 class PauseDetector:
     def __init__(self) -> None:
         self.count = 0
+        self.on_step_classified: Callable[[], None] = lambda: None
+        """Called when a peer's frame has changed ``Replica.clock_step``, before the node responds."""
         self._listeners: list[Callable[[Pause], None]] = []
         self._observed: Now | None = None
         """None while the detector is not running."""

@@ -105,6 +105,7 @@ class FailoverCoordinator:
         for kind in MemberEventKind:
             node.on_member(kind, lambda _: self._has_changed.set())
         node.pauses.on_pause(self._handle_pause)
+        node.pauses.on_step_classified = self._check_clock_step
         node.on_referral(self._handle_referral)
         self.update()
         node.activities.start(Activity.FAILOVER, self._run)
@@ -271,6 +272,8 @@ class FailoverCoordinator:
             self._resign()
 
     def _check_clock_step(self) -> None:
+        if self._stepped_s is None:
+            return
         if self._node.replica.clock_step is ClockStep.PAUSE:
             self._resign()
         elif self._node.replica.catch_up_cause is None:
@@ -293,8 +296,7 @@ class FailoverCoordinator:
         """Publish this node's role, and set ``named``. Return the master of the zone."""
         node = self._node
         finding = assess(node).find(Reaction.DECLINES_SENTINEL)
-        if self._stepped_s is not None:
-            self._check_clock_step()
+        self._check_clock_step()
         local, *others = node.replica.members(node.now())
         self._local = local.member
         self._zone = [status for status in others if status.member.zone == local.member.zone]

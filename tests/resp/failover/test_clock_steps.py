@@ -1,10 +1,17 @@
 """A step of the wall clock moves no master and closes no connection, unless the node really was paused."""
 
+from dataclasses import replace
+
 import pytest
 
 from kvgossip.model.health import Reaction
+from kvgossip.model.member import MemberState
+from kvgossip.model.redis_offer import RedisRole
 from kvgossip.node.lifecycle import catch_up
+from kvgossip.protocol.swim.member_rows import NO_REPLICA
 from kvgossip.runtime.health import assess
+from kvgossip.wire import codec
+from kvgossip.wire.messages import Claim, MemberNews
 from tests.resp.port import cluster, encode
 from tests.resp.test_failover import ASK, named_by, wait_for_roles
 from tests.runtime.test_pauses import LONG_MS, pause
@@ -64,3 +71,20 @@ def test_commands_wait_for_the_peers_and_never_run_if_those_stay_silent(monkeypa
         assert client.is_closed()
         assert master.http.get("/v1/kv/k").body == b"old"
         until(lambda: named_by(master) == ports[1].port, "the standby takes over")
+
+
+def test_a_master_that_was_given_up_resigns_before_it_tells_its_peers_that_it_is_alive():
+    with cluster(2, redis_master="shared") as ports:
+        wait_for_roles(ports)
+        master, peer = ports
+        client, replica = sentinel_client(master), master.node.replica
+
+        def resume():
+            table = replica._components.catch_up._table
+            down = Claim(table.local_member.replica, replace(table.claim, state=MemberState.DOWN), NO_REPLICA)
+            pause(master.node, "stepped_ms")
+            master.node._engine.receive(str(peer.node.peer_bound), codec.encode(MemberNews((), (down,))))
+            return replica.redis_offer.role
+
+        assert master.http.in_loop(resume) is RedisRole.UNFIT
+        assert client.is_closed()
