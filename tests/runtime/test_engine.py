@@ -54,6 +54,7 @@ class StubReplica:
     """A minimal replica with one deadline, which records the order of its inputs."""
 
     account_mode = None
+    clock_step = None
     can_ingest_snapshot = False
     clock_correction_ms = 0
     is_incomplete = False
