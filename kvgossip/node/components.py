@@ -50,10 +50,10 @@ from kvgossip.node.replication.merger import Merger
 from kvgossip.node.replication.read_quorum import ReadQuorum
 from kvgossip.node.replication.repair_limits import RepairLimits
 from kvgossip.node.replication.row_polls import RowPolls
+from kvgossip.node.replication.snapshot_canceler import SnapshotCanceler
 from kvgossip.node.replication.stale_filter import StaleFilter
 from kvgossip.node.replication.write_acks import WriteAckTracker
 from kvgossip.node.scrubber import Scrubber
-from kvgossip.node.snapshots.canceler import SnapshotCanceler
 from kvgossip.node.snapshots.receiver import SnapshotReceiver
 from kvgossip.node.snapshots.source import SnapshotSource
 from kvgossip.node.traffic_stats import TrafficStats

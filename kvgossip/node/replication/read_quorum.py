@@ -23,8 +23,8 @@ from kvgossip.node.interface.results import Ticket
 from kvgossip.node.interface.status import ReadQuorumReport
 from kvgossip.node.replication.clock_polls import ClockPoll, ClockPolls
 from kvgossip.node.replication.row_polls import RowPoll, RowPolls
+from kvgossip.node.replication.snapshot_canceler import SnapshotCanceler
 from kvgossip.node.replication.write_acks import AckGoal, Quorum
-from kvgossip.node.snapshots.canceler import SnapshotCanceler
 from kvgossip.protocol.swim.member_table import MemberTable
 
 ROUND_GAP_MS = 2

@@ -29,8 +29,8 @@ from kvgossip.model.ids import Address, ReplicaId, StartNumber
 from kvgossip.node.interface.effects import Done, EffectQueue
 from kvgossip.node.interface.results import Ticket
 from kvgossip.node.interface.status import MemberAckStatus, WriteAckReport, state_of
+from kvgossip.node.replication.snapshot_canceler import SnapshotCanceler
 from kvgossip.node.replication.zone_logs import LoggedWrite
-from kvgossip.node.snapshots.canceler import SnapshotCanceler
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_table import MemberTable

@@ -6,5 +6,5 @@ them outside its database, and *ingests* them once all are verified. It is only 
 bootstrap (``node/lifecycle``), which still ends with anti-entropy.
 
 In reading order: ``receiver`` has the steps and the conditions, ``source`` sends the blocks, ``metadata``
-decides which records travel, and ``canceler`` ends a transfer that blocks a request.
+decides which records travel. ``node/replication/snapshot_canceler.py`` ends a transfer that blocks a request.
 """

@@ -9,7 +9,7 @@
 
 The only safe receiver has stored nothing, has acknowledged nothing and serves nothing. That is checked after
 every input. In every other case, and after ``FAILURES_MAX`` failures, anti-entropy makes the whole copy.
-It also does if a peer cancels the transfer: for a request (``canceler.py``), or on a slow link.
+It also does if a peer cancels the transfer: for a request that needs this node, or on a slow link.
 The same goes for an unsuitable disk, and for any error of the local store.
 """
 

@@ -14,7 +14,6 @@ from kvgossip.config import SNAPSHOT_CANCEL_SINCE
 from kvgossip.model.health import Reaction, causes
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberState
-from kvgossip.node.lifecycle.bootstrap_peers import BOOTSTRAP_PROBLEMS
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_rows import TrackedMember
 from kvgossip.protocol.swim.member_table import MemberTable
@@ -81,4 +80,4 @@ class SnapshotCanceler:
 
 
 def _is_joining(peer: TrackedMember) -> bool:
-    return not BOOTSTRAP_PROBLEMS.isdisjoint(peer.member.troubles)
+    return causes(peer.member.troubles, Reaction.LACKS_COPY)
