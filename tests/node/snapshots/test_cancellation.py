@@ -218,3 +218,15 @@ def test_an_exchange_does_not_spoil_a_snapshot_that_is_offered_late(
     copy.tamper = offer_late
     assert copy.finish() == outcome
     assert copy.tamper is not offer_late
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("delay_ms", [0, 3, 6, 10, 20])
+def test_a_write_succeeds_while_the_replacement_is_becoming_a_member(join: Join, delay_ms: int) -> None:
+    join.kill(join.third)
+    join.harness.run(15_000)
+    new = join.harness.add_node(3, [join.second.address])
+    new.snapshot_rows_min = 1
+    join.harness.cluster.start(new)
+    join.harness.run(delay_ms)
+    assert all(join.write() for _ in range(30))
