@@ -33,6 +33,7 @@ services:
       - *scripts
       - ${PUBLISH:+UNUSED_}KVGOSSIP_ADVERTISE_API=127.0.0.1:${N5_PORT:-7715}
   node:
+    scale: 0 # `up --wait` in some versions of Compose v2 ignores `deploy.replicas`, but v1 rejects a service with both
     environment:
       - *faults
       - *scripts

@@ -188,8 +188,7 @@ services:
   # (docker compose port --index 2 node 7700).
   node:
     <<: *node
-    # A profile would hide these nodes from `docker compose down`. Versions of Compose differ in which of the two fields they read.
-    scale: 0
+    # A profile would hide these nodes from `docker compose down`.
     deploy:
       replicas: 0
     environment:

@@ -61,7 +61,8 @@ def test_an_invalid_cluster_size_is_rejected(size: str) -> None:
 
 def test_no_profile_hides_the_extra_nodes_from_down() -> None:
     assert "profiles" not in mapping(SERVICES["node"])
-    assert at(SERVICES["node"], "scale") == at(SERVICES["node"], "deploy", "replicas") == 0
+    assert "scale" not in mapping(SERVICES["node"]), "Compose v1 rejects it beside deploy.replicas"
+    assert at(SERVICES["node"], "deploy", "replicas") == 0
 
 
 FAKE_DOCKER = """#!/bin/sh
