@@ -196,7 +196,9 @@ def draw_stream(rng: Random) -> list[tuple[bytes, bool]]:
         requests += [request] * (rng.choice([1, 3]) if request.startswith(b"GET") else 1)  # fills the cache
         if rng.random() < 0.3:  # nearly the head that has just been cached
             line = rng.choice(UNUSUAL_HEADERS if rng.random() < 2 * oddity else VARYING_HEADERS)
-            requests.append(request.replace(b"\r\n", b"\r\n%b\r\n" % line, 1))
+            line = rng.choice(FOREIGN_TOKENS) if rng.random() < 0.2 else line
+            # Twice, because only a head that was parsed before can hit the response cache.
+            requests += [request.replace(b"\r\n", b"\r\n%b\r\n" % line, 1)] * 2
     if rng.random() < oddity:
         last = rng.randrange(len(requests))
         requests[last] = _corrupt(rng, requests[last])
@@ -324,6 +326,7 @@ VARYING_HEADERS = [
     *(b"Kv-Session: new", b"kv-session: <Kv-Session>", b"Cookie: a=b", b"Cookie: a=b; kv-session=new"),
     *(b"Accept: application/json", b"Origin: http://app", b"Idempotency-Key: 1", b"Expect: 100-continue"),
 ]
+FOREIGN_TOKENS = [b"Kv-Context: AA", b"Kv-Session: AA"]
 UNREAD_NAMES = [
     b"X-Request-ID",
     b"traceparent",

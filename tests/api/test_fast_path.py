@@ -23,9 +23,12 @@ from kvgossip.api.keys import kv
 from kvgossip.api.keys.mv import BUFFERED_BYTES_MAX
 from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, make_key
+from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
+from kvgossip.model.tokens.causal_context import encode_context
 from kvgossip.node.write_path.committed_rows import RowError
 from kvgossip.runtime.node import Node
 from kvgossip.store.interface import Batch
@@ -106,6 +109,17 @@ def test_random_streams_catch_a_wrong_fast_path(monkeypatch: pytest.MonkeyPatch,
     monkeypatch.setattr(f"kvgossip.api.{name}", mutant)
     with pytest.raises(AssertionError, match="--rng-seed"):
         asyncio.run(compare(range(3_000)))
+
+
+def test_cached_response_never_carries_the_context_of_another_client() -> None:
+    with serving(memory_node()) as server:
+        key, elsewhere = make_key(Kind.MV, b"a"), VersionVector.up_to([Dot(ReplicaId(7), 1)])
+        own = server.put("/v1/mv/a", b"x").headers["kv-context"]
+        ahead = {"Kv-Context": encode_context(server.node.secret, key, elsewhere)}
+        for _ in range(5):
+            assert server.call("GET", "/v1/mv/a", headers=ahead).headers["kv-context"] != own
+            assert server.get("/v1/mv/a").headers["kv-context"] == own
+        assert server.node.read_cache.hit_count >= 2
 
 
 # -- bodies that arrive after their head
