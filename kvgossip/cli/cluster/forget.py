@@ -1,7 +1,7 @@
 """``kvgossip forget``: remove members that will not return from every node's member table."""
 
 import argparse
-import shlex
+from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 from kvgossip.cli.flags.arguments import Commands, add_url
@@ -43,7 +43,7 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from urllib.parse import quote
+    from urllib import parse
 
     from kvgossip.cli.remote.client import Client
 
@@ -51,7 +51,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if arguments.all_down:
         _forget_all_down(client)
     else:
-        _print_forgotten(client.request_json("POST", PATH + quote(arguments.node, safe="")))
+        _print_forgotten(client.request_json("POST", PATH + parse.quote(arguments.node, safe="")))
         _warn_about_same_name(client, arguments.node)
     return ExitCode.OK
 
@@ -78,7 +78,7 @@ def _forget_all_down(client: "Client") -> None:
     for name in sorted(stopped):
         print_note(
             f"skipped {name}, which is stopped and still counts toward `majority` and `all`; if it will never"
-            f" return, run `kvgossip forget {shlex.quote(name)}`"
+            f" return, run `kvgossip forget {quote(name)}`"
         )
     left = sorted({str(member["name"]) for member in members if member["state"] == "left"} - stopped)
     if left:
