@@ -26,6 +26,8 @@ T = TypeVar("T")
 NAMES = ("a", "b", "own")
 TUNING = Tuning(suspicion_mult=1_000, commit_timeout_ms=round(1_000 * DEADLINE_S))
 """A busy host must not make a node or its disk look dead."""
+ACK_RETRY_MS = 3_000
+"""Three nodes and all clients share one interpreter. On a busy host, faster retries could saturate it."""
 
 
 class Inbox:
@@ -142,7 +144,10 @@ def empty_cluster(directory: Path) -> Iterator[Cluster]:
     thread = threading.Thread(target=cluster.loop.run_forever, daemon=True)
     thread.start()
     try:
-        with patch.object(PeerNetwork, "_receive", receive):
+        with (
+            patch.object(PeerNetwork, "_receive", receive),
+            patch("kvgossip.node.replication.write_acks.RETRY_MS", ACK_RETRY_MS),
+        ):
             yield cluster
     finally:
         cluster.release()

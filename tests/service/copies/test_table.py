@@ -164,10 +164,17 @@ def test_the_goal_is_met_after_the_writer_has_restarted(cluster, writer):
 
 
 @pytest.mark.parametrize("select", [sample, long(every_cell)])
-def test_a_node_that_is_behind_meets_the_goal_and_serves_single_keys_before_its_backlog(cluster, select):
-    cells = start_behind(cluster, select)
+def test_a_node_that_is_behind_serves_single_keys_before_its_backlog(cluster, select):
+    cells = start_behind(cluster, lambda cell: select(cell) and needs_no_backlog(cell))
+    cells.send(MAJORITY)
+    assert is_behind(cluster)
+    cells.check(GOAL_MET, stored_on=2, reachable=3)
+
+
+@pytest.mark.long
+def test_a_node_that_is_behind_meets_the_goal_of_other_requests_after_its_backlog(cluster):
+    cells = start_behind(cluster, lambda cell: not needs_no_backlog(cell))
     with cells.sending(MAJORITY):
-        cells.wait_for_results(needs_no_backlog)
         cells.wait_until_blocked()
         assert is_behind(cluster)
         cluster.release()
