@@ -10,6 +10,7 @@ from bench.harness.interpreter import is_optimized, unoptimized_build_message
 COMMANDS = {
     "batch": "bench.serving.batch",
     "catch-up": "bench.replication.catch_up",
+    "cluster": "bench.comparison.cluster",
     "delays": "bench.serving.delays",
     "emulated-loss": "bench.wide_area.emulated_loss",
     "endpoints": "bench.serving.endpoints",
@@ -37,7 +38,6 @@ COMMANDS = {
 }
 REPLACEMENTS = {
     "client": "watch",
-    "cluster": "workloads",
     "crash": "failover",
     "docker": "partition",
     "forgetting": "soak",

@@ -9,12 +9,15 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Protocol
 
-from bench.comparison.workload import TTL_S, Get, Increment, Miss, Put, Request
+from bench.comparison.workload import TTL_S, Get, Increment, Listing, Miss, Put, PutMany, Renew, Request
 from bench.harness.proxy_headers import next_proxy_headers
 
 _CONTENT_LENGTH = b"\r\nContent-Length: "
 _TTL_QUERY = b"?ttl=%d" % TTL_S
+_MAJORITY_PARAMETERS = b"copies=majority&max-wait=15"
 _READS = (Get, Miss)
+_WRITE_STATUSES = (b"200", b"201", b"204")
+"""202 is a failure here: the write has fewer copies than were requested."""
 
 
 class ResponseError(RuntimeError):
@@ -43,6 +46,7 @@ class _HttpClient:
     _request: Request
     _output = b""
     _input = b""
+    _put_query, _put_ttl_query = b"", _TTL_QUERY
 
     def __init__(self, address: str, get_query: bytes = b"", headers: bytes | None = None) -> None:
         headers = b"Host: %b\r\n" % address.encode() if headers is None else headers
@@ -54,14 +58,19 @@ class _HttpClient:
         if isinstance(request, _READS):
             self._output = b"GET /v1/kv/%b%b%b\r\n" % (request.key, self._after_get_key, next_proxy_headers())
         elif isinstance(request, Put):
-            query = _TTL_QUERY if request.has_ttl else b""
+            query = self._put_ttl_query if request.has_ttl else self._put_query
             self._output = self._encode_put(b"/v1/kv/" + request.key + query, request.value)
-        elif isinstance(request, Increment):
-            target = b"/v1/kv/%b%b&add=1" % (request.key, _TTL_QUERY)
+        elif isinstance(request, (Increment, Renew)):
+            add = b"&add=1" if isinstance(request, Increment) else b""
+            target = b"/v1/kv/%b%b%b" % (request.key, _TTL_QUERY, add)
             headers = self._headers + next_proxy_headers()
             self._output = b"POST %b HTTP/1.1\r\n%bContent-Length: 0\r\n\r\n" % (target, headers)
-        else:
+        elif isinstance(request, Listing):
+            self._output = self._encode_get(b"/v1/kv?prefix=%b&values&limit=1000" % request.prefix)
+        elif isinstance(request, PutMany):
             self._output = self._encode_batch(request.puts)
+        else:
+            raise TypeError("only etcd has leases")
 
     def receive(self, data: bytes) -> Sequence[Request]:
         data, request = self._input + data, self._request
@@ -75,8 +84,10 @@ class _HttpClient:
             is_expected = status == b"200" and body.startswith(request.expected)
         elif isinstance(request, Miss):
             is_expected = status == b"404"
+        elif isinstance(request, Listing):
+            is_expected = status == b"200" and request.matches(body)
         else:
-            is_expected = status.startswith(b"20")
+            is_expected = status in _WRITE_STATUSES
             if is_expected and isinstance(request, Increment):
                 request.count = int(body)
         if not is_expected:
@@ -87,6 +98,9 @@ class _HttpClient:
         output, self._output = self._output, b""
         return output
 
+    def _encode_get(self, target: bytes) -> bytes:
+        return b"GET %b HTTP/1.1\r\n%b%b\r\n" % (target, self._headers, next_proxy_headers())
+
     def _encode_put(self, target: bytes, body: bytes) -> bytes:
         headers = self._headers + next_proxy_headers()
         return b"PUT %b HTTP/1.1\r\n%bContent-Length: %d\r\n\r\n%b" % (target, headers, len(body), body)
@@ -96,9 +110,33 @@ class _HttpClient:
 
 
 class KvgossipClient(_HttpClient):
-    def __init__(self, address: str, headers: bytes | None = None) -> None:
+    def __init__(
+        self, address: str, headers: bytes | None = None, *, waits_for_majority: bool = False
+    ) -> None:
         """``headers`` replaces ``Host``, and precedes the proxy's headers. Each line ends with CRLF."""
         super().__init__(address, headers=headers)
+        if waits_for_majority:
+            self._put_query = b"?" + _MAJORITY_PARAMETERS
+            self._put_ttl_query += b"&" + _MAJORITY_PARAMETERS
+
+
+class KvgossipWatcher(_HttpClient):
+    """Collects the changes under a prefix in ``events``, without decoding them."""
+
+    def __init__(self, address: str, prefix: bytes) -> None:
+        super().__init__(address)
+        self.events = b""
+        self._output = self._encode_get(b"/v1/kv?watch&only-new&prefix=" + prefix)
+
+    @property
+    def is_ready(self) -> bool:
+        return b'"present"' in self.events
+
+    def receive(self, data: bytes) -> Sequence[Request]:
+        self.events += data
+        if not b"200".startswith(self.events[9:12]):
+            raise RuntimeError(f"a watch got the response {self.events[:400]!r}")
+        return ()
 
 
 class ConsulClient(_HttpClient):
@@ -130,8 +168,8 @@ class RedisClient:
             self._output += encode_command(b"SET", request.key, request.value, b"EX", b"%d" % TTL_S)
         elif isinstance(request, Put):
             self._output += b"*3\r\n$3\r\nSET\r\n" + _encode_pair(request)
-        elif isinstance(request, Increment):
-            raise TypeError("increments need a RedisCounterClient")
+        elif not isinstance(request, PutMany):
+            raise TypeError(f"a RedisClient cannot send {type(request).__name__}")
         else:
             pairs = b"".join(map(_encode_pair, request.puts))
             self._output += b"*%d\r\n$4\r\nMSET\r\n%b" % (1 + 2 * len(request.puts), pairs)

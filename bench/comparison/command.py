@@ -1,4 +1,4 @@
-"""The flags and the output that ``python -m bench redis`` and ``python -m bench workloads`` share."""
+"""The flags and the output that ``python -m bench redis``, ``cluster`` and ``workloads`` share."""
 
 import argparse
 from collections.abc import Sequence
@@ -9,15 +9,33 @@ from bench.reporting.report import main as write_tables
 
 
 def parse_options(
-    name: str, arguments: list[str], *, runs: int, seconds: float, keys_min: int = 1
+    name: str,
+    arguments: list[str],
+    *,
+    runs: int,
+    seconds: float,
+    keys_min: int = 1,
+    loads: Sequence[str] = (),
+    connections: Sequence[int] = (),
 ) -> argparse.Namespace:
-    """Parse the flags of the benchmark ``name``. ``runs`` and ``seconds`` are its defaults."""
+    """Parse the flags of the benchmark ``name``. The keyword arguments give its defaults and limits."""
     parser = argparse.ArgumentParser(prog=f"python -m bench {name}")
     parser.add_argument("--keys", type=int, default=10_000, help="default 10,000")
     parser.add_argument("--runs", type=int, default=runs, help=f"turns (default {runs})")
     parser.add_argument(
         "--seconds", type=float, default=seconds, help=f"of each measurement (default {seconds:g})"
     )
+    if loads:
+        parser.add_argument("--loads", nargs="+", choices=loads, default=loads, help="default: all")
+    if connections:
+        parser.add_argument(
+            "--connections",
+            nargs="+",
+            type=int,
+            choices=connections,
+            default=connections,
+            help="default: all",
+        )
     parser.add_argument("--report", action="store_true", help="regenerate the tables of the docs")
     options = parser.parse_args(arguments)
     if options.keys < keys_min or options.runs < 1:

@@ -1,27 +1,33 @@
 """A minimal sans-I/O client for etcd's gRPC API. Unlike h2load, it can use another key in every request.
 
-It implements only as much of HTTP/2 as a short run of small unary calls needs. It does not decode response
+It implements only as much of HTTP/2 as a short run of small calls needs. It does not decode response
 headers: a call that fails has no response message, and ``count_successful_calls`` gives the number of calls
 that etcd ended with the gRPC status OK. It also ignores the server's flow-control window, so the requests in
 flight on one connection must stay well below the initial 64 KiB.
 
-etcd has neither TTLs per key nor counters, so it gets the cheapest substitutes. All keys with a TTL share one
-lease. An increment is a put that returns the key's previous version, which is the number of earlier puts.
+etcd has neither TTLs per key nor counters, so it gets the cheapest substitutes. Keys with a TTL share leases
+that were granted in advance, unless they name their own. Renewals share one keep-alive stream per connection,
+as in etcd's Go client. An increment is a put that returns the key's previous version, which is the number of
+earlier puts.
 
 Sources: RFC 9113 (HTTP/2), RFC 7541 (HPACK), and ``api/etcdserverpb/rpc.proto`` of etcd.
 """
 
 import json
 import re
+from collections import deque
 from collections.abc import Sequence
 from struct import Struct
 from urllib.request import urlopen
+from zlib import crc32
 
 from bench.comparison.clients import ResponseError
-from bench.comparison.workload import TTL_S, Get, Increment, Miss, Put, Request
+from bench.comparison.workload import TTL_S, Get, GrantLease, Increment, Listing, Miss, Put, Renew, Request
 
 STREAMS = 8
 """gRPC clients multiplex their calls, which lets the server read and write several at once."""
+SHARED_LEASES = range(1 << 20, (1 << 20) + 1_000)
+"""There are many, because a put in etcd 3.4 gets slower with every key that its lease has."""
 
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _FRAME_HEAD = Struct(">IBI")
@@ -34,16 +40,24 @@ _POST_HTTP = b"\x83\x86"
 _STATIC_ENTRIES = 61
 _SERIALIZABLE = b"\x38\x01"
 """Field 7 of ``RangeRequest``: read from the member's own state, without consulting the leader."""
-_LEASE_ID = 1
-_WITH_LEASE, _WITH_PREVIOUS = bytes([0x18, _LEASE_ID]), b"\x20\x01"
-"""Fields 3 and 4 of ``PutRequest``."""
+_WITH_PREVIOUS = b"\x20\x01"
+"""Field 4 of ``PutRequest``."""
+_WINDOW = b"\x7f\0\0\0"
+"""Our flow-control window for the connection and for each stream, which a short run does not use up."""
+_INITIAL_WINDOW_SIZE = b"\0\4"
+_LEASE_FIELD, _TTL_FIELD = 2, 3
+"""Of ``LeaseKeepAliveResponse``."""
+_CREATED_FIELD = 3
+"""Of ``WatchResponse``."""
 _KEY_VALUE_FIELD = 2
 """``RangeResponse.kvs`` and ``PutResponse.prev_kv``."""
 _VERSION_FIELD = 4
 _GRPC_PREFIX_BYTES = 5
 _LENGTH_DELIMITED = 2
 _SUCCESSES = re.compile(
-    r'^grpc_server_handled_total\{grpc_code="OK",[^}]*"etcdserverpb\.KV"[^}]*\} (\S+)$', re.MULTILINE
+    r'^grpc_server_(?:handled_total\{grpc_code="OK",[^}]*"etcdserverpb\.KV"'
+    r'|msg_sent_total\{grpc_method="LeaseKeepAlive")[^}]*\} (\S+)$',
+    re.MULTILINE,
 )
 
 
@@ -51,37 +65,47 @@ class EtcdClient:
     def __init__(self, address: str, streams: int = STREAMS) -> None:
         self.streams = streams
         self._authority = address.encode()
-        self._output = [_PREFACE, _frame(_SETTINGS, 0, 0, b""), _frame(_WINDOW_UPDATE, 0, 0, b"\x7f\0\0\0")]
+        self._output = [
+            _PREFACE,
+            _frame(_SETTINGS, 0, 0, _INITIAL_WINDOW_SIZE + _WINDOW),
+            _frame(_WINDOW_UPDATE, 0, 0, _WINDOW),
+        ]
         self._input = b""
         self._stream = -1
         self._requests: dict[int, Request] = {}
         self._messages: dict[int, bytes] = {}
         self._indexed: list[tuple[bytes, bytes]] = []
         """HPACK's dynamic table, newest entry first."""
+        self._open_stream: int | None = None
+        """The stream of keep-alives or of a watch, which must never end."""
+        self._renewals: deque[Renew] = deque()
+        self._renewal_input = b""
 
     def send(self, request: Request) -> None:
-        self._stream += 2
-        self._requests[self._stream] = request
         path, body = encode_call(request)
-        headers = (
-            (b":path", path),
-            (b":authority", self._authority),
-            (b"content-type", b"application/grpc"),
-            (b"te", b"trailers"),
-        )
-        block = _POST_HTTP + b"".join(map(self._encode_header, headers))
-        self._output.append(_frame(_HEADERS, _END_HEADERS, self._stream, block))
-        self._output.append(_frame(_DATA, _END_STREAM, self._stream, body))
+        if isinstance(request, Renew):
+            self._renewals.append(request)
+            self._send_streamed(path, body)
+        else:
+            stream = self._start_call(path)
+            self._requests[stream] = request
+            self._output.append(_frame(_DATA, _END_STREAM, stream, body))
 
     def receive(self, data: bytes) -> Sequence[Request]:
-        data, offset, completed = self._input + data, 0, []
+        data, offset = self._input + data, 0
+        completed: list[Request] = []
         while offset + _FRAME_HEAD.size <= len(data):
             length_and_type, flags, stream = _FRAME_HEAD.unpack_from(data, offset)
             end = offset + _FRAME_HEAD.size + (length_and_type >> 8)
             if end > len(data):
                 break
             kind, payload, offset = length_and_type & 0xFF, data[offset + _FRAME_HEAD.size : end], end
-            if kind == _DATA:
+            if stream == self._open_stream:
+                if kind == _RST_STREAM or flags & _END_STREAM:
+                    raise ConnectionResetError(f"etcd ended stream {stream}: {payload!r}")
+                if kind == _DATA:
+                    completed += self._receive_streamed(payload)
+            elif kind == _DATA:
                 self._messages[stream] = self._messages.get(stream, b"") + payload
             elif kind == _HEADERS and flags & _END_STREAM:
                 completed.append(self._complete(stream, payload))
@@ -96,11 +120,44 @@ class EtcdClient:
         output, self._output = self._output, []
         return b"".join(output)
 
+    def _start_call(self, path: bytes) -> int:
+        """Send the headers of a call, and return its stream."""
+        self._stream += 2
+        headers = (
+            (b":path", path),
+            (b":authority", self._authority),
+            (b"content-type", b"application/grpc"),
+            (b"te", b"trailers"),
+        )
+        block = _POST_HTTP + b"".join(map(self._encode_header, headers))
+        self._output.append(_frame(_HEADERS, _END_HEADERS, self._stream, block))
+        return self._stream
+
+    def _send_streamed(self, path: bytes, body: bytes) -> None:
+        if self._open_stream is None:
+            self._open_stream = self._start_call(path)
+        self._output.append(_frame(_DATA, 0, self._open_stream, body))
+
+    def _receive_streamed(self, payload: bytes) -> Sequence[Request]:
+        """Complete renewals in order. etcd reports an unknown lease only by a TTL of zero."""
+        self._renewal_input += payload
+        completed = []
+        while (message := _first_message(self._renewal_input)) is not None:
+            self._renewal_input = self._renewal_input[_GRPC_PREFIX_BYTES + len(message) :]
+            renewal = self._renewals.popleft()
+            integers, _ = _decode_fields(message)
+            if integers.get(_LEASE_FIELD) != renewal.lease or integers.get(_TTL_FIELD) != TTL_S:
+                raise ResponseError(renewal, message)
+            completed.append(renewal)
+        return completed
+
     def _complete(self, stream: int, trailers: bytes) -> Request:
         request, message = self._requests.pop(stream), self._messages.pop(stream, b"")
         if not message or (isinstance(request, Get) and request.expected not in message):
             raise ResponseError(request, message or trailers)
         if isinstance(request, Miss) and _version_in(message):
+            raise ResponseError(request, message)
+        if isinstance(request, Listing) and not request.matches(message):
             raise ResponseError(request, message)
         if isinstance(request, Increment):
             request.count = _version_in(message) + 1
@@ -114,21 +171,45 @@ class EtcdClient:
         return b"\x40%c%b%c%b" % (len(name), name, len(value), value)
 
 
+class EtcdWatcher(EtcdClient):
+    """Collects the changes under a prefix in ``events``, without decoding them."""
+
+    def __init__(self, address: str, prefix: bytes) -> None:
+        super().__init__(address)
+        self.events = b""
+        self._send_streamed(b"/etcdserverpb.Watch/Watch", _with_length(_field(1, _encode_range(prefix))))
+
+    @property
+    def is_ready(self) -> bool:
+        integers, _ = _decode_fields(_first_message(self.events) or b"")
+        return _CREATED_FIELD in integers
+
+    def _receive_streamed(self, payload: bytes) -> Sequence[Request]:
+        self.events += payload
+        return ()
+
+
 def encode_call(request: Request) -> tuple[bytes, bytes]:
     """Return the path and the body of the gRPC call."""
     if isinstance(request, (Get, Miss)):
-        method, message = b"Range", _field(1, request.key) + _SERIALIZABLE
+        method, message = b"KV/Range", _field(1, request.key) + _SERIALIZABLE
     elif isinstance(request, Put):
-        method, message = b"Put", _encode_put(request)
+        method, message = b"KV/Put", _encode_put(request)
     elif isinstance(request, Increment):
-        method, message = b"Put", _field(1, request.key) + _WITH_LEASE + _WITH_PREVIOUS
+        method, message = b"KV/Put", _encode_put(Put(request.key, b"", has_ttl=True)) + _WITH_PREVIOUS
+    elif isinstance(request, Listing):
+        method, message = b"KV/Range", _encode_range(request.prefix) + _SERIALIZABLE
+    elif isinstance(request, Renew):
+        method, message = b"Lease/LeaseKeepAlive", _integer_field(1, request.lease)
+    elif isinstance(request, GrantLease):
+        method, message = b"Lease/LeaseGrant", _integer_field(1, TTL_S) + _integer_field(2, request.lease)
     else:  # TxnRequest.success, a list of RequestOp.request_put
-        method, message = b"Txn", b"".join(_field(2, _field(2, _encode_put(put))) for put in request.puts)
-    return b"/etcdserverpb.KV/" + method, b"\0" + len(message).to_bytes(4) + message
+        method, message = b"KV/Txn", b"".join(_field(2, _field(2, _encode_put(put))) for put in request.puts)
+    return b"/etcdserverpb." + method, _with_length(message)
 
 
 def count_successful_calls(addresses: Sequence[str]) -> int:
-    """How many key-value calls these members have ended with the gRPC status OK, by their own metrics."""
+    """Sum the members' metrics of key-value calls with the gRPC status OK, and of keep-alive responses."""
     count = 0
     for address in addresses:
         with urlopen(f"http://{address}/metrics", timeout=10.0) as response:
@@ -136,10 +217,20 @@ def count_successful_calls(addresses: Sequence[str]) -> int:
     return count
 
 
-def grant_lease(address: str) -> None:
-    """Create the lease that writes with a TTL need."""
-    body = json.dumps({"ID": _LEASE_ID, "TTL": TTL_S}).encode()
-    urlopen(f"http://{address}/v3/lease/grant", body, timeout=10.0).close()
+def read_revision(address: str) -> str:
+    """Return the latest revision that this member has applied."""
+    with urlopen(f"http://{address}/v3/maintenance/status", b"{}", timeout=10.0) as response:
+        return str(json.load(response)["header"]["revision"])
+
+
+def _with_length(message: bytes) -> bytes:
+    return b"\0" + len(message).to_bytes(4) + message
+
+
+def _first_message(data: bytes) -> bytes | None:
+    """Return the first message of a gRPC stream, or None if it is incomplete."""
+    end = _GRPC_PREFIX_BYTES + int.from_bytes(data[1:_GRPC_PREFIX_BYTES])
+    return data[_GRPC_PREFIX_BYTES:end] if len(data) >= end else None
 
 
 def _version_in(response: bytes) -> int:
@@ -173,7 +264,22 @@ def _decode_varint(data: bytes, offset: int) -> tuple[int, int]:
 
 
 def _encode_put(put: Put) -> bytes:
-    return _field(1, put.key) + _field(2, put.value) + (_WITH_LEASE if put.has_ttl else b"")
+    message = _field(1, put.key) + _field(2, put.value)
+    if put.has_ttl:
+        message += _integer_field(3, put.lease or SHARED_LEASES[crc32(put.key) % len(SHARED_LEASES)])
+    return message
+
+
+def _encode_range(prefix: bytes) -> bytes:
+    return _field(1, prefix) + _field(2, prefix[:-1] + bytes([prefix[-1] + 1]))
+
+
+def _integer_field(number: int, integer: int) -> bytes:
+    encoded = [number << 3]
+    while integer >= 0x80:
+        encoded.append(0x80 | integer & 0x7F)
+        integer >>= 7
+    return bytes([*encoded, integer])
 
 
 def _field(number: int, data: bytes) -> bytes:

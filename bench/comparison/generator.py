@@ -21,6 +21,7 @@ from bench.comparison.workload import Miss, Put, Request
 IN_FLIGHT = 64
 RESPONSE_TIMEOUT_S = 20.0
 LAST_REQUESTS = 200
+RECEIVE_BYTES = 65_536
 
 Connect = Callable[[str], Client]
 """Returns the client for a new connection to an address."""
@@ -45,26 +46,34 @@ def generate(
     seconds: float = inf,
     in_flight: int = IN_FLIGHT,
     streams_max: int = IN_FLIGHT,
+    watchers: Sequence[tuple[socket.socket, Client]] = (),
 ) -> LoadResult:
     """Send requests until they run out or ``seconds`` have passed, and wait for the remaining responses.
 
-    Connections go to the addresses in turn. Raises ``ResponseError`` or ``OSError`` if any request fails.
+    Connections go to the addresses in turn. ``watchers`` are further connections, which only receive.
+    Raises ``ResponseError`` or ``OSError`` if any request fails.
     """
     with ExitStack() as cleanup:
         poller = cleanup.enter_context(select.epoll())
-        connections: dict[int, tuple[socket.socket, Client]] = {}
+        connections = {connection.fileno(): (connection, client) for connection, client in watchers}
         slots: list[Client] = []
         for address in cycle(addresses):
-            host, port = address.split(":")
-            connection = cleanup.enter_context(socket.create_connection((host, int(port))))
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            poller.register(connection, select.EPOLLIN)
+            connection = cleanup.enter_context(open_connection(address))
             client = connect(address)
             connections[connection.fileno()] = connection, client
             slots += [client] * min(client.streams, streams_max)
             if len(slots) >= in_flight:
                 break
+        for descriptor in connections:
+            poller.register(descriptor, select.EPOLLIN)
         return _run(poller, connections, slots, requests, seconds)
+
+
+def open_connection(address: str) -> socket.socket:
+    host, port = address.split(":")
+    connection = socket.create_connection((host, int(port)))
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return connection
 
 
 def _run(
@@ -83,14 +92,15 @@ def _run(
         client.send(first)
         waiting += 1
     for connection, client in connections.values():
-        connection.sendall(client.take_output())
+        if output := client.take_output():
+            connection.sendall(output)
     while waiting:
         events = poller.poll(RESPONSE_TIMEOUT_S, len(connections))
-        if not events:
+        if not events or monotonic() > until_s + RESPONSE_TIMEOUT_S:  # a watch's heartbeats are events too
             raise TimeoutError(f"no response within {RESPONSE_TIMEOUT_S:.0f} s")
         for descriptor, _ in events:
             connection, client = connections[descriptor]
-            data = connection.recv(16_384)
+            data = connection.recv(RECEIVE_BYTES)
             if not data:
                 raise ConnectionResetError("the server closed a connection")
             for completed in client.receive(data):

@@ -3,6 +3,7 @@
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -11,7 +12,9 @@ from bench.comparison.clients import ResponseError
 from bench.comparison.etcd_client import count_successful_calls
 from bench.comparison.generator import LoadResult, generate
 from bench.comparison.h2load import run_h2load
+from bench.comparison.listing_loads import DiscoveryLoad
 from bench.comparison.servers import ETCD, H2LOAD, Deployment, is_installed
+from bench.comparison.watchers import Watchers, watching
 from bench.comparison.workload import Get, Load, Put, initial_writes
 from bench.harness.environment import Figures
 from kvgossip.cli.bench.load import percentile
@@ -20,6 +23,7 @@ FILL_S_MAX = 30.0
 FILL_TRIAL_S = 2.0
 WARM_UP_READS_MAX = 60_000
 READ_BACK_KEYS = 16
+WATCHERS_PER_SERVICE = 10
 IDLE_SHARE_MAX = 0.25
 IDLE_TIMEOUT_S = 30.0
 
@@ -53,8 +57,9 @@ def fill_or_exit(server: Deployment, keys: int) -> None:
 
 def warm_caches(deployment: Deployment, keys: int) -> None:
     """Fill the read cache, which admits a key on its second miss, or else RocksDB's block cache."""
-    reads = islice(Load("warm-up", keys, 1.0).requests(), min(6 * keys, WARM_UP_READS_MAX))
-    generate(deployment.addresses, deployment.connect, reads)
+    for address in deployment.addresses:
+        reads = islice(Load("warm-up", keys, 1.0).requests(), min(6 * keys, WARM_UP_READS_MAX))
+        generate([address], deployment.connect, reads)
 
 
 def measurements(deployments: Sequence[Deployment], load: Load, *, h2load: bool) -> dict[str, Measurement]:
@@ -104,36 +109,26 @@ def in_turns(
 def measure(deployment: Deployment, load: Load, seconds: float, *, h2load: bool = False) -> Figures:
     """Run ``load`` once. Raises ``RuntimeError`` if a request fails or one of the last writes is lost.
 
+    The measurement lasts until all nodes and watchers have every write. ``catch_up_s`` is that last wait.
+
     The CPU time is per request. It includes all threads, and the work that is left after the last
     response, such as compaction. ``steal_share`` is the share of the time that the hypervisor withheld the
     cores. If it is more than a few percent, the rate says more about the host than about the server.
     """
-    is_etcd, addresses = deployment.name == ETCD, deployment.addresses
-    successes_before = count_successful_calls(addresses) if is_etcd else 0
-    cpu_before_s, ticks_before = deployment.cpu_s(), _cpu_ticks()
-    if h2load:
-        outcome = run_h2load(addresses, load, seconds)
-    else:
-        outcome = generate(
-            addresses, deployment.connect, load.requests(), seconds=seconds, in_flight=deployment.in_flight
-        )
-    ticks = [after - before for before, after in zip(ticks_before, _cpu_ticks(), strict=True)]
-    load.check_responses()
-    check_stored(deployment, outcome.last_writes[-READ_BACK_KEYS:])
+    if not isinstance(load, DiscoveryLoad):
+        return _measure(deployment, load, seconds, Watchers({}), h2load=h2load)
+    prefixes = [listing.prefix for listing in load.listings()]
+    with watching(deployment, prefixes * WATCHERS_PER_SERVICE) as watchers:
+        figures = _measure(deployment, load, seconds, watchers, h2load=False)
     wait_until_idle(deployment, window_s=0.02)
-    cpu_s = deployment.cpu_s() - cpu_before_s
-    if is_etcd and (successes := count_successful_calls(addresses) - successes_before) < outcome.count:
-        raise RuntimeError(f"etcd ended only {successes} of {outcome.count} calls with the status OK")
-    figures = _client_figures(outcome) | {"cpu_us": 1e6 * cpu_s / outcome.count}
-    figures["steal_share"] = ticks[-1] / max(sum(ticks), 1)
     return figures
 
 
 def check_stored(deployment: Deployment, writes: Sequence[Put]) -> None:
-    """Read ``writes`` back. Raises ``RuntimeError`` if one is missing."""
-    reads = (Get(put.key, put.value) for put in writes)
+    """Read ``writes`` back from every node. Raises ``RuntimeError`` if one is missing."""
     try:
-        generate(deployment.addresses, deployment.connect, reads, in_flight=1)
+        for address in deployment.addresses:
+            generate([address], deployment.connect, (Get(put.key, put.value) for put in writes), in_flight=1)
     except ResponseError as error:
         raise RuntimeError(f"{deployment.name} has lost a write") from error
 
@@ -147,6 +142,42 @@ def wait_until_idle(deployment: Deployment, *, window_s: float) -> None:
         if deployment.cpu_s() - before_s < IDLE_SHARE_MAX * window_s:
             return
     print(f"{deployment.name} is still busy after {IDLE_TIMEOUT_S:.0f} s without requests", file=sys.stderr)
+
+
+def _measure(
+    deployment: Deployment, load: Load, seconds: float, watchers: Watchers, *, h2load: bool
+) -> Figures:
+    is_etcd, addresses = deployment.name == ETCD, deployment.addresses
+    successes_before = count_successful_calls(addresses) if is_etcd else 0
+    cpu_before_s, ticks_before = deployment.cpu_s(), _cpu_ticks()
+    if h2load:
+        outcome = run_h2load(addresses, load, seconds)
+    else:
+        outcome = generate(
+            addresses,
+            deployment.connect,
+            load.requests(),
+            seconds=seconds,
+            in_flight=deployment.in_flight,
+            watchers=watchers.connections,
+        )
+    responded_s = time.monotonic()
+    if isinstance(load, DiscoveryLoad):
+        watchers.wait_for(load.changes)
+    if load.reads < 1 and deployment.wait_until_replicated is not None:
+        deployment.wait_until_replicated()
+    catch_up_s = time.monotonic() - responded_s
+    outcome = replace(outcome, seconds=outcome.seconds + catch_up_s)
+    ticks = [after - before for before, after in zip(ticks_before, _cpu_ticks(), strict=True)]
+    load.check_responses()
+    check_stored(deployment, outcome.last_writes[-READ_BACK_KEYS:])
+    wait_until_idle(deployment, window_s=0.02)
+    cpu_s = deployment.cpu_s() - cpu_before_s
+    if is_etcd and (successes := count_successful_calls(addresses) - successes_before) < outcome.count:
+        raise RuntimeError(f"etcd ended only {successes} of {outcome.count} calls with the status OK")
+    figures = _client_figures(outcome) | {"cpu_us": 1e6 * cpu_s / outcome.count, "catch_up_s": catch_up_s}
+    figures["steal_share"] = ticks[-1] / max(sum(ticks), 1)
+    return figures
 
 
 def _cpu_ticks() -> list[int]:

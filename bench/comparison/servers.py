@@ -1,4 +1,4 @@
-"""Starts the servers that ``python -m bench peers``, ``redis`` and ``workloads`` compare.
+"""Starts the servers that ``python -m bench peers``, ``redis``, ``cluster`` and ``workloads`` compare.
 
 All listen on loopback only, and sync every write. Nothing is installed: a server that is missing is left out,
 with a note that says where to get it.
@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -34,13 +34,13 @@ _PROGRAMS = {
 }
 """The program that each needs, and the package that has it."""
 
-_Command = Callable[[str, Path], list[str]]
-"""Returns a server's command line, given its client address and its data directory."""
+_Command = Callable[[str, Path, Mapping[str, str]], list[str]]
+"""Returns a command line, given the client address, the data directory, and each member's peer address."""
 
 
 @dataclass(frozen=True, slots=True)
 class Deployment:
-    """One running server."""
+    """One running server or cluster."""
 
     name: str
     addresses: Sequence[str]
@@ -52,6 +52,8 @@ class Deployment:
     """Stops the server and starts it on the same data. kvgossip's nodes belong to a ``LocalCluster``."""
     in_flight: int = IN_FLIGHT
     """How many requests a measurement keeps in flight, over all connections."""
+    wait_until_replicated: Callable[[], None] | None = None
+    """Returns once all nodes of a cluster have the same data."""
 
     def cpu_s(self) -> float:
         """The CPU time of all threads so far."""
@@ -99,32 +101,39 @@ def start_kvgossip(
 
 
 @contextmanager
-def running(name: str, *, is_pinned: bool) -> Iterator[Deployment]:
-    """Run Redis, etcd or Consul until the block ends."""
+def running(name: str, *, is_pinned: bool, members: int = 1) -> Iterator[Deployment]:
+    """Run Redis, etcd or Consul until the block ends. Only etcd can have several ``members``."""
+    assert members == 1 or name == ETCD
     build_command, connect, batch_keys = _SERVERS[name]
-    (address,) = free_addresses(1)
+    addresses = free_addresses(members)
+    peers = dict(zip(addresses, free_addresses(members), strict=True))
     with ExitStack() as cleanup:
         root = Path(cleanup.enter_context(TemporaryDirectory(prefix=f"kvgossip-{name}-")))
-        (root / "data").mkdir(mode=0o700)
         log = cleanup.enter_context((root / "log").open("ab"))
-        command = [*_affinity(is_pinned), *build_command(address, root / "data")]
+        commands = []
+        for address in addresses:
+            directory = root / _port(address)
+            directory.mkdir(mode=0o700)
+            commands.append([*_affinity(is_pinned), *build_command(address, directory, peers)])
         process_cleanup = cleanup.enter_context(ExitStack())
         pids: list[int] = []
 
         def restart() -> None:
             process_cleanup.close()
-            process = subprocess.Popen(command, stdout=log, stderr=log)
-            process_cleanup.callback(process.wait)
-            process_cleanup.callback(process.kill)
-            pids[:] = [process.pid]
+            pids.clear()
+            for command in commands:
+                process = subprocess.Popen(command, stdout=log, stderr=log)
+                process_cleanup.callback(process.wait)
+                process_cleanup.callback(process.kill)
+                pids.append(process.pid)
             _wait_until_serving(deployment, root / "log")
 
-        deployment = Deployment(name, [address], pids, connect, batch_keys, restart)
+        deployment = Deployment(name, addresses, pids, connect, batch_keys, restart)
         restart()
         yield deployment
 
 
-def _redis_command(address: str, directory: Path) -> list[str]:
+def _redis_command(address: str, directory: Path, peers: Mapping[str, str]) -> list[str]:
     """The log is never rewritten, because that forks a process."""
     return [
         *("redis-server", "--bind", "127.0.0.1", "--port", _port(address), "--dir", str(directory)),
@@ -133,19 +142,19 @@ def _redis_command(address: str, directory: Path) -> list[str]:
     ]
 
 
-def _etcd_command(address: str, directory: Path) -> list[str]:
-    (peer,) = free_addresses(1)
+def _etcd_command(address: str, directory: Path, peers: Mapping[str, str]) -> list[str]:
+    peer = peers[address]
     return [
-        *("etcd", "--name", "e0", "--data-dir", str(directory), "--log-level", "error"),
+        *("etcd", "--name", f"e{_port(peer)}", "--data-dir", str(directory), "--log-level", "error"),
         *("--listen-client-urls", f"http://{address}", "--advertise-client-urls", f"http://{address}"),
         *("--listen-peer-urls", f"http://{peer}", "--initial-advertise-peer-urls", f"http://{peer}"),
-        *("--initial-cluster", f"e0=http://{peer}"),
+        *("--initial-cluster", ",".join(f"e{_port(each)}=http://{each}" for each in peers.values())),
     ]
 
 
-def _consul_command(address: str, directory: Path) -> list[str]:
+def _consul_command(address: str, directory: Path, peers: Mapping[str, str]) -> list[str]:
     """A server that never checks for updates, and opens no DNS or WAN port."""
-    gossip, rpc = free_addresses(2)
+    (gossip,), rpc = free_addresses(1), peers[address]
     return [
         *("env", "CHECKPOINT_DISABLE=1", "consul", "agent", "-server", "-bootstrap-expect=1"),
         *("-node=c0", f"-data-dir={directory}", "-log-level=err"),
@@ -167,12 +176,13 @@ def _affinity(is_pinned: bool) -> list[str]:
 
 
 def _wait_until_serving(deployment: Deployment, log: Path) -> None:
-    """Wait until the server accepts a write and returns it."""
+    """Wait until every member accepts a write and returns it."""
     deadline_s = time.monotonic() + START_TIMEOUT_S
     while True:
         try:
-            for request in (Put(b"ready", b"yes"), Get(b"ready", b"yes")):
-                generate(deployment.addresses, deployment.connect, iter([request]), in_flight=1)
+            for address in deployment.addresses:
+                for request in (Put(b"ready", b"yes"), Get(b"ready", b"yes")):
+                    generate([address], deployment.connect, iter([request]), in_flight=1)
             return
         except (OSError, ResponseError) as error:
             if time.monotonic() > deadline_s:

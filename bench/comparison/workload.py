@@ -4,8 +4,9 @@ A value starts with bytes that depend only on its key, so that the response to e
 ends with a tag that is new for each measurement, so that a write can be told from earlier ones.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from operator import contains
 from random import Random, random
 
 from bench.harness.prefilled_store import VALUE_BYTES
@@ -33,6 +34,8 @@ class Put:
     key: bytes
     value: bytes
     has_ttl: bool = False
+    lease: int = 0
+    """The lease that provides the TTL in etcd, or 0 for a shared one."""
     sent_s: float = 0.0
 
 
@@ -61,7 +64,46 @@ class PutMany:
     sent_s: float = 0.0
 
 
-Request = Get | Put | PutMany | Miss | Increment
+@dataclass(slots=True)
+class Listing:
+    """Reads all keys under a prefix, with their values."""
+
+    prefix: bytes
+    names: Sequence[bytes]
+    """The expected keys in order, without the prefix."""
+    values: Sequence[bytes]
+    """The beginnings of their values."""
+    sent_s: float = 0.0
+
+    def matches(self, body: bytes) -> bool:
+        """Whether ``body`` has exactly the expected keys, each followed by its value.
+
+        It is not decoded, because decoding protobuf in Python would slow down only the clients of etcd.
+        """
+        items = body.split(self.prefix)[1:]
+        return (
+            len(items) == len(self.names)
+            and all(map(bytes.startswith, items, self.names))
+            and all(map(contains, items, self.values))
+        )
+
+
+@dataclass(slots=True)
+class Renew:
+    """Resets the TTL of a key, or in etcd that of its lease."""
+
+    key: bytes
+    lease: int
+    sent_s: float = 0.0
+
+
+@dataclass(slots=True)
+class GrantLease:
+    lease: int
+    sent_s: float = 0.0
+
+
+Request = Get | Put | PutMany | Miss | Increment | Listing | Renew | GrantLease
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,3 +18,8 @@ _request_numbers = count()
 def next_proxy_headers() -> bytes:
     """Return the header lines for one request. Each ends with CRLF."""
     return _LINES % next(_request_numbers)
+
+
+def next_proxy_header_fields() -> dict[str, str]:
+    """Return the headers for one request by name."""
+    return dict(line.split(": ") for line in next_proxy_headers().decode().splitlines())

@@ -44,10 +44,21 @@ WORKLOADS = {
     "hash_sessions": "sessions in hashes",
     "cache": "cache",
     "rate_limit": "rate limiting",
+    "discovery": "service discovery",
     "ycsb_a": "YCSB A",
     "ycsb_b": "YCSB B",
 }
 """The titles of the loads of ``python -m bench workloads``."""
+CLUSTER_LOADS = {
+    "get": "reads",
+    "mixed": "95% reads, 5% writes",
+    "put": "writes",
+    "majority": "majority writes",
+    "majority_sequential": "majority writes, one client per node",
+    "list": "listings of 100 unchanged keys",
+    "list_changed": "listings and writes, alternating",
+}
+"""The titles of the loads of ``python -m bench cluster``."""
 GENERATOR_SHARE_MAX = 0.75
 """If the load generator is busier than this, it may be what limits the rate."""
 
@@ -64,6 +75,21 @@ def render_comparison(table: Table, result: Result) -> str:
         cpu_times = " / ".join(_cpu_us(result, row, server) for server in ("kvgossip", *servers))
         lines.append(_line([row.title, _rate(result, row), *ratios, cpu_times]))
     return "\n".join([*lines, "", f"`{result['command']}`", ""])
+
+
+def cluster_loads(result: Result) -> dict[str, str]:
+    """Return the titles of the loads that were measured."""
+    return {load: title for load, title in CLUSTER_LOADS.items() if f"{load}_to_etcd" in result["median"]}
+
+
+def render_cluster(result: Result) -> str:
+    rows = [Row(title, load) for load, title in cluster_loads(result).items()]
+    return render_comparison(Table("HTTP", rows), result)
+
+
+def format_rate(per_s: float) -> str:
+    """Round to hundreds, or to tens below 1,000."""
+    return f"{round(per_s, -2 if per_s >= 1_000 else -1):,.0f}"
 
 
 def render_workloads(result: Result) -> str:
@@ -107,7 +133,7 @@ def _server_title(result: Result, server: str) -> str:
 def _rate(result: Result, row: Row) -> str:
     per_s = result["median"].get(f"{row.load}_per_s_kvgossip{row.variant}")
     bound = "≥ " if is_limited(result, row.load, f"kvgossip{row.variant}") else ""
-    return "–" if per_s is None else f"{bound}{round(per_s, -2):,.0f}"
+    return "–" if per_s is None else bound + format_rate(per_s)
 
 
 def _cpu_us(result: Result, row: Row, server: str) -> str:

@@ -4,7 +4,7 @@ They are medians. The method, the hardware and the variation are in docs/referen
 """
 
 from bench.harness.environment import Result
-from bench.reporting.comparisons import is_limited
+from bench.reporting.comparisons import cluster_loads, format_rate, is_limited
 from bench.reporting.heal import describe_writers, format_time
 from bench.reporting.visibility import CASES, format_ms, render_table
 
@@ -66,6 +66,16 @@ def render_throughput(peers: Result, workloads: Result) -> str:
     return render_table(rows)
 
 
+def render_cluster_summary(cluster: Result) -> str:
+    """Render the median rates of both clusters, and their CPU time per request."""
+    servers, version = ("kvgossip", "etcd"), cluster["parameters"]["versions"]["etcd"]
+    rows = [["requests/s (CPU time per request)", "kvgossip", f"etcd {version}"]]
+    for load, title in cluster_loads(cluster).items():
+        cpu_us = {server: cluster["median"][f"{load}_cpu_us_{server}"] for server in servers}
+        rows.append([title, *(f"{_rate(cluster, load, each)} ({cpu_us[each]:,.0f} µs)" for each in servers)])
+    return render_table(rows)
+
+
 def _rate(result: Result, load: str, server: str) -> str:
     bound = "≥ " if is_limited(result, load, server) else ""
-    return f"{bound}{round(result['median'][f'{load}_per_s_{server}'], -2):,.0f}"
+    return bound + format_rate(result["median"][f"{load}_per_s_{server}"])

@@ -2,8 +2,8 @@
 
 Everything between ``<!-- bench NAME -->`` and ``<!-- end -->`` is generated. NAME is a table that compares
 servers (``bench/reporting/comparisons.py``), ``workloads``, ``catch-up``, ``heal``, ``mirror``, ``soak``,
-``visibility``, ``visibility-sites``, ``host``, or one of the README's: ``heal-summary``, ``sites``,
-``latency`` and ``summary``.
+``cluster``, ``visibility``, ``visibility-sites``, ``host``, or one of the README's: ``heal-summary``,
+``cluster-summary``, ``sites``, ``latency`` and ``summary``.
 
 ``--check`` writes nothing, and exits with status 1 if a page is out of date. ``--full DIR`` instead writes a
 report with every figure of every saved result, and the plots of the partition benchmarks.
@@ -17,8 +17,14 @@ import sys
 from pathlib import Path
 
 from bench.harness.environment import RESULTS, Result, describe_machine
-from bench.reporting.comparisons import COMPARISONS, render_comparison, render_workloads
-from bench.reporting.headlines import render_heal_summary, render_latency, render_sites, render_throughput
+from bench.reporting.comparisons import COMPARISONS, render_cluster, render_comparison, render_workloads
+from bench.reporting.headlines import (
+    render_cluster_summary,
+    render_heal_summary,
+    render_latency,
+    render_sites,
+    render_throughput,
+)
 from bench.reporting.heal import draw_heal, render_heal
 from bench.reporting.soak_table import render_soak
 from bench.reporting.visibility import render_visibility
@@ -157,16 +163,20 @@ def _render_block(name: str, results: dict[str, Result]) -> str:
             return render_throughput(results["peers"], results["workloads"])
         case "heal-summary":
             return render_heal_summary(results["heal"], results["catch-up"])
+        case "cluster-summary":
+            return render_cluster_summary(results["cluster"])
         case "sites":
             return render_sites(results["visibility-sites"])
         case "latency":
             return render_latency(results["visibility"], results["visibility-simulated"])
         case "visibility" | "visibility-sites":
             return render_visibility(results[name])
-        case "workloads" | "soak" | "mirror" | "catch-up" | "heal" if name not in results:
+        case "cluster" | "workloads" | "soak" | "mirror" | "catch-up" | "heal" if name not in results:
             return f"Not measured yet: run `python -m bench {name}`.\n"
         case "workloads":
             return render_workloads(results[name])
+        case "cluster":
+            return render_cluster(results[name])
         case "mirror":
             return _mirror_table(results[name])
         case "catch-up":
@@ -183,6 +193,7 @@ def _hosts(results: dict[str, Result]) -> str:
     """Name the version, date and machine of each result on the benchmark page."""
     shown = {
         *COMPARISONS,
+        "cluster",
         "workloads",
         "soak",
         "mirror",

@@ -14,6 +14,7 @@ from random import Random
 from bench.comparison.servers import GENERATOR_CORE, SERVER_CORE
 from bench.harness.environment import Figures, write_result
 from bench.harness.prefilled_store import KEY_BYTES, VALUE_BYTES, fill_directory, name_of
+from bench.harness.proxy_headers import next_proxy_headers
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 CONNECTIONS = 4
@@ -68,10 +69,9 @@ def measure(node: NodeProcess, keys: int, seconds: float, seed: int) -> Figures:
 
 
 def build_requests(line: Callable[[], str]) -> list[bytes]:
-    """Requests of ``LINES`` lines each."""
+    """Requests of ``LINES`` lines each, from their last header on."""
     bodies = ["".join([line() for _ in range(LINES)]).encode() for _ in range(BODIES)]
-    head = "POST /v1/batch HTTP/1.1\r\nHost: n\r\nContent-Length: {}\r\n\r\n"
-    return [head.format(len(body)).encode() + body for body in bodies]
+    return [b"Content-Length: %d\r\n\r\n%b" % (len(body), body) for body in bodies]
 
 
 async def lines_per_s(
@@ -88,7 +88,8 @@ async def lines_per_s(
         reader, writer = await asyncio.open_connection(host, int(port), limit=1 << 20)
         index = number
         while time.monotonic() < started_s + seconds:
-            writer.write(requests[index % len(requests)])
+            start = b"POST /v1/batch HTTP/1.1\r\nHost: n\r\n" + next_proxy_headers()
+            writer.write(start + requests[index % len(requests)])
             head = await reader.readuntil(b"\r\n\r\n")
             response = await reader.readuntil(b"\r\n0\r\n\r\n")
             text = response.replace(b'": ', b'":')

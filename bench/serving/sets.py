@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.harness.environment import Figures, write_result
+from bench.harness.proxy_headers import next_proxy_header_fields
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess, free_addresses
 
 FILL_BATCH = 1_000
@@ -108,7 +109,7 @@ class NodeClient:
         return json.loads(response) if response else {}
 
     def text(self, method: str, target: str, body: bytes | None = None) -> bytes:
-        self._connection.request(method, target, body)
+        self._connection.request(method, target, body, next_proxy_header_fields())
         response = self._connection.getresponse()
         text = response.read()
         if response.status >= 300:

@@ -21,6 +21,7 @@ from redis import Redis
 
 from bench.harness.environment import Figures, Series, write_result
 from bench.harness.prefilled_store import VALUE_BYTES
+from bench.harness.proxy_headers import next_proxy_header_fields
 from bench.storage.memory_probe import attach_probe, read_sample
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess, free_addresses
 
@@ -88,12 +89,12 @@ def _sample(node: NodeProcess, peer: NodeProcess) -> Figures:
 def _churn_over_http(address: str, second: int) -> None:
     path, value = f"/v1/kv/page/{second}", os.urandom(VALUE_BYTES)
     with closing(HTTPConnection(address, timeout=REQUEST_TIMEOUT_S)) as connection:
-        connection.request("PUT", f"{path}?ttl={TTL_S}", value)
+        connection.request("PUT", f"{path}?ttl={TTL_S}", value, next_proxy_header_fields())
         response = connection.getresponse()
         response.read()
         _check(response.status, expected=201)
         for _ in range(2):
-            connection.request("GET", path)
+            connection.request("GET", path, headers=next_proxy_header_fields())
             _check(connection.getresponse().read(), expected=value)
 
 

@@ -1,0 +1,105 @@
+"""Compares three kvgossip nodes with three etcd members on reads, writes, majority writes and listings.
+
+The method is that of ``python -m bench peers``, except that the servers and the load generator share all
+cores, and each node gets a third of the connections. The CPU time is the sum over the three processes. A
+measurement with writes lasts until every node has them, so a replication backlog does not raise the rate.
+
+etcd serves serializable reads, and waits for a majority in every write. ``--report`` also regenerates the
+tables of the README and the docs.
+"""
+
+import json
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from urllib.request import urlopen
+
+from bench.comparison.clients import KvgossipClient
+from bench.comparison.command import parse_options, save_runs
+from bench.comparison.etcd_client import STREAMS, EtcdClient, read_revision
+from bench.comparison.generator import RESPONSE_TIMEOUT_S, generate
+from bench.comparison.listing_loads import ListingLoad
+from bench.comparison.measuring import fill_or_exit, in_turns, measurements, warm_caches
+from bench.comparison.servers import ETCD, Deployment, choose_servers, running, start_kvgossip
+from bench.comparison.workload import Load
+from bench.harness.environment import Figures
+from bench.harness.prefilled_store import VALUE_BYTES
+from bench.reporting.comparisons import CLUSTER_LOADS
+from kvgossip.cli.local_cluster import LocalCluster
+
+NODES = 3
+IN_FLIGHT = 2 * STREAMS * NODES
+"""Two multiplexed connections to each etcd member."""
+LISTED_KEYS = 100
+PREFIXES_MAX = 50
+REPLICATION_TIMEOUT_S = 120.0
+POLL_S = 0.02
+
+
+def main(arguments: list[str]) -> None:
+    options = parse_options(
+        "cluster", arguments, runs=5, seconds=3.0, keys_min=LISTED_KEYS, loads=list(CLUSTER_LOADS)
+    )
+    if not choose_servers(ETCD):
+        raise SystemExit("there is nothing to compare with")
+    runs = compare(options.keys, options.loads, turns=options.runs, seconds=options.seconds)
+    save_runs(
+        "cluster", options, runs, [ETCD], nodes=NODES, value_bytes=VALUE_BYTES, requests_in_flight=IN_FLIGHT
+    )
+
+
+def compare(keys: int, loads: Sequence[str], *, turns: int, seconds: float) -> list[Figures]:
+    """Return the figures of each turn."""
+    prefixes = min(keys // LISTED_KEYS, PREFIXES_MAX)
+    listing = ListingLoad("list", prefixes * LISTED_KEYS, reads=1.0, prefix_keys=LISTED_KEYS)
+    runs: list[Figures] = [{} for _ in range(turns)]
+    with ExitStack() as cleanup:
+        ours, etcd = _start_clusters(keys, listing, cleanup)
+        majority = replace(ours, connect=partial(KvgossipClient, waits_for_majority=True))
+        unmultiplexed = replace(etcd, connect=partial(EtcdClient, streams=1))
+        sequential = [replace(server, in_flight=NODES) for server in (majority, unmultiplexed)]
+        for load, servers in (
+            (Load("get", keys, reads=1.0), [ours, etcd]),
+            (listing, [ours, etcd]),
+            (replace(listing, name="list_changed", reads=0.5), [ours, etcd]),
+            (Load("mixed", keys, reads=0.95), [ours, etcd]),
+            (Load("put", keys, reads=0.0), [ours, etcd]),
+            (Load("majority", keys, reads=0.0), [majority, etcd]),
+            (Load("majority_sequential", keys, reads=0.0), sequential),
+        ):
+            if load.name in loads:
+                by_server = measurements(servers, load, h2load=False)
+                measured = in_turns(load, by_server, turns=turns, seconds=seconds)
+                runs = [run | turn for run, turn in zip(runs, measured, strict=True)]
+    return runs
+
+
+def wait_until_equal(read_state: Callable[[str], str], addresses: Sequence[str]) -> None:
+    """Wait until all nodes report the same state. Raises ``RuntimeError`` after a timeout."""
+    deadline_s = time.monotonic() + REPLICATION_TIMEOUT_S
+    while len(set(map(read_state, addresses))) > 1:
+        if time.monotonic() >= deadline_s:
+            raise RuntimeError(f"the nodes still differ after {REPLICATION_TIMEOUT_S:.0f} s")
+        time.sleep(POLL_S)
+
+
+def _start_clusters(keys: int, listing: ListingLoad, cleanup: ExitStack) -> list[Deployment]:
+    """Start and fill kvgossip and etcd."""
+    ours = start_kvgossip("kvgossip", cleanup.enter_context(LocalCluster(NODES)).nodes, None, is_pinned=False)
+    etcd = cleanup.enter_context(running(ETCD, is_pinned=False, members=NODES))
+    clusters = []
+    for server, read_state in ((ours, _read_merkle_root), (etcd, read_revision)):
+        wait = partial(wait_until_equal, read_state, server.addresses)
+        generate(server.addresses, server.connect, listing.initial_writes())
+        fill_or_exit(server, keys)
+        wait()
+        clusters.append(replace(server, in_flight=IN_FLIGHT, wait_until_replicated=wait))
+    warm_caches(ours, keys)
+    return clusters
+
+
+def _read_merkle_root(address: str) -> str:
+    with urlopen(f"http://{address}/v1/status", timeout=RESPONSE_TIMEOUT_S) as response:
+        return str(json.load(response)["root"])
