@@ -38,7 +38,7 @@ from kvgossip.model.encoding.fields import (
     require_format,
 )
 from kvgossip.model.encoding.mv_registers import decode_mv, encode_mv
-from kvgossip.model.encoding.registers import decode_kv, encode_kv
+from kvgossip.model.encoding.registers import decode_kv, encode_kv, strip_touch
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, ReplicaId, is_collection_key
 
 CLOCK_FORMAT = 1
@@ -81,6 +81,8 @@ def encode_without_touch(entry: Entry, data: bytes) -> bytes:
 
     ``data`` is the encoding of ``entry``, and is reused if possible.
     """
+    if isinstance(entry, LwwRegister):
+        return data if entry.touch is None else strip_touch(data)
     untouched = entry.without_touch()
     return data if untouched is entry else encode_entry(untouched)
 

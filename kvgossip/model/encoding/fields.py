@@ -12,13 +12,13 @@ Each decoder takes the offset at which its field starts, and also returns the of
 
 import struct
 from collections.abc import Sequence
+from functools import lru_cache
 
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_MAX, Stamp
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
-from kvgossip.model.ids import ReplicaId
 
 ENTRY_FORMAT = 1
 # The bits of the flags byte.
@@ -58,16 +58,21 @@ def decode_expiry(data: bytes, start: int) -> tuple[int, int]:
 def decode_content_type(data: bytes, start: int) -> tuple[str, int]:
     end = start + 1 + data[start]
     require(end <= len(data), "the content type is longer than the entry")
-    content_type = data[start + 1 : end].decode("ascii")
+    return _checked_content_type(data[start + 1 : end]), end
+
+
+@lru_cache(maxsize=256)  # most values share a few types
+def _checked_content_type(data: bytes) -> str:
+    content_type = data.decode("ascii")
     require(content_type.isprintable(), "the content type is not printable")
     require(content_type != DEFAULT_CONTENT_TYPE, "the default content type is encoded explicitly")
-    return content_type, end
+    return content_type
 
 
 def checked_dot(writer: int, counter: int) -> Dot:
     if writer == 0 or counter == 0:
         raise EncodingError("a dot of replica 0 or with counter 0")
-    return Dot(ReplicaId(writer), counter)
+    return tuple.__new__(Dot, (writer, counter))
 
 
 def checked_stamp(stamp: int) -> Stamp:

@@ -97,9 +97,9 @@ def decode_kv(data: bytes) -> LwwRegister:
         return _new(LwwRegister, (dot, stamp, value, None))
     if flags == TOMBSTONE_FLAG:
         require(len(data) == end, "trailing bytes after a tombstone")
-        return LwwRegister(dot, stamp, None)
+        return _new(LwwRegister, (dot, stamp, None, None))
     if flags & TOUCH_FLAG:
-        return _decode_touched(data, flags & ~TOUCH_FLAG, LwwRegister(dot, stamp, None), end)
+        return _decode_touched(data, flags & ~TOUCH_FLAG, dot, stamp)
     content_type, expires_ms, end = decode_attributes(data, flags, end)
     value = _new(Value, (data[end:], content_type, expires_ms))
     return _new(LwwRegister, (dot, stamp, value, None))
@@ -127,19 +127,24 @@ def peek_expiring_value(data: bytes) -> tuple[Stamp, int, bytes] | None:
     return stamp, expires_ms, data[_EXPIRING_HEADER.size + content_type_size :]
 
 
-def _decode_touched(data: bytes, flags: int, entry: LwwRegister, start: int) -> LwwRegister:
-    """Decode the rest of a touched ``kv`` entry, from the offset ``start``.
+def strip_touch(data: bytes) -> bytes:
+    """Return the encoding that a touched ``kv`` entry had before its touch. ``data`` must be canonical."""
+    flags = data[1] & ~TOUCH_FLAG
+    start = _KV_HEADER.size + (U64.size if flags == EXPIRES_FLAG else 0)
+    return b"%c%c%b%b" % (ENTRY_FORMAT, flags, data[2:start], data[start + _TOUCH_BYTES.size :])
 
-    ``entry`` holds the dot and timestamp from the header, and ``flags`` has ``TOUCH_FLAG`` cleared.
-    """
+
+def _decode_touched(data: bytes, flags: int, dot: Dot, stamp: Stamp) -> LwwRegister:
+    """Decode what follows the header of a touched ``kv`` entry. ``flags`` has ``TOUCH_FLAG`` cleared."""
     require(flags in (0, TOMBSTONE_FLAG, EXPIRES_FLAG), "unknown flags")
+    start = _KV_HEADER.size
     original_expires_ms, end = decode_expiry(data, start) if flags == EXPIRES_FLAG else (0, start)
-    stamp, writer, counter, touch_expires_ms = _TOUCH_BYTES.unpack_from(data, end)
+    touch_stamp, writer, counter, touch_expires_ms = _TOUCH_BYTES.unpack_from(data, end)
     require(touch_expires_ms <= STAMP_MS_MAX, "the expiry is beyond the year 3000")
-    touch = Touch(checked_dot(writer, counter), checked_stamp(stamp), original_expires_ms)
+    touch = _new(Touch, (checked_dot(writer, counter), checked_stamp(touch_stamp), original_expires_ms))
     end += _TOUCH_BYTES.size
     if flags == TOMBSTONE_FLAG:
         require(len(data) == end and not touch_expires_ms, "a tombstone has trailing bytes or an expiry time")
-        return entry._replace(touch=touch)
+        return _new(LwwRegister, (dot, stamp, None, touch))
     content_type, end = decode_content_type(data, end)
-    return LwwRegister(entry.dot, entry.stamp, Value(data[end:], content_type, touch_expires_ms), touch)
+    return _new(LwwRegister, (dot, stamp, _new(Value, (data[end:], content_type, touch_expires_ms)), touch))

@@ -25,6 +25,7 @@ from kvgossip.node.read_path.view import RowSource, View, peek_element, read_col
 from kvgossip.store.element_index import ElementIndex
 
 _KIND_BYTES = 1
+_new = tuple.__new__
 STEP_ROWS = 64
 STEP_BYTES = 1 << 20
 COUNTED_ROWS = 1_024
@@ -138,30 +139,45 @@ class Scan:
         found = rows.scan(
             *self._unread_range(), rows_max=rows_max, bytes_max=STEP_BYTES, reverse=self.reverse
         )
+        views, dots = step = ScanStep([], [])
         if not found:
             self._subranges.popleft()
+            return step
         self.rows_read += len(found)
-        step = ScanStep(views=[], dots=[])
         expiries: dict[Key, Expiry | None] = {}
+        group = b""  # of the last key that was returned
         for key, entry, version in found:
-            self.bytes_read += stored_bytes(entry)
-            if not self.low <= key < self.high:
-                continue  # its group was just returned
-            # An element expires with its set or map, whose TTL is a separate row. Read it once per step.
-            expiry = None
-            if is_element(key):
-                collection = collection_of(key)
-                if collection not in expiries:
-                    expiries[collection] = read_collection_expiry(rows, collection)
-                expiry = expiries[collection]
-            view = view_of(key, entry, version, wall_ms, expiry)
-            step.dots.extend(view.dots())
-            if view.value is None or (self._only_conflicts and len(view.siblings) < 2):
-                self._count_avoidable_rows(key, 1)
-                self.seek(self._just_past(key))
+            if group and key.startswith(group):
+                self.bytes_read += stored_bytes(entry)
+                continue
+            if isinstance(entry, LwwRegister):  # the common case, which needs a view only if it is live
+                dot, stamp, value, touch = entry
+                dots.append(dot)
+                if touch is not None:
+                    dots.append(touch.dot)
+                if value is None:
+                    continue
+                self.bytes_read += len(value.body)
+                if 0 < value.expires_ms <= wall_ms or self._only_conflicts:
+                    continue
+                view = _new(View, (key, value, version, stamp, dot, entry, (), None))
             else:
-                step.views.append(view)
-                self.seek(self.position_after(key))
+                self.bytes_read += stored_bytes(entry)
+                dots += entry.dots()
+                expiry = _expiry_of_element(rows, key, expiries)
+                if expiry is not None:
+                    dots.append(expiry.dot)
+                if (
+                    (isinstance(entry, MvRegister) and entry.is_tombstone)
+                    or (view := view_of(key, entry, version, wall_ms, expiry)).value is None
+                    or (self._only_conflicts and len(view.siblings) < 2)
+                ):
+                    self._count_avoidable_rows(key, 1)
+                    continue
+            views.append(view)
+            if self._separator:
+                group = self.group_of(key)
+        self.seek(self.position_after(key) if group and key.startswith(group) else self._just_past(key))
         return step
 
     def raw_step(self, rows: RowSource, rows_max: int) -> Sequence[tuple[Key, bytes]]:
@@ -273,3 +289,13 @@ def stored_bytes(entry: Entry | None) -> int:
     if isinstance(entry, MvRegister):
         return sum(len(sibling.value.body) for sibling in entry.siblings if sibling.value is not None)
     return stored_bytes(entry.register) if isinstance(entry, CounterEntry) else 0
+
+
+def _expiry_of_element(rows: RowSource, key: Key, known: dict[Key, Expiry | None]) -> Expiry | None:
+    """Return the TTL of an element's set or map. That is a separate row, which ``known`` caches."""
+    if not is_element(key):
+        return None
+    collection = collection_of(key)
+    if collection not in known:
+        known[collection] = read_collection_expiry(rows, collection)
+    return known[collection]

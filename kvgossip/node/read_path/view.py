@@ -107,6 +107,8 @@ class View(NamedTuple):
 
     @property
     def size(self) -> int:
+        if not self.siblings:
+            return 0 if self.value is None else len(self.value.body)
         return sum([len(value.body) for value in self.values])
 
     @property

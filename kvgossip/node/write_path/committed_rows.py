@@ -21,11 +21,6 @@ RowError = CorruptRowError | EncodingError
 """The errors for a row that the disk cannot read or that does not decode."""
 
 
-def _decode_with_version(seed: int, key: Key, data: bytes) -> tuple[Entry, str]:
-    entry = decode_entry(key, data)
-    return entry, entry_version(seed, key, encode_without_touch(entry, data))
-
-
 class ReadableStore(Protocol):
     @property
     def digest_seed(self) -> int: ...
@@ -103,9 +98,16 @@ class RowReader:
         self, start: Key, end: Key | None, *, rows_max: int, bytes_max: int, reverse: bool
     ) -> list[tuple[Key, Entry, str]]:
         """Keys in order with their entries and versions, as ``Store.scan`` finds them."""
-        rows = self._store.scan(start, end, rows_max=rows_max, bytes_max=bytes_max, reverse=reverse)
         seed = self._store.digest_seed
-        return [(key, *_decode_with_version(seed, key, data)) for key, data in rows]
+        results = []
+        for key, data in self._store.scan(
+            start, end, rows_max=rows_max, bytes_max=bytes_max, reverse=reverse
+        ):
+            entry = decode_entry(key, data)
+            may_have_touch = data[0] == COUNTER_FORMAT or data[1] & TOUCH_FLAG
+            untouched = encode_without_touch(entry, data) if may_have_touch else data
+            results.append((key, entry, entry_version(seed, key, untouched)))
+        return results
 
     def scan_bytes(
         self, start: Key, end: Key, *, rows_max: int, bytes_max: int

@@ -239,21 +239,19 @@ def scan(
             _seek_before(cursor, end)
         else:
             cursor.seek(start)
-        step = cursor.prev if reverse else cursor.next
-        while cursor.valid() and len(results) < rows_max:
-            if results and bytes_read >= bytes_max:
+        read_key, read_data, step = cursor.key, cursor.value, cursor.prev if reverse else cursor.next
+        for _ in range(rows_max):
+            key = read_key()
+            if key is None or (key < start if reverse else end is not None and key >= end):
                 break
-            key = cursor.key()
-            if reverse and key < start:
-                break
-            if not reverse and end is not None and key >= end:
-                break
-            data = cursor.value()
-            results.append(StoredRow(key, data))
+            data = read_data()
+            results.append(_new_tuple(StoredRow, (key, data)))
             bytes_read += len(data)
             if reverse and key == start:
                 break
             step()
+            if bytes_read >= bytes_max:
+                break
 
     def describe_position() -> str:
         if not results:

@@ -134,6 +134,7 @@ def test_version_ignores_ttl_changes(kind: Kind, data: st.DataObject) -> None:
     entry = data.draw(ENTRIES[kind])
     written = entry.without_touch()
     assert written.without_touch() is written or written.without_touch() == written
+    assert encode_without_touch(entry, encode_entry(entry)) == encode_entry(written)
     assert (encode_without_touch(entry, encode_entry(entry)) == encode_entry(entry)) == (written == entry)
 
 
