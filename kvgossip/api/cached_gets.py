@@ -1,8 +1,8 @@
-"""Serves GETs of frequently read keys, sets and maps from the read cache, without parsing their target.
+"""Serves frequent GETs of keys, listings, sets and maps from the read cache, without parsing their target.
 
 A response is cached under its request line and its *variant*: the values of all headers that can affect it,
 such as ``Accept``, a condition and a causal context. The cache is filled with the responses of the fast path
-for keys and of the router for sets and maps, so a hit matches them byte for byte.
+for keys and of the router for the rest, so a hit matches them byte for byte.
 
 Only hot requests are cached. A response is stored without its date and session token, and a hit inserts the
 current ones.
@@ -14,15 +14,16 @@ from time import time
 
 from msgspec import Struct
 
-from kvgossip.api.http.query import decode_name
+from kvgossip.api.http.query import decode_name, parse_query
 from kvgossip.api.http.request import FastPathHeaders, Request, RequestHead
 from kvgossip.api.http.response import BufferedResponse, http_date, keep_alive_lines
 from kvgossip.api.http.session import SESSION_HEADER
 from kvgossip.api.http_server.head_parser import HEAD_TERMINATOR
+from kvgossip.api.keys.listing import CACHED_PARAMETERS
 from kvgossip.model.ids import name_of
 from kvgossip.node.read_path.view import View
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.read_cache import VALUE_BYTES_MAX, CachedResponse
+from kvgossip.runtime.read_cache import LISTING_BYTES_MAX, CachedResponse
 from kvgossip.service.cached_reads import accept_hit
 from kvgossip.service.caller import Caller
 from kvgossip.service.read_recorder import ReadRecorder
@@ -32,11 +33,12 @@ _DATE = b"\r\nDate: "
 _AFTER_SESSION = re.compile(rb"\r\n(?:Vary: Origin|Cache-Control: no-cache|Content-Length:|Connection:)")
 """The headers that are added to a response after its session token."""
 _STATUSES = (200, 204, 404)
-_COLLECTION_TARGET = re.compile(
+_ROUTED_TARGET = re.compile(
     r"(?P<path>/v1/(?:map|set)/)(?P<name>[^?]++)"
     r"(?>[?&](?:field|member|count|sum|prefix|limit)(?:=[^&]*+)?)*+"
+    rf"|/v1/[km]v(?!&)(?>[?&](?:{'|'.join(sorted(CACHED_PARAMETERS))})(?:=[^&]*+)?)*+"
 )
-"""A read of a set or map that neither waits nor watches."""
+"""A read of a set or map, or a listing of keys, that neither involves other nodes nor watches."""
 
 
 class HotRequests(Struct, gc=False):
@@ -100,12 +102,10 @@ class CachedGets:
         recorder.store(cache_key, _to_cached_response(response, path, name_of(view.key), status))
 
     def begin_routed(self, request: Request) -> bool:
-        """Start recording a frequent read of a set or map. If True, pass its response to ``store_routed``."""
+        """Start recording a frequent read for the router. If True, pass its response to ``store_routed``."""
         cache_key = cache_key_of(request)
         if not (
-            cache_key
-            and _COLLECTION_TARGET.fullmatch(request.raw_path)
-            and self._cache.record_miss(cache_key)
+            cache_key and _ROUTED_TARGET.fullmatch(request.raw_path) and self._cache.record_miss(cache_key)
         ):
             return False
         request.recorder = ReadRecorder(self._node, self._wall_ms())
@@ -113,16 +113,22 @@ class CachedGets:
         return True
 
     def store_routed(self, request: Request, response: BufferedResponse) -> None:
-        if response.status not in _STATUSES or response.must_close or response.body_bytes > VALUE_BYTES_MAX:
+        if response.status not in _STATUSES or response.must_close or response.body_bytes > LISTING_BYTES_MAX:
             return
-        target = _COLLECTION_TARGET.fullmatch(request.raw_path)
+        target = _ROUTED_TARGET.fullmatch(request.raw_path)
         assert target is not None
         assert request.recorder is not None
         encoded = response.encode(
             is_head=False, connection=keep_alive_lines(request.connection.idle_timeout_s)
         )
-        cached = _to_cached_response(encoded, target["path"], decode_name(target["name"]), response.status)
-        request.recorder.store(cache_key_of(request), cached)
+        if target["path"]:
+            path, name = target["path"], decode_name(target["name"])
+        else:  # permissions are granted for prefixes, so whoever may read this name may read the whole range
+            path, _, query = request.raw_path.partition("?")
+            name = parse_query(query, CACHED_PARAMETERS).get("prefix", "").encode()
+        request.recorder.store(
+            cache_key_of(request), _to_cached_response(encoded, path, name, response.status)
+        )
 
     def _wall_ms(self) -> int:
         return self._node.replica.wall_ms(self._node.now())

@@ -150,7 +150,7 @@ class FastPath:
         return True
 
     async def route(self, handle: Callable[[Request], Awaitable[Response]], request: Request) -> Response:
-        """Pass a request to the router, and cache the response if it is a frequent read of a set or map."""
+        """Pass a request to the router, and cache the response if it is a frequent read."""
         is_shutting_down = self._connection_headers is CONNECTION_CLOSE
         is_recorded = not is_shutting_down and self._cached.begin_routed(request)
         response = await handle(request)

@@ -1,9 +1,9 @@
 """A cache of the responses to frequent reads, shared by all front ends.
 
-A response is stored under the bytes that identify its request, along with the keys that it depends on
-(``service/read_recorder.py``). The engine invalidates a response in the same step that makes a change of such
-a key visible, before any client learns of that change. It clears the cache when anything else that responses
-depend on changes.
+A response is stored under the bytes that identify its request, along with the keys and prefixes that it
+depends on (``service/read_recorder.py``). The engine invalidates a response in the same step that makes a
+change of such a key visible, before any client learns of that change. It clears the cache when anything else
+that responses depend on changes.
 
 A request is admitted on its second miss within the last ``RECENT_MAX`` misses, so a scan of cold keys stores
 nothing. Eviction is CLOCK: a response that was used since the last pass gets a second chance.
@@ -11,6 +11,7 @@ nothing. Eviction is CLOCK: a response that was used since the last pass gets a 
 Invariant: ``size_bytes`` is the total size of all responses, and at most ``bytes_max``.
 """
 
+from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Collection, Iterable, Sequence
 from weakref import WeakSet
@@ -18,12 +19,14 @@ from weakref import WeakSet
 from msgspec import Struct
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.ids import Key, Kind, collection_of, element_bounds, is_element
+from kvgossip.model.ids import Key
 from kvgossip.model.tokens.session_token import DotSpans
 from kvgossip.store.interface import RowChange
 
 VALUE_BYTES_MAX = 32 << 10
 """Larger values are not cached, because sending them costs much more than looking them up."""
+LISTING_BYTES_MAX = 256 << 10
+"""The limit for HTTP responses with many keys or elements, which are expensive to compute."""
 OVERHEAD_BYTES = 500
 KEY_OVERHEAD_BYTES = 300
 DOT_BYTES = 130
@@ -34,27 +37,15 @@ RECENT_MAX = 32_768
 """Remembering this many requests takes 2 MB."""
 EVICTION_STEPS_MAX = 16
 """If this many responses in a row are still in use, the new one is not stored."""
-_KV = int(Kind.KV)
 
 
 class Dependencies:
-    """The keys that a read in progress has seen so far.
-
-    A scan of a set or map depends on all of its elements, including future ones. That is recorded as a single
-    key: the prefix that the keys of those elements share.
-    """
+    """What a read in progress has seen so far. A scan depends on a prefix, which covers future keys too."""
 
     def __init__(self) -> None:
         self.keys: set[Key] = set()
+        self.prefixes: tuple[bytes, ...] = ()
         self.is_cacheable = True
-
-    def add_all_elements(self, collection: Key) -> None:
-        elements_prefix, _ = element_bounds(collection)
-        self.keys.add(elements_prefix)
-
-    def has_all_elements(self, collection: Key) -> bool:
-        elements_prefix, _ = element_bounds(collection)
-        return elements_prefix in self.keys
 
 
 class CachedResponse(Struct, gc=False):
@@ -63,7 +54,7 @@ class CachedResponse(Struct, gc=False):
     names: tuple[bytes, ...]
     """The names that a client must have the permission to read."""
     encoded: bytes = b""
-    """A whole Redis reply, or an HTTP response up to the value of its ``Date`` header."""
+    """A Redis reply, the body of a listing, or an HTTP response up to the value of its ``Date`` header."""
     after_date: bytes = b""
     """The rest of an HTTP response."""
     metric_labels: tuple[str, str, int] = ("", "", 0)
@@ -75,17 +66,54 @@ class CachedResponse(Struct, gc=False):
     result: object = None
     """Decoded rows, which ``service/cached_reads.py`` caches instead of an encoded response."""
     keys: tuple[Key, ...] = ()
-    """A change to any of these invalidates the response."""
+    prefixes: tuple[bytes, ...] = ()
+    """A change to one of these keys, or to a key with one of these prefixes, invalidates the response."""
     dots: tuple[Dot, ...] = ()
     """The writes that the response shows. A hit adds them to the client's session token."""
     dot_spans: DotSpans | None = None
-    """More dots, as a range per writer, if a large set or map was read from its index."""
+    """More dots, as a range per writer, if the read covered many rows."""
     valid_period_ms: range | None = None
     """The wall times at which the response is valid, or None if it depends on no TTL."""
     size: int = 0
     """Initially the size of ``result``. The cache adds the rest."""
     is_used: bool = False
     """The CLOCK reference bit: set by a hit, and cleared when eviction passes over the response."""
+
+
+class PrefixTree:
+    """A set of non-empty prefixes. Ruling out a key takes one binary search, however many there are.
+
+    The parent of a prefix is the longest other one that it starts with, or else the empty root. No sibling
+    starts with another, so a key can only match the last sibling that sorts at or before it.
+    """
+
+    def __init__(self) -> None:
+        self._children: dict[bytes, list[bytes]] = {b"": []}
+
+    def add(self, prefix: bytes) -> None:
+        """Add a prefix that is not in the set."""
+        siblings = self._siblings_of(prefix)
+        first = bisect_left(siblings, prefix)
+        end = bisect_right(siblings, prefix, first, key=lambda sibling: sibling[: len(prefix)])
+        self._children[prefix], siblings[first:end] = siblings[first:end], [prefix]
+
+    def remove(self, prefix: bytes) -> None:
+        siblings = self._siblings_of(prefix)
+        index = bisect_left(siblings, prefix)
+        siblings[index : index + 1] = self._children.pop(prefix)
+
+    def prefixes_of(self, keys: Iterable[bytes]) -> set[bytes]:
+        """Return the prefixes with which any of ``keys`` starts."""
+        found, top_level = set(), self._children[b""]
+        for key in keys:
+            siblings = top_level
+            while (index := bisect_right(siblings, key)) and key.startswith(prefix := siblings[index - 1]):
+                found.add(prefix)
+                siblings = self._children[prefix]
+        return found
+
+    def _siblings_of(self, prefix: bytes) -> list[bytes]:
+        return self._children[max(self.prefixes_of([prefix[:-1]]), default=b"")]
 
 
 class ReadCache:
@@ -97,7 +125,10 @@ class ReadCache:
         self._by_request: OrderedDict[bytes, CachedResponse] = OrderedDict()
         self.find = self._by_request.get
         """Returns the response to a request, or None. Binding ``get`` saves a Python call per read."""
-        self._requests_by_key: dict[Key, dict[bytes, None]] = {}
+        self._requests_by_key: dict[bytes, dict[bytes, None]] = {}
+        self._requests_by_prefix: dict[bytes, dict[bytes, None]] = {}
+        self._prefixes = PrefixTree()
+        """The keys of ``_requests_by_prefix``."""
         self._reads_in_progress: WeakSet[Dependencies] = WeakSet()
         self._recent_misses: set[int] = set()
         """The hashes of recently missed requests. A collision merely admits a request early."""
@@ -136,41 +167,47 @@ class ReadCache:
         if request in self._by_request:
             self._remove(request)
         size = OVERHEAD_BYTES + len(request) + len(cached.encoded) + len(cached.after_date)
-        for key in cached.keys:
-            size += KEY_OVERHEAD_BYTES + len(key)
-            dependents = self._requests_by_key.get(key, ())
-            if len(dependents) >= RESPONSES_PER_KEY_MAX:
-                self._remove(next(iter(dependents)))
-        cached.size += size + DOT_BYTES * len(cached.dots)
+        for index, keys in (
+            (self._requests_by_key, cached.keys),
+            (self._requests_by_prefix, cached.prefixes),
+        ):
+            for key in keys:
+                size += KEY_OVERHEAD_BYTES + len(key)
+                dependents = index.get(key, ())
+                if len(dependents) >= RESPONSES_PER_KEY_MAX:
+                    self._remove(next(iter(dependents)))
+        cached.size += size + DOT_BYTES * (len(cached.dots) + len(cached.dot_spans or ()))
         if self.size_bytes + cached.size <= self.bytes_max or self._evict_for(cached.size):
             self._by_request[request] = cached
             for key in cached.keys:
                 self._requests_by_key.setdefault(key, {})[request] = None
+            for prefix in cached.prefixes:
+                if prefix not in self._requests_by_prefix:
+                    self._prefixes.add(prefix)
+                self._requests_by_prefix.setdefault(prefix, {})[request] = None
             self.size_bytes += cached.size
 
     def invalidate(self, changes: Iterable[RowChange]) -> None:
         """Drop the responses that depend on these rows, and keep running reads of them from being cached."""
         has_reads_in_progress = bool(self._reads_in_progress)
-        if not self._requests_by_key and not has_reads_in_progress:
+        if not self._by_request and not has_reads_in_progress:
             return
         changed = {change.key for change in changes}
-        for collection in {collection_of(key) for key in changed if key[0] != _KV and is_element(key)}:
-            elements_prefix, _ = element_bounds(collection)
-            changed.add(elements_prefix)
         if has_reads_in_progress:
-            for read in self._reads_in_progress:
-                if not read.keys.isdisjoint(changed):
-                    read.is_cacheable = False
+            self._invalidate_reads_in_progress(changed)
         for key in self._requests_by_key.keys() & changed:
-            for request in list(self._requests_by_key.get(key, ())):
-                if not self._remove(request).is_used:  # caching it did not pay, so it must qualify again
-                    self._recent_misses.discard(hash(request))
+            self._remove_outdated(self._requests_by_key.get(key, ()))
+        if self._requests_by_prefix:
+            for prefix in self._prefixes.prefixes_of(changed):
+                self._remove_outdated(self._requests_by_prefix.get(prefix, ()))
 
     def clear(self) -> None:
         for read in self._reads_in_progress:
             read.is_cacheable = False
         self._by_request.clear()
         self._requests_by_key.clear()
+        self._requests_by_prefix.clear()
+        self._prefixes = PrefixTree()
         self.size_bytes = 0
 
     def check_invariants(self) -> None:
@@ -179,6 +216,23 @@ class ReadCache:
         assert indexed == {
             (key, request) for request, cached in self._by_request.items() for key in cached.keys
         }
+        prefixes = {prefix for cached in self._by_request.values() for prefix in cached.prefixes}
+        assert prefixes == self._requests_by_prefix.keys() == self._prefixes.prefixes_of(prefixes)
+
+    def _invalidate_reads_in_progress(self, changed: set[Key]) -> None:
+        in_order = sorted(changed)
+        for read in self._reads_in_progress:
+            if not read.keys.isdisjoint(changed):
+                read.is_cacheable = False
+            for prefix in read.prefixes:
+                index = bisect_left(in_order, prefix)
+                if index < len(in_order) and in_order[index].startswith(prefix):
+                    read.is_cacheable = False
+
+    def _remove_outdated(self, requests: Iterable[bytes]) -> None:
+        for request in list(requests):
+            if not self._remove(request).is_used:  # caching it did not pay, so it must qualify again
+                self._recent_misses.discard(hash(request))
 
     def _evict_for(self, size: int) -> bool:
         """Evict responses to make room for ``size`` bytes. Return False if too few could be evicted."""
@@ -203,4 +257,10 @@ class ReadCache:
             del dependents[request]
             if not dependents:
                 del self._requests_by_key[key]
+        for prefix in cached.prefixes:
+            dependents = self._requests_by_prefix[prefix]
+            del dependents[request]
+            if not dependents:
+                del self._requests_by_prefix[prefix]
+                self._prefixes.remove(prefix)
         return cached

@@ -3,14 +3,16 @@
 A request is cached once it is *hot*, that is, when it misses for the second time within a short while.
 
 The HTTP and Redis front ends cache whole encoded responses, and set ``caller.recorder`` while they compute
-one. This module caches decoded results for the other reads: those of an embedded node, and HTTP requests that
+one. This module caches results for the other reads: those of an embedded node, and HTTP requests that
 need the router.
 """
+
+from collections.abc import Awaitable, Callable
 
 from kvgossip.model.ids import Key, collection_of, is_element, name_of
 from kvgossip.node.read_path.scan import stored_bytes
 from kvgossip.node.read_path.view import View, read_view
-from kvgossip.runtime.read_cache import VALUE_BYTES_MAX, CachedResponse
+from kvgossip.runtime.read_cache import LISTING_BYTES_MAX, VALUE_BYTES_MAX, CachedResponse
 from kvgossip.service.caller import Caller
 from kvgossip.service.read_recorder import ReadRecorder
 
@@ -66,6 +68,26 @@ def read(caller: Caller, key: Key) -> View:
     if recorder is not None:
         store_result(recorder, request=key, key=key, result=view, views=[view])
     return view
+
+
+async def read_listing(
+    caller: Caller, request: bytes, prefix: bytes, compute: Callable[[], Awaitable[bytes]]
+) -> bytes:
+    """Return the encoded listing of keys under ``prefix`` that ``compute`` reads from ``caller.rows``."""
+    if (cached := find(caller, request)) is not None:
+        return cached.encoded
+    recorder = recorder_if_hot(caller, request) if caller.permit.permissions.may_read(prefix) else None
+    if recorder is None:
+        return await compute()
+    recorder.track_commits()
+    caller.recorder = recorder
+    try:
+        encoded = await compute()
+    finally:
+        caller.recorder = None
+    if len(encoded) <= LISTING_BYTES_MAX:
+        recorder.store(request, CachedResponse((prefix,), encoded))
+    return encoded
 
 
 def store_result(recorder: ReadRecorder, request: bytes, key: Key, result: object, views: list[View]) -> None:

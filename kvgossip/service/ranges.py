@@ -10,6 +10,7 @@ Other requests run between the bounded steps of a scan, so no result is a snapsh
 import asyncio
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable, Iterator
+from itertools import chain
 from typing import NamedTuple, TypeVar
 
 from kvgossip.model.crdt.value import parse_integer
@@ -24,7 +25,7 @@ from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.read_recorder import ReadRecorder
 
 PAGE_ROWS_MAX = 20_000
-"""The maximum number of rows that one page reads. Reading that many takes about half a second."""
+"""The maximum number of rows that one page reads."""
 PAGE_BYTES_MAX = 64 << 20
 """How many bytes of values one page reads."""
 PAGE_VALUES_BYTES_MAX = 4 << 20
@@ -47,6 +48,8 @@ def scan_keys(
 ) -> Scan:
     """Start a scan over the readable keys of a kind. For sets and maps, it yields elements."""
     kind_prefix = bytes([kind])
+    if caller.recorder is not None and not caller.permit.permissions.may_read(prefix):
+        caller.recorder.discard()  # the result lacks keys that other accounts would get
     return Scan(
         Key(kind_prefix + prefix),
         [kind_prefix + readable for readable in caller.permit.readable_prefixes(prefix)],
@@ -100,24 +103,38 @@ async def read_page(
     caller: Caller, scan: Scan, limit: int, describe: Callable[[View], T], *, has_values: bool = False
 ) -> tuple[list[T], str | None]:
     """Return up to ``limit`` items and a cursor. A page may be short or empty: only None ends a listing."""
-    items = list[T]()
+    steps, cursor = await read_page_steps(
+        caller, scan, limit, lambda views: [*map(describe, views)], has_values=has_values
+    )
+    return [*chain.from_iterable(steps)], cursor
+
+
+async def read_page_steps(
+    caller: Caller, scan: Scan, limit: int, describe: Callable[[list[View]], T], *, has_values: bool
+) -> tuple[list[T], str | None]:
+    """Like ``read_page``, but describe the keys of each step together. Steps without keys are left out."""
+    steps = list[T]()
     values_bytes = 0
     last_key = scan.prefix
     scan.next_step_rows = min(scan.next_step_rows, limit + 1)  # one more shows whether a cursor is needed
     for views in read_batches(caller, scan):
-        for view in views:
-            is_page_full = len(items) == limit or values_bytes >= PAGE_VALUES_BYTES_MAX
-            if is_page_full:
-                return items, encode_cursor(scan.position_after(last_key), reverse=scan.reverse)
-            items.append(describe(view))
-            if has_values:
-                values_bytes += view.size
-            last_key = view.key
+        fitting = views[:limit]
+        for index, view in enumerate(fitting if has_values else ()):
+            if values_bytes >= PAGE_VALUES_BYTES_MAX:
+                del fitting[index:]
+                break
+            values_bytes += view.size
+        if fitting:
+            steps.append(describe(fitting))
+            limit -= len(fitting)
+            last_key = fitting[-1].key
+        if len(fitting) < len(views):
+            return steps, encode_cursor(scan.position_after(last_key), reverse=scan.reverse)
         is_read_budget_spent = scan.rows_read >= PAGE_ROWS_MAX or scan.bytes_read >= PAGE_BYTES_MAX
         if is_read_budget_spent:
-            return items, encode_cursor(scan.position, reverse=scan.reverse)
+            return steps, encode_cursor(scan.position, reverse=scan.reverse)
         await asyncio.sleep(0)
-    return items, None
+    return steps, None
 
 
 async def count(caller: Caller, scan: Scan) -> int:

@@ -11,13 +11,18 @@ includes past expiry times, because an expired value reappears if the clock is s
 """
 
 from collections.abc import Iterable, Sequence
+from itertools import groupby
+from operator import itemgetter
+from os.path import commonprefix
 
 from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.intervals import contains_all
 from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.encoding.mv_registers import peek_sibling
-from kvgossip.model.ids import Key, collection_of, element_bounds, is_element
-from kvgossip.model.tokens.session_token import DotSpans, widen_spans
+from kvgossip.model.ids import Key, Kind, collection_of, element_bounds, is_element
+from kvgossip.model.tokens.session_token import INTERVALS_MAX, DotSpans, widen_spans
 from kvgossip.node.read_path.view import LiveElements
 from kvgossip.node.watches.expiry import expiries
 from kvgossip.node.write_path.committed_rows import RowError
@@ -25,8 +30,9 @@ from kvgossip.runtime.node import Node
 from kvgossip.runtime.read_cache import CachedResponse, Dependencies
 
 DOTS_MAX = 2_048
-"""A read that has seen more writes is not cached, because a hit adds them to a session in one step."""
+"""More dots than this are summarized as ranges, because a hit adds them to a session in one step."""
 _ALL_TIME = range(1 << 64)
+_PLAIN_KINDS = (int(Kind.KV), int(Kind.MV))
 
 
 class ReadRecorder:
@@ -40,26 +46,28 @@ class ReadRecorder:
         self._valid_period_ms = _ALL_TIME
         self._dots: list[Dot] = []
         self._dot_spans: DotSpans = {}
-        """Further dots, as a range per writer, for elements that were seen only through an index."""
+        """Further dots, as a range per writer, if there are many or they were seen only through an index."""
 
     def track_commits(self) -> None:
         """Detect changes to the recorded rows from now on. Call it before the read yields to the loop."""
         self._node.read_cache.track(self._dependencies)
 
+    def discard(self) -> None:
+        """Keep the result of the read from being cached."""
+        self._dependencies.is_cacheable = False
+
     def record_row(self, key: Key, entry: Entry | None) -> None:
-        dependencies = self._dependencies
-        is_covered = is_element(key) and dependencies.has_all_elements(collection_of(key))
-        if not is_covered:
-            dependencies.keys.add(key)
+        if not key.startswith(self._dependencies.prefixes):
+            self._dependencies.keys.add(key)
         if entry is not None:
             self._record_expiries(entry)
 
     def record_dots(self, dots: Iterable[Dot]) -> None:
         """Record the writes that a hit must add to its client's session, as the read would have done."""
-        self._dots += dots
-        if len(self._dots) > DOTS_MAX:
-            self._dependencies.is_cacheable = False
-            self._dots.clear()
+        if self._dependencies.is_cacheable:
+            self._dots += dots
+            if len(self._dots) > DOTS_MAX:
+                self._summarize_dots()
 
     def store(self, request: bytes, cached: CachedResponse) -> None:
         """Cache the result of the read, unless it is already outdated or the clock is being corrected."""
@@ -70,7 +78,7 @@ class ReadRecorder:
             if self._rows.wall_ms(node.now()) not in self._valid_period_ms:
                 return
             cached.valid_period_ms = self._valid_period_ms
-        cached.keys = tuple(self._dependencies.keys)
+        cached.keys, cached.prefixes = tuple(self._dependencies.keys), self._dependencies.prefixes
         cached.dots, cached.dot_spans = tuple(self._dots), self._dot_spans or None
         node.read_cache.store(request, cached)
 
@@ -98,7 +106,10 @@ class ReadRecorder:
         rows = self._rows.scan(start, end, rows_max=rows_max, bytes_max=bytes_max, reverse=reverse)
         self._record_range(start, end)
         for _, entry, _ in rows:
-            self._record_expiries(entry)
+            if not isinstance(entry, LwwRegister):
+                self._record_expiries(entry)
+            elif entry.value is not None and entry.value.expires_ms:  # saves two calls for most rows
+                self._record_expiry(entry.value.expires_ms)
         return rows
 
     def scan_bytes(
@@ -109,7 +120,7 @@ class ReadRecorder:
         if self._dependencies.is_cacheable:
             for key, data in rows:
                 # Avoid decoding most rows: the cheap peek succeeds only for a single value without a TTL.
-                may_have_ttl = peek_sibling(data) is None
+                may_have_ttl = not is_element(key) or peek_sibling(data) is None
                 if may_have_ttl:
                     self._record_expiries(decode_entry(key, data))
         return rows
@@ -129,14 +140,36 @@ class ReadRecorder:
     # -- private
 
     def _record_range(self, start: Key, end: Key) -> None:
-        """Record a scan. The cache can invalidate only ranges within one set or map."""
-        if is_element(start):
-            collection = collection_of(start)
-            _, elements_end = element_bounds(collection)
-            if end <= elements_end:
-                self._dependencies.add_all_elements(collection)
-                return
-        self._dependencies.is_cacheable = False
+        """Record a scan, as a prefix that all keys in its range have."""
+        if start[0] in _PLAIN_KINDS:
+            # A key below "b0" either starts with "b/" or is below that too.
+            last = end[:-1] + bytes([end[-1] - 1]) if end[-1] else end
+            prefix = commonprefix([start, last])  # noqa: RUF071 - these are keys, not paths
+        elif is_element(start):
+            elements_prefix, elements_end = element_bounds(collection_of(start))
+            prefix = elements_prefix if end <= elements_end else b""
+        else:
+            prefix = b""
+        if not prefix:
+            self.discard()
+        elif not prefix.startswith(self._dependencies.prefixes):
+            self._dependencies.prefixes += (prefix,)
+
+    def _summarize_dots(self) -> None:
+        """Replace the dots with a range per writer, or give up if a session could then lose one of them.
+
+        For a range, a session records the writes in it that are in the node's clock, as far as they fit.
+        """
+        clock = self._rows.clock
+        self._dots.sort()
+        for writer, group in groupby(self._dots, itemgetter(0)):
+            dots, applied = list(group), clock.ranges.get(writer, ())
+            first, last = dots[0].counter, dots[-1].counter
+            widen_spans(self._dot_spans, writer, first, last)
+            is_applied = contains_all(applied, ((first, last),)) or all(map(clock.covers, dots))
+            if not is_applied or len(applied) > INTERVALS_MAX:
+                self.discard()
+        self._dots.clear()
 
     def _record_expiries(self, entry: Entry) -> None:
         for expires_ms in expiries(entry):

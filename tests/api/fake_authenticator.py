@@ -94,6 +94,12 @@ class TrustingAuthenticator(Authenticator):
     def on_change(self, hook: Callable[[], None]) -> None:
         self._hooks.append(hook)
 
+    def replace_permissions(self, authorization: str, *permissions: Permission) -> None:
+        """Give a token other permissions than those that it names."""
+        self.known[authorization] = Account("ada", authorization, Permissions(permissions))
+        for hook in self._hooks:
+            hook()
+
     def revoke(self, permission: Permission) -> None:
         """Revoke a permission from all accounts."""
         self.revoked.add(permission)

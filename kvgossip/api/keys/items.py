@@ -9,6 +9,8 @@ import json
 from base64 import b64encode
 from collections.abc import Callable, Iterator
 
+import msgspec
+
 from kvgossip.api.http.problem import Problem, problem_document, problem_of
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Json, Response
@@ -31,6 +33,8 @@ ELEMENT_NOUNS = {Kind.SET: "member", Kind.MAP: "field"}
 TOO_LARGE_DETAIL = (
     f"the siblings of this key total more than {ENTRY_BYTES_MAX} bytes; read it with a separate GET request"
 )
+_KV = int(Kind.KV)
+_DELETE = 0x7F
 
 
 def name_fields(key: Key) -> dict[str, Json]:
@@ -44,14 +48,15 @@ def name_fields(key: Key) -> dict[str, Json]:
 
 def describe(view: View) -> dict[str, Json]:
     """Describe a live ``kv`` or ``mv`` key without its values."""
-    assert view.value is not None
+    value = view.value
+    assert value is not None
     item: dict[str, Json] = {
-        "key": name_of(view.key).decode(),
+        "key": view.key[1:].decode(),
         "etag": f'"{view.version}"',
-        "size": view.size,
-        "type": view.value.content_type or DEFAULT_CONTENT_TYPE,
+        "size": len(value.body),
+        "type": value.content_type or DEFAULT_CONTENT_TYPE,
     }
-    return item | {"siblings": len(view.siblings)} if view.siblings else item
+    return item | {"size": view.size, "siblings": len(view.siblings)} if view.siblings else item
 
 
 def describe_with_values(secret: ClusterSecret, view: View) -> dict[str, Json]:
@@ -59,17 +64,17 @@ def describe_with_values(secret: ClusterSecret, view: View) -> dict[str, Json]:
 
     A client sends the context with its next write to replace these siblings. It is signed with ``secret``.
     """
-    key, value, context = view.key, view.value, view.context
+    key, value = view.key, view.value
     assert value is not None
-    if is_element(key):
+    if key[0] != _KV and is_element(key):
         item = {"kind": kind_of(key).name.lower(), **name_fields(key)}
         if key[0] == Kind.SET:
             return item | _expiry_fields(value)
         return item | ({"type": value.content_type} if value.content_type else {}) | value_fields(value)
     item = describe(view)
     # Only an ``mv`` key has a causal context and siblings.
-    if context is None:
-        return item | value_fields(value)
+    if key[0] == _KV or (context := view.context) is None:
+        return _with_value(item, value)
     if view.size > ENTRY_BYTES_MAX:
         return item | {"problem": problem_document(Problem.ENTRY_TOO_LARGE, TOO_LARGE_DETAIL)}
     item["values"] = [
@@ -103,10 +108,26 @@ def separate_expiries(caller: Caller, view: View) -> dict[str, int]:
 
 
 def value_fields(value: Value) -> dict[str, Json]:
+    return _with_value({}, value)
+
+
+def _with_value(fields: dict[str, Json], value: Value) -> dict[str, Json]:
+    """Add to ``fields`` in place, which saves a listing one dictionary per key."""
     try:
-        return {"value": value.body.decode(), **_expiry_fields(value)}
+        fields["value"] = value.body.decode()
     except UnicodeDecodeError:
-        return {"value_base64": b64encode(value.body).decode(), **_expiry_fields(value)}
+        fields["value_base64"] = b64encode(value.body).decode()
+    if value.expires_ms:
+        fields["expires_ms"] = value.expires_ms
+    return fields
+
+
+def encode_json(document: Json) -> bytes:
+    """Return the bytes of ``json.dumps`` for a document without floats, in a fraction of its time."""
+    encoded = msgspec.json.encode(document)
+    if encoded.isascii() and _DELETE not in encoded:  # msgspec cannot escape the others
+        return msgspec.json.format(encoded, indent=0)
+    return json.dumps(document).encode()
 
 
 def _expiry_fields(value: Value) -> dict[str, Json]:
@@ -179,7 +200,7 @@ def _encode(caller: Caller, scan: Scan, describe: Callable[[View], Json]) -> Ite
         lines = list[bytes]()
         size = 0
         for view in views:
-            lines.append(json.dumps(describe(view)).encode() + b"\n")
+            lines.append(encode_json(describe(view)) + b"\n")
             size += len(lines[-1])
             if size >= WRITE_BYTES:
                 yield b"".join(lines)

@@ -4,28 +4,28 @@ With ``keys&separator=/``, keys are grouped like a directory listing: ``a/b`` an
 ``a/``.
 """
 
-import json
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from functools import partial
 
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.http.query import Query, read_flag
+from kvgossip.api.http.query import MAX_WAIT_PARAMETER, Query, read_flag
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import BufferedResponse, Json, Response, compact_json_response
+from kvgossip.api.http.response import BufferedResponse, Json, Response
 from kvgossip.api.keys import items
-from kvgossip.api.keys.items import JSON_LINES_TYPE, accepts_json_lines, stream_json_lines
+from kvgossip.api.keys.items import JSON_LINES_TYPE, accepts_json_lines, encode_json, stream_json_lines
 from kvgossip.model.ids import Key, kind_of, name_of
 from kvgossip.node.read_path.view import View
-from kvgossip.service import ranges
+from kvgossip.service import cached_reads, ranges
 from kvgossip.service.caller import Caller
 
-PARAMETERS = (
-    *("prefix", "start", "end", "limit", "reverse", "cursor", "keys", "values", "separator", "count"),
-    *("watch", "wait", "token", "only-new", "touches"),
-    "allow-partial",
-)
+_SELECTION = ("prefix", "start", "end", "limit", "reverse", "cursor", "keys", "values", "separator", "count")
+PARAMETERS = (*_SELECTION, "watch", "wait", "token", "only-new", "touches", "allow-partial")
+CACHED_PARAMETERS = frozenset({*_SELECTION, "conflicts", MAX_WAIT_PARAMETER})
+"""A listing with any other parameter bypasses the read cache."""
 LIST_LIMIT_DEFAULT = 100
 LIST_LIMIT_MAX = 1_000
-PAGE_HEADERS = {"Content-Type": "application/json", "Vary": "Accept"}
+COUNT_HEADERS = {"Content-Type": "application/json"}
+PAGE_HEADERS = {**COUNT_HEADERS, "Vary": "Accept"}
 
 
 async def get(caller: Caller, request: Request, prefix: Key, query: Query) -> Response:
@@ -49,22 +49,32 @@ async def get(caller: Caller, request: Request, prefix: Key, query: Query) -> Re
     )
     ranges.seek_to_cursor(scan, query.get("cursor"))
 
-    def describe(view: View) -> Json:
-        if keys_only:
-            return (scan.group_of(view.key) or view.key)[1:].decode()
-        return items.describe_with_values(caller.node.secret, view) if has_values else items.describe(view)
+    def describe_name(view: View) -> Json:
+        return (scan.group_of(view.key) or view.key)[1:].decode()
 
-    if is_count:
-        return compact_json_response({"count": await ranges.count(caller, scan)})
-    if is_stream:
+    describe: Callable[[View], Json] = describe_name if keys_only else items.describe
+    if has_values:
+        describe = partial(items.describe_with_values, caller.node.secret)
+    if is_stream and not is_count:
         return await stream_json_lines(caller, request, scan, describe)
-    # Encode items one by one, because encoding a full page at once would block other requests.
-    encoded_items, cursor = await ranges.read_page(
-        caller, scan, read_limit(query), lambda view: json.dumps(describe(view)), has_values=has_values
-    )
-    field = "keys" if keys_only else "items"
-    body = f'{{"{field}": [{", ".join(encoded_items)}], "cursor": {json.dumps(cursor)}}}\n'
-    return BufferedResponse(200, PAGE_HEADERS, body.encode())
+
+    def encode_step(views: list[View]) -> bytes:  # encoding a full page at once would block other requests
+        return encode_json([*map(describe, views)])[1:-1]  # without the brackets
+
+    async def read_body() -> bytes:
+        if is_count:
+            return b'{"count": %d}\n' % await ranges.count(caller, scan)
+        limit, field = read_limit(query), b"keys" if keys_only else b"items"
+        steps, cursor = await ranges.read_page_steps(caller, scan, limit, encode_step, has_values=has_values)
+        return b'{"%b": [%b], "cursor": %b}\n' % (field, b", ".join(steps), encode_json(cursor))
+
+    # ``api/cached_gets.py`` caches whole responses for heads that have a variant. For the others, such as
+    # those with ``Connection: close`` from a proxy, only the body can be reused.
+    if request.head.variant is None and query.keys() <= CACHED_PARAMETERS:
+        body = await cached_reads.read_listing(caller, b"list " + request.target, name_of(prefix), read_body)
+    else:
+        body = await read_body()
+    return BufferedResponse(200, COUNT_HEADERS if is_count else PAGE_HEADERS, body)
 
 
 def read_limit(query: Query) -> int:
