@@ -1,6 +1,6 @@
 """The state machine of one watch.
 
-The node calls ``notify`` for each changed key, and the client's connection calls ``take`` for the next step::
+The node calls ``notify_all`` with changed keys, and the connection calls ``take`` for the next step::
 
     from        to          when
     (start)     Streaming   the client has no state
@@ -94,6 +94,15 @@ class Watch:
         """True while the watch waits for this node to catch up with the client, or to get a full copy."""
         return not isinstance(self._state, Streaming)
 
+    def notify_all(self, changes: dict[Key, ChangeReason]) -> None:
+        if isinstance(self._state, Resuming):
+            return
+        if self._delivery.try_add_all(changes, PENDING_KEYS_MAX):
+            self.wake()
+        else:
+            for key, reason in changes.items():
+                self.notify(key, reason)
+
     def notify(self, key: Key, reason: ChangeReason) -> None:
         if isinstance(self._state, Resuming) or self._delivery.will_scan(key):
             return  # the key will be read anyway
@@ -118,6 +127,11 @@ class Watch:
         step = self._next_step(now)
         self._is_idle = step is None
         return step
+
+    def try_idle(self) -> bool:
+        """Return True if nothing is queued, in which case ``on_update`` will be called. Reads no rows."""
+        self._is_idle = not (self.is_behind or self._delivery.has_more)
+        return self._is_idle
 
     def current_token(self) -> WatchToken | None:
         """Return an up-to-date token if nothing is left to deliver, or else None."""

@@ -17,6 +17,7 @@ If the node no longer knew that only c had changed, it would *rescan* a to l, an
 may have missed.
 """
 
+from collections.abc import Callable
 from dataclasses import replace
 from enum import Enum, auto
 from itertools import islice
@@ -35,6 +36,7 @@ from kvgossip.node.read_path.scan import stored_bytes
 from kvgossip.node.watches.changes import ChangeReason
 from kvgossip.node.watches.expiry import expiries
 from kvgossip.node.watches.resume import ResumePoint, find_missed_keys
+from kvgossip.node.watches.shared_reads import KeyUpdate, QueueRead
 from kvgossip.node.watches.source import WatchSource
 from kvgossip.node.watches.target import WatchTarget
 
@@ -46,17 +48,7 @@ FIRST_KEY = Key(b"")
 PAST_LAST_KEY = Key(b"\xff")
 """Sorts after every key, so a scan that starts here is already finished."""
 
-
-class KeyUpdate(NamedTuple):
-    """The current state of a changed key. ``entry`` is None if its row has been removed."""
-
-    key: Key
-    entry: Entry | None
-    version: str
-    """The entry's ETag."""
-    is_caused_by_expiry: bool
-    is_ttl_only: bool = False
-    """True if the TTL changed but the value did not."""
+TokenEncoder = Callable[[ClusterSecret, WatchToken, GcHorizon, Checkpoints | None], str]
 
 
 class WatchStep(NamedTuple):
@@ -73,6 +65,8 @@ class WatchStep(NamedTuple):
     """The position before this step, for all changes but the last. None if unknown or not needed."""
     can_resume_mid_step: bool = False
     """True if the changes are in key order, so that ``token`` is valid up to each change's key."""
+    read: QueueRead | None = None
+    """The origin of ``changes``, which other watches of the target may share. None in a scan."""
 
     def tokens(
         self,
@@ -80,6 +74,7 @@ class WatchStep(NamedTuple):
         gc_horizon: GcHorizon,
         client_token: str,
         checkpoints: Checkpoints | None = None,
+        encode: TokenEncoder = encode_token,
     ) -> tuple[list[str], str]:
         """Return the encoded token for each change, and the token after the whole step.
 
@@ -88,14 +83,14 @@ class WatchStep(NamedTuple):
         """
         initial = client_token
         if self.previous_token is not None:
-            initial = encode_token(secret, self.previous_token, gc_horizon, checkpoints)
+            initial = encode(secret, self.previous_token, gc_horizon, checkpoints)
         if self.token is None:  # there is no new position
             return [initial] * len(self.changes), client_token
 
-        final = encode_token(secret, self.token, gc_horizon, checkpoints)
+        final = encode(secret, self.token, gc_horizon, checkpoints)
         if self.can_resume_mid_step:
             # Each token says "scanned up to this key". Sign one for the empty key, and append each key to it.
-            base = encode_token(secret, replace(self.token, after=Key(b"")), gc_horizon, checkpoints)
+            base = encode(secret, replace(self.token, after=Key(b"")), gc_horizon, checkpoints)
             per_change = [token_at(base, change.key) for change in self.changes]
             return per_change, final
 
@@ -171,7 +166,10 @@ class ClientPosition:
     def note_ttls(self, entry: Entry | None) -> None:
         """Note the expiry times of an entry that the client holds."""
         for expires_ms in expiries(entry):
-            self._last_value_expiry_ms = max(self._last_value_expiry_ms, expires_ms)
+            self.note_expiry(expires_ms)
+
+    def note_expiry(self, expires_ms: int) -> None:
+        self._last_value_expiry_ms = max(self._last_value_expiry_ms, expires_ms)
 
     def set_goal(self) -> None:
         """Aim for all writes and expiries of which the watch has been notified by now."""
@@ -286,27 +284,41 @@ class Delivery:
         self._corrupt_keys.discard(key)  # the change may have repaired an unreadable row
         return len(self._next_round)
 
+    def try_add_all(self, changes: dict[Key, ChangeReason], keys_max: int) -> bool:
+        """Queue several keys for the next round, or return False if each needs a decision of its own."""
+        queue = self._next_round
+        if self._scan.is_running or self._corrupt_keys or len(queue) + len(changes) > keys_max:
+            return False
+        if not queue:
+            queue.update(changes)
+        elif not changes.items() <= queue.items():
+            stronger = {key: queue[key] for key in queue.keys() & changes.keys() if queue[key] < changes[key]}
+            queue.update(changes)
+            queue.update(stronger)
+        return True
+
     # -- sending
 
     @property
     def has_more(self) -> bool:
-        return self._owes_final_step or bool(self._next_round) or self._phase() is not _Phase.CAUGHT_UP
+        return self._owes_final_step or bool(self._next_round or self._this_round) or self._scan.is_running
 
     def next_step(self, wall_ms: int) -> WatchStep | None:
         """Read the next keys, or return None if there is nothing to send."""
         if self._may_set_goal() and self.has_more:
             self._start_round(self._next_round)
-        phase = self._phase()
+        phase, read = self._phase(), None
         # Taking keys removes them from the round or advances the scan, which may end this phase.
         if phase is _Phase.ROUND:
-            changes = self._take_queued(wall_ms)
+            read = self._take_queued(wall_ms)
+            changes = read.changes
         elif phase in (_Phase.RESCAN, _Phase.SCAN):
             changes = self._take_page(wall_ms)
         elif self._owes_final_step:
             changes = []
         else:
             return None
-        return self._finish_step(changes, read_in=phase)
+        return self._finish_step(changes, read, read_in=phase)
 
     def current_token(self) -> WatchToken | None:
         """Return an up-to-date token if nothing is left to send, or else None."""
@@ -334,7 +346,7 @@ class Delivery:
         # The keys of a large commit are queued in several parts. A goal set in between would cover them all.
         return self._phase() is _Phase.CAUGHT_UP and not self._source.has_unnotified_rows
 
-    def _finish_step(self, changes: list[KeyUpdate], *, read_in: _Phase) -> WatchStep:
+    def _finish_step(self, changes: list[KeyUpdate], read: QueueRead | None, *, read_in: _Phase) -> WatchStep:
         """Attach the tokens to ``changes``. ``read_in`` is the phase before this step, ``_phase()`` after.
 
         The connection can break in the middle of a step. A scan can then resume after the last key received.
@@ -355,6 +367,7 @@ class Delivery:
             is_caught_up=is_caught_up,
             previous_token=previous_token,
             can_resume_mid_step=read_in is _Phase.SCAN and is_token_at_scan_position,
+            read=read,
         )
 
     def _try_advance_position(self) -> None:
@@ -368,32 +381,46 @@ class Delivery:
 
     # -- reading the rows of a step, without those that a resumed client already has
 
-    def _take_queued(self, wall_ms: int) -> list[KeyUpdate]:
-        """Remove one step's worth of keys from this round, and return the updates to send."""
-        changes: list[KeyUpdate] = []
-        queue, size = self._this_round, 0
-        while queue and len(changes) < STEP_ROWS and size < STEP_BYTES:
-            keys = list(islice(queue, self._batch_rows))
+    def _take_queued(self, wall_ms: int) -> QueueRead:
+        """Remove one step's worth of keys from this round, and read them unless another watch just has."""
+        queue, shared_reads = self._this_round, self._source.shared_reads
+        read = shared_reads.find(self._target, queue)
+        if read is None:
+            read = self._read_queued(wall_ms)
+            shared_reads.add(self._target, queue, read)
+        for key, _ in read.taken:
+            del queue[key]
+        self._corrupt_keys.update(read.corrupt_keys)
+        self._position.note_expiry(read.last_expiry_ms)
+        # If large values filled this step, read only as many rows at once next time as fitted this time.
+        is_full = read.size >= STEP_BYTES
+        self._batch_rows = min(len(read.changes), READ_BATCH_ROWS) if is_full else READ_BATCH_ROWS
+        return read
+
+    def _read_queued(self, wall_ms: int) -> QueueRead:
+        queue, read = self._this_round, QueueRead()
+        unread = iter(queue)
+        while len(read.taken) < len(queue) and len(read.changes) < STEP_ROWS and read.size < STEP_BYTES:
+            keys = list(islice(unread, self._batch_rows))
             for key, found in zip(keys, self._source.rows.read_many(keys), strict=True):
-                if size >= STEP_BYTES:
+                if read.size >= STEP_BYTES:
                     break
-                reason = queue.pop(key)
+                reason = queue[key]
+                read.taken.append((key, reason))
                 if isinstance(found, CorruptRowError | EncodingError):
-                    self._corrupt_keys.add(key)
+                    read.corrupt_keys.append(key)
                     continue
                 entry, version = found or (None, "")
                 if entry is not None:
                     # A value expires without a write, so arrange for the key to be queued at that time.
                     self._source.expiry_poller.track(key, entry)
-                self._position.note_ttls(entry)  # even if the client already has this value
+                read.last_expiry_ms = max((read.last_expiry_ms, *expiries(entry)))
                 if self._should_send(entry, reason, wall_ms):
                     is_caused_by_expiry = reason is ChangeReason.EXPIRED
                     is_ttl_only = reason is ChangeReason.RENEWED
-                    changes.append(KeyUpdate(key, entry, version, is_caused_by_expiry, is_ttl_only))
-                    size += stored_bytes(entry)
-        # If large values filled this step, read only as many rows at once next time as fitted this time.
-        self._batch_rows = READ_BATCH_ROWS if size < STEP_BYTES else min(len(changes), READ_BATCH_ROWS)
-        return changes
+                    read.changes.append(KeyUpdate(key, entry, version, is_caused_by_expiry, is_ttl_only))
+                    read.size += stored_bytes(entry)
+        return read
 
     def _take_page(self, wall_ms: int) -> list[KeyUpdate]:
         """Advance the scan by one page of its current prefix, and return the updates to send."""

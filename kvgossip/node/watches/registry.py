@@ -17,6 +17,7 @@ from kvgossip.node.interface.effects import Now
 from kvgossip.node.watches.changes import ChangeReason, RecentChanges, visibly_changed_keys
 from kvgossip.node.watches.cursor import Watch
 from kvgossip.node.watches.expiry import ExpiryPoller
+from kvgossip.node.watches.shared_reads import SharedReads
 from kvgossip.node.watches.source import BaseClocks, WatchSource
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.committed_rows import RowReader
@@ -24,39 +25,48 @@ from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.pending_batch import PendingBatch, StagedRow
 from kvgossip.store.interface import Store
 
-_Table = dict[Key, dict[Watch, None]]
+_Table = dict[Key, dict[WatchTarget, None]]
 """The inner dicts serve as sets with a deterministic order."""
 
 
 class WatchIndex:
-    """Finds the watches that follow a key, with one lookup per distinct prefix length.
+    """Finds the watched targets that contain a key, with one lookup per distinct prefix length.
 
     With watches on ``a/``, ``b/`` and ``app/``, the key ``app/x`` is looked up as ``ap`` and ``app/``.
     """
 
     def __init__(self) -> None:
+        self.watches_of: dict[WatchTarget, dict[Watch, None]] = {}
         self._by_key: _Table = {}
         self._by_prefix: _Table = {}
         self._prefix_lengths: Counter[int] = Counter()
         """How many watched prefixes have each length."""
 
     def add(self, watch: Watch) -> None:
-        for key in _exact_keys(watch.target):
-            self._by_key.setdefault(key, {})[watch] = None
-        for prefix in _prefixes(watch.target):
-            self._by_prefix.setdefault(prefix, {})[watch] = None
-            self._prefix_lengths[len(prefix)] += 1
+        target = watch.target
+        if target not in self.watches_of:
+            for key in _exact_keys(target):
+                self._by_key.setdefault(key, {})[target] = None
+            for prefix in _prefixes(target):
+                self._by_prefix.setdefault(prefix, {})[target] = None
+                self._prefix_lengths[len(prefix)] += 1
+        self.watches_of.setdefault(target, {})[watch] = None
 
     def remove(self, watch: Watch) -> None:
-        for key in _exact_keys(watch.target):
-            _remove_from(self._by_key, key, watch)
-        for prefix in _prefixes(watch.target):
-            _remove_from(self._by_prefix, prefix, watch)
+        target = watch.target
+        del self.watches_of[target][watch]
+        if self.watches_of[target]:
+            return
+        del self.watches_of[target]
+        for key in _exact_keys(target):
+            _remove_from(self._by_key, key, target)
+        for prefix in _prefixes(target):
+            _remove_from(self._by_prefix, prefix, target)
             self._prefix_lengths[len(prefix)] -= 1
             if not self._prefix_lengths[len(prefix)]:
                 del self._prefix_lengths[len(prefix)]
 
-    def matching(self, key: Key) -> Iterator[Watch]:
+    def matching(self, key: Key) -> Iterator[WatchTarget]:
         yield from self._by_key.get(key, ())
         for length in self._prefix_lengths:
             yield from self._by_prefix.get(Key(key[:length]), ())
@@ -64,9 +74,10 @@ class WatchIndex:
     def check_invariants(self, watches: Iterable[Watch]) -> None:
         lengths: Counter[int] = Counter()
         for watch in watches:
-            target = watch.target
+            assert watch in self.watches_of.get(watch.target, ()), "a watch is missing from the index"
+        for target in self.watches_of:
             table = self._by_key if target.is_key else self._by_prefix
-            is_found = all(watch in table.get(prefix, ()) for prefix in target.prefixes)
+            is_found = all(target in table.get(prefix, ()) for prefix in target.prefixes)
             assert is_found, "a watch is missing from the index"
             lengths.update(len(prefix) for prefix in _prefixes(target))
         assert self._prefix_lengths == lengths, "the prefix lengths do not match the watches"
@@ -85,8 +96,8 @@ def _prefixes(target: WatchTarget) -> tuple[Key, ...]:
     return () if target.is_key else target.prefixes
 
 
-def _remove_from(table: _Table, key: Key, watch: Watch) -> None:
-    del table[key][watch]
+def _remove_from(table: _Table, key: Key, target: WatchTarget) -> None:
+    del table[key][target]
     if not table[key]:
         del table[key]
 
@@ -105,7 +116,7 @@ class WatchRegistry:
         tuning: Tuning,
     ) -> None:
         """``WatchSource`` describes the two callbacks."""
-        self._expiries = ExpiryPoller(store, group_commit, self._notify)
+        self._expiries = ExpiryPoller(store, group_commit, self._collect)
         self._group_commit = group_commit
         self._wall_clock = clock
         self._node_clock = group_commit.committed_clock
@@ -113,6 +124,7 @@ class WatchRegistry:
         self._recent = RecentChanges(self._if_complete(self._node_clock))
         self._source = WatchSource(
             rows=rows,
+            shared_reads=SharedReads(rows),
             group_commit=group_commit,
             recent=self._recent,
             may_reset=may_reset,
@@ -123,6 +135,8 @@ class WatchRegistry:
             swept_until_ms=swept_until_ms,
         )
         self._index = WatchIndex()
+        self._collected: dict[WatchTarget, dict[Key, ChangeReason]] = {}
+        """The changes of the current commit or poll, which each watch then receives in one call."""
         self._watches: dict[Watch, None] = {}
         self._behind: dict[Watch, None] = {}
         """Watches that wait for this node to catch up. Every commit and poll wakes them to check again.
@@ -158,6 +172,8 @@ class WatchRegistry:
         del self._watches[watch]
         self._behind.pop(watch, None)
         self._index.remove(watch)
+        if not self._watches:
+            self._source.shared_reads.clear()
 
     def handle_committed(self, committed: PendingBatch) -> None:
         """Notify the watches of the rows in a batch that has become readable.
@@ -173,6 +189,7 @@ class WatchRegistry:
         self.base_clocks.remember_horizon()
         if committed.has_long_transaction:
             self._source.has_unnotified_rows = True
+            self._source.shared_reads.clear()
         else:
             self.notify_rows(rows)
 
@@ -197,8 +214,9 @@ class WatchRegistry:
                 # gone. They get such a redundant delete by default, but Redis keyspace notifications opt out.
                 expiry_ms = row.deleted_expiry_ms
                 is_redundant = expiry_ms is not None and expiry_ms <= self._expiries.notified_until_ms
-                self._notify(key, reason, is_redundant_delete=is_redundant)
+                self._collect(key, reason, is_redundant_delete=is_redundant)
                 self._expiries.track(key, row.entry)
+            self._notify_watches()
         if self._behind:
             self._behind = {watch: None for watch in self._behind if watch.is_behind}
             for watch in self._behind:
@@ -210,6 +228,7 @@ class WatchRegistry:
         if not is_due or not self._watches or self._source.has_unnotified_rows:
             return
         self._expiries.poll(wall_ms=self._wall_clock.wall_ms(now), monotonic_ms=now.monotonic_ms)
+        self._notify_watches()
         # New tokens take ``wall_ms`` from this copy, which advances only once the poll has queued its keys.
         self._source.expiries_notified_until_ms = self._expiries.notified_until_ms
         for watch in self._behind:
@@ -236,6 +255,7 @@ class WatchRegistry:
     def check_invariants(self) -> None:
         self._recent.check_invariants()
         self._expiries.check_invariants()
+        self._source.shared_reads.check_invariants()
         for watch in self._watches:
             watch.check_invariants()
             assert watch in self._behind or not watch.is_behind, "a waiting watch is not tracked"
@@ -252,11 +272,18 @@ class WatchRegistry:
         """
         return clock if self._group_commit.gc_index.is_durably_complete else None
 
-    def _notify(self, key: Key, reason: ChangeReason, *, is_redundant_delete: bool = False) -> None:
-        for watch in list(self._index.matching(key)):
-            if is_redundant_delete and not watch.target.includes_redundant_deletes:
-                continue
-            watch.notify(key, reason)
-            # If its queue has overflowed, the watch resumes from its last token, as after a reconnect.
-            if watch.is_behind:
-                self._behind[watch] = None
+    def _collect(self, key: Key, reason: ChangeReason, *, is_redundant_delete: bool = False) -> None:
+        for target in self._index.matching(key):
+            if target.includes_redundant_deletes or not is_redundant_delete:
+                changes = self._collected.setdefault(target, {})
+                changes[key] = min(reason, changes.get(key, reason))
+
+    def _notify_watches(self) -> None:
+        self._source.shared_reads.clear()
+        collected, self._collected = self._collected, {}
+        for target, changes in collected.items():
+            for watch in self._index.watches_of.get(target, ()):
+                watch.notify_all(changes)
+                # If its queue has overflowed, the watch resumes from its last token, as after a reconnect.
+                if watch.is_behind:
+                    self._behind[watch] = None

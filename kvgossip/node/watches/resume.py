@@ -228,7 +228,7 @@ def compare_cutoff(
     A TTL that arrives late can move the cutoff without changing any element's row, so no watch is notified.
     Returns the change, and the cutoff to put into the client's token.
     """
-    expiry = read_collection_expiry(source.rows, collection)
+    expiry = source.shared_reads.collection_expiry(collection)
     if expiry is None:
         return CutoffChange.NOTHING_TO_REPORT, STAMP_ZERO
     is_legacy_format = not expiry.ttl_history

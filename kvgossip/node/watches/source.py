@@ -9,6 +9,7 @@ from kvgossip.node.clocks.wall_clock import WallClock
 from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.watches.changes import RecentChanges
 from kvgossip.node.watches.expiry import ExpiryPoller
+from kvgossip.node.watches.shared_reads import SharedReads
 from kvgossip.node.write_path.committed_rows import RowReader
 from kvgossip.node.write_path.group_commit import GroupCommit
 
@@ -53,6 +54,7 @@ class BaseClocks:
 class WatchSource:
     # Stored data.
     rows: RowReader
+    shared_reads: SharedReads
     group_commit: GroupCommit
     """Supplies ``committed_clock``, the set of writes that ``rows`` reflects."""
     recent: RecentChanges

@@ -1,0 +1,92 @@
+"""Lets the watches of one target read a changed row once.
+
+Every watch keeps its own queue and position, so none waits for another. The first to deliver some keys leaves
+the result here, and a watch whose queue starts with the same keys reuses it.
+
+Invariant: a result is never older than the last notification. The registry clears all results at every
+commit and expiry poll, which also keeps an idle node from retaining values.
+"""
+
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import NamedTuple
+
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import NO_TTL, Expiry
+from kvgossip.model.ids import Key
+from kvgossip.node.read_path.view import read_collection_expiry
+from kvgossip.node.watches.changes import ChangeReason
+from kvgossip.node.watches.target import WatchTarget
+from kvgossip.node.write_path.committed_rows import RowReader
+
+BYTES_MAX = 2 << 20
+"""The total size of the results. The newest one is kept even if it is larger."""
+ROW_OVERHEAD_BYTES = 1 << 10
+"""An allowance for the objects that describe a row."""
+
+
+class KeyUpdate(NamedTuple):
+    """The current state of a changed key. ``entry`` is None if its row has been removed."""
+
+    key: Key
+    entry: Entry | None
+    version: str
+    """The entry's ETag."""
+    is_caused_by_expiry: bool
+    is_ttl_only: bool = False
+    """True if the TTL changed but the value did not."""
+
+
+@dataclass(slots=True, eq=False)
+class QueueRead:
+    """The result of reading one step's worth of keys from the front of a queue."""
+
+    taken: list[tuple[Key, ChangeReason]] = field(default_factory=list)
+    changes: list[KeyUpdate] = field(default_factory=list)
+    corrupt_keys: list[Key] = field(default_factory=list)
+    size: int = 0
+    """The stored bytes of ``changes``."""
+    last_expiry_ms: int = NO_TTL
+    """The latest expiry time in the rows, including those that need not be sent."""
+    events: object = None
+    """What the consumer has derived from ``changes``. It is kept here to be shared and dropped with them."""
+
+
+class SharedReads:
+    def __init__(self, rows: RowReader) -> None:
+        self._rows = rows
+        self._reads: dict[tuple[WatchTarget, Key, int], QueueRead] = {}
+        """By target, and the first key and length of the queue."""
+        self._collection_expiries: dict[Key, Expiry | None] = {}
+        """At most one for each watch since the last poll."""
+        self._size = 0
+
+    def find(self, target: WatchTarget, queue: dict[Key, ChangeReason]) -> QueueRead | None:
+        read = self._reads.get((target, next(iter(queue)), len(queue)))
+        if read is None or read.taken != list(islice(queue.items(), len(read.taken))):
+            return None
+        return read
+
+    def add(self, target: WatchTarget, queue: dict[Key, ChangeReason], read: QueueRead) -> None:
+        """Offer ``read`` to other watches. Its keys must still be in ``queue``."""
+        if any(reason is ChangeReason.MAYBE_CHANGED for _, reason in read.taken):
+            return  # the result depends on the client's token
+        size = read.size + ROW_OVERHEAD_BYTES * len(read.taken)
+        if self._size + size > BYTES_MAX:
+            self.clear()
+        self._size += size
+        self._reads[target, next(iter(queue)), len(queue)] = read
+
+    def collection_expiry(self, collection: Key) -> Expiry | None:
+        """Return the expiry of a set or map. Raises ``CorruptRowError``."""
+        if collection not in self._collection_expiries:
+            self._collection_expiries[collection] = read_collection_expiry(self._rows, collection)
+        return self._collection_expiries[collection]
+
+    def clear(self) -> None:
+        self._reads.clear()
+        self._collection_expiries.clear()
+        self._size = 0
+
+    def check_invariants(self) -> None:
+        assert self._size <= BYTES_MAX or len(self._reads) <= 1, "the shared reads exceed their limit"
