@@ -48,7 +48,7 @@ class InProcessWatchPool(AsyncConnectionPool):
             # ``send`` consumes this empty event, which signals that the watch has started.
             yield {}
             while watcher.end_reason is None:
-                for name, token_after, view, *_, health in await watcher.next_events_or_heartbeat():
+                for name, token_after, view, *_, health, _ in await watcher.next_events_or_heartbeat():
                     event: Event = {"event": name, "token": token_after or "", "health": health}
                     if view is not None:
                         event |= {

@@ -3,13 +3,16 @@
 A typical stream is ``put a``, ``put b``, ``present`` (caught up), ``delete a``, ``mark`` (a heartbeat).
 ``node/watches`` decides which keys to send, and this module adds permissions, events and signed tokens.
 
+Watches that share a read also share its events. They have the same target, which holds only the prefixes that
+their accounts may read.
+
 A watch also reports the node's health problems that make followers move to another node.
 """
 
-import asyncio
 from collections.abc import Iterable
 from enum import Enum, auto
 from functools import partial
+from math import inf
 from typing import NamedTuple
 
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
@@ -19,10 +22,12 @@ from kvgossip.model.gc.horizon import NO_HORIZON, horizon_number
 from kvgossip.model.health import Reaction
 from kvgossip.model.ids import Key, Kind, ReplicaId, element_bounds, is_element, kind_of
 from kvgossip.model.permissions import Action
-from kvgossip.model.tokens.watch_token import decode_token, encode_token, read_base_id
+from kvgossip.model.tokens.watch_token import decode_token, read_base_id
 from kvgossip.node.read_path.view import View, read_collection_expiry, view_of
-from kvgossip.node.watches.delivery import KeyUpdate, WatchStep
+from kvgossip.node.watches.delivery import WatchStep
+from kvgossip.node.watches.expiry import expiries
 from kvgossip.node.watches.resume import RESET_TOKEN_UNKNOWN
+from kvgossip.node.watches.shared_reads import KeyUpdate
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.runtime.health import assess
 from kvgossip.runtime.node import Node
@@ -58,6 +63,8 @@ class WatchEvent(NamedTuple):
     reason: str = ""
     health: Problems = ()
     """In ``present``, ``mark`` and ``reset``, the value of ``Watcher.read_health``."""
+    encodings: dict[str, bytes] | None = None
+    """Where a front end may keep the encoded event, without its token, for the other watches that send it."""
 
 
 def keys_target(caller: Caller, kinds: Iterable[Kind], prefix: bytes) -> WatchTarget:
@@ -161,7 +168,7 @@ class Watcher:
         The events have their own copy of each value, so they should be dropped before the next wait.
         """
         streams = self._caller.node.streams
-        step = await self._subscription.next(timeout_s, streams.admit)
+        step = await self._subscription.next(timeout_s, streams)
         if self.end_reason is None:
             check_complete(self._caller)
         if step is not None:
@@ -178,7 +185,7 @@ class Watcher:
         if self._subscription.is_heartbeat_due and self.is_caught_up:
             await self._caller.node.streams.time_slices.take()  # it is due in all watches at once
             return [self.heartbeat()]
-        loop = asyncio.get_running_loop()
+        loop = self._subscription.loop
         due_s = loop.time() + HEARTBEAT_S
         while (events := await self.next_events(due_s - loop.time())) is not None:
             if events:
@@ -194,7 +201,7 @@ class Watcher:
         # A new token says that no other keys have changed, which an incomplete node cannot know.
         if position is not None and can_report_absence(self._caller):
             self.is_caught_up = True
-            self.token = encode_token(
+            self.token = node.key_feed.tokens.encode(
                 node.secret, position, node.replica.gc_horizon, node.replica.checkpoints
             )
         self._subscription.is_heartbeat_due = False
@@ -208,17 +215,12 @@ class Watcher:
                 self._phase = _Phase.CATCHING_UP
                 events.append(WatchEvent("reset", None, reason=step.reset_reason, health=self.read_health()))
         node = self._caller.node
-        wall_ms = self._caller.wall_ms()
+        replica = node.replica
         tokens, self.token = step.tokens(
-            node.secret, node.replica.gc_horizon, self.token, node.replica.checkpoints
+            node.secret, replica.gc_horizon, self.token, replica.checkpoints, node.key_feed.tokens.encode
         )
-        if self._phase is not _Phase.SKIPPING_EXISTING:
-            # A scan also finds the rows of elements whose set or map has expired or was deleted.
-            omits_absent = self._target.spans_collections and step.can_resume_mid_step
-            for change, token in zip(step.changes, tokens, strict=True):
-                event = _event_of(self._caller, self._target, change, token, wall_ms)
-                if event is not None and not (omits_absent and event.name in ("delete", "expire")):
-                    events.append(event)
+        if step.changes and self._phase is not _Phase.SKIPPING_EXISTING:
+            events += _change_events(self._caller, self._target, step, tokens)
         self.is_caught_up = step.is_caught_up
         if step.is_caught_up and self._phase is not _Phase.LIVE:
             self._phase = _Phase.LIVE
@@ -232,6 +234,45 @@ def _find_problems(node: Node) -> Problems:
 
 
 # -- from changed rows to events
+
+
+class _SharedEvents(NamedTuple):
+    """The event of each change in a step, and the period in which no expiry alters any of them."""
+
+    events: list[WatchEvent | None]
+    from_ms: int
+    until_ms: float
+
+
+def _change_events(
+    caller: Caller, target: WatchTarget, step: WatchStep, tokens: list[str]
+) -> list[WatchEvent]:
+    wall_ms = caller.wall_ms()
+    shared = None if step.read is None else step.read.events
+    if not (isinstance(shared, _SharedEvents) and shared.from_ms <= wall_ms < shared.until_ms):
+        events = [
+            _event_of(caller, target, change, token, wall_ms)
+            for change, token in zip(step.changes, tokens, strict=True)
+        ]
+        if step.read is None:
+            # A scan also finds the rows of elements whose set or map has expired or was deleted.
+            omitted = ("delete", "expire") if target.spans_collections and step.can_resume_mid_step else ()
+            return [event for event in events if event is not None and event.name not in omitted]
+        events = [event and event._replace(encodings={}) for event in events]
+        shared = step.read.events = _SharedEvents(events, wall_ms, _next_expiry_ms(step, events, wall_ms))
+    return [
+        event if event.token == token else WatchEvent(event.name, token, *event[2:])
+        for event, token in zip(shared.events, tokens, strict=True)
+        if event is not None
+    ]
+
+
+def _next_expiry_ms(step: WatchStep, events: list[WatchEvent | None], wall_ms: int) -> float:
+    times = [time_ms for change in step.changes for time_ms in expiries(change.entry)]
+    for event in events:
+        if event is not None and event.view is not None and event.view.collection_expiry is not None:
+            times.append(event.view.collection_expiry.at_ms)
+    return min((time_ms for time_ms in times if time_ms > wall_ms), default=inf)
 
 
 def _event_of(

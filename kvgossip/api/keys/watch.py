@@ -24,9 +24,9 @@ Each event has a resume token. A client reconnects to any node with its last tok
 The header ``Kv-Health`` is ``ok``, or names the node's problems for which a client should use another node.
 While there are any, ``present``, ``mark`` and ``reset`` list them as ``health``. A change causes a ``mark``.
 
-A large value is encoded once, and all its watchers send the same buffer. So that they cannot starve other
-requests, all watches share one slice of event loop time and one memory budget
-(``runtime/streams/stream_budget.py``).
+A change is encoded once for the watchers of a target, and all watchers of a large value send the same buffer.
+So that they cannot starve other requests, all watches share one slice of event loop time and one memory
+budget (``runtime/streams/stream_budget.py``).
 
 Source: WHATWG HTML, "Server-sent events".
 """
@@ -35,6 +35,7 @@ import asyncio
 import json
 from collections.abc import Callable, Collection
 from functools import partial
+from json.encoder import encode_basestring_ascii
 from typing import NamedTuple
 
 from kvgossip.api.http.problem import Problem, ProblemError, problem_of
@@ -69,7 +70,7 @@ PAGE_BYTES_MAX = 4 << 20
 BUFFERED_PAGE_BYTES_MAX = 64 << 10
 """A larger long-poll response is streamed."""
 SHARED_BYTES_MIN = 4 << 10
-"""The event of a smaller value is cheaper to encode than to share."""
+"""A smaller event is cheaper to copy than to track as a shared buffer."""
 CHUNK_BYTES = 16 << 10
 """The maximum number of bytes that a watch copies to its connection at a time."""
 _EVENT_PREFIX = b'{"event": "'
@@ -93,7 +94,7 @@ class _EncodedEvent(NamedTuple):
         return self.fields[start:closing_quote]
 
     def as_json(self, terminator: bytes = b"") -> tuple[bytes, bytes]:
-        token = b"" if self.token is None else b', "token": %b' % json.dumps(self.token).encode()
+        token = b"" if self.token is None else b', "token": %b' % encode_basestring_ascii(self.token).encode()
         return self.fields, b"%b}%b" % (token, terminator)
 
 
@@ -102,6 +103,7 @@ class _EventSource:
         self.node = node
         self.watcher = watcher
         self._keys_only = keys_only
+        self._format = "keys" if keys_only else "values"
 
     def node_headers(self) -> dict[str, str]:
         health = ", ".join(self.watcher.read_health()) or "ok"
@@ -112,7 +114,15 @@ class _EventSource:
         return None if events is None else self.encode_all(events)
 
     def encode_all(self, events: list[WatchEvent]) -> list[_EncodedEvent]:
-        return [_EncodedEvent(self._encode(event), event.token) for event in events]
+        return [_EncodedEvent(self._encode_once(event), event.token) for event in events]
+
+    def _encode_once(self, event: WatchEvent) -> bytes:
+        encodings = event.encodings
+        if encodings is None:
+            return self._encode(event)
+        if self._format not in encodings:
+            encodings[self._format] = self._encode(event)
+        return encodings[self._format]
 
     def _encode(self, event: WatchEvent) -> bytes:
         def encode() -> bytes:
@@ -249,7 +259,11 @@ async def _stream(request: Request, source: _EventSource) -> Response:
         await stream.write(b": watching\n" + SSE_RETRY)
 
     async def send(events: list[_EncodedEvent]) -> None:
-        await stream.write_buffers([buffer for event in events for buffer in encode(event)], CHUNK_BYTES)
+        buffers = [buffer for event in events for buffer in encode(event)]
+        if len(events) > 1 and max(map(len, buffers)) < SHARED_BYTES_MIN:
+            buffers = [b"".join(buffers)]
+        events.clear()  # a blocked stream must hold only the buffers that the budget counts
+        await stream.write_buffers(buffers, CHUNK_BYTES)
 
     try:
         while watcher.end_reason is None:
@@ -334,7 +348,8 @@ class _LongPollResponse:
 
 
 def _encode_fields(fields: dict[str, Json]) -> bytes:
-    return json.dumps({"event": fields["event"], **fields}).removesuffix("}").encode()
+    """Encode an event whose first field is ``event``."""
+    return json.dumps(fields).removesuffix("}").encode()
 
 
 def _encode_line(event: _EncodedEvent) -> tuple[bytes, ...]:

@@ -50,9 +50,12 @@ class StreamBudget:
         self._shared: OrderedDict[Hashable, bytes] = OrderedDict()
         self._shared_bytes = 0
 
-    async def admit(self) -> None:
-        """Wait until the stream may produce more data. It must reserve that data before it next awaits."""
-        await self.time_slices.take()
+    async def admit(self, *, has_queued: bool = False) -> None:
+        """Wait until the stream may produce more data. It must reserve that data before it next awaits.
+
+        Set ``has_queued`` if the stream was just woken through ``TimeSlices.enqueue``.
+        """
+        await (self.time_slices.resume() if has_queued else self.time_slices.take())
         # The lock queues the waiting streams, so that a new stream cannot overtake them.
         if self._is_exhausted or self._admission_lock.locked():
             async with self._admission_lock:
@@ -163,14 +166,26 @@ class TimeSlices:
 
     async def take(self) -> None:
         """Return when the caller may run one step. Does not suspend while the slice has time left."""
-        enqueue = self._waiters.append
-        must_wait = bool(self._waiters) or self._is_exhausted()
-        while must_wait:
+        if self._waiters or self._is_exhausted():
             waiter = asyncio.get_running_loop().create_future()
-            enqueue(waiter)
+            self.enqueue(waiter)
             await waiter
-            # A woken caller that must wait again goes to the front of the queue, not the back.
-            enqueue, must_wait = self._waiters.appendleft, self._is_exhausted()
+        await self.resume()
+
+    def enqueue(self, waiter: asyncio.Future[None]) -> None:
+        """Complete ``waiter`` when its turn comes. Its task must then call ``resume``.
+
+        This spares a sleeping task from running only to join the queue.
+        """
+        self._waiters.append(waiter)
+        self._schedule()
+
+    async def resume(self) -> None:
+        """Like ``take``, for a caller whose turn has come. If it must wait again, it goes to the front."""
+        while self._is_exhausted():
+            waiter = asyncio.get_running_loop().create_future()
+            self._waiters.appendleft(waiter)
+            await waiter
         if self._deadline_s is None:
             self._deadline_s = monotonic() + SLICE_S
             self._schedule()

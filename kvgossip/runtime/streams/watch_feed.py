@@ -12,7 +12,7 @@ when it first saw each token, so that reconnecting does not restart the timeout.
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
+from math import inf
 
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.watches.cursor import CATCH_UP_MS_MAX, Watch
@@ -22,7 +22,9 @@ from kvgossip.node.watches.target import WatchTarget
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.streams.member_feed import EndReason
+from kvgossip.runtime.streams.stream_budget import StreamBudget
 from kvgossip.runtime.streams.watch_health import WatchHealth
+from kvgossip.runtime.streams.watch_tokens import WatchTokens
 
 SYNC_AFTER_S = 0.05
 """Anti-entropy is triggered if the node stays behind a token for this long.
@@ -55,26 +57,30 @@ class WatchSubscription:
         self.is_heartbeat_due = False
         """While this is set, ``next`` does not wait. The owner clears it."""
         self._engine = engine
-        self._wakeup = asyncio.Event()
-        self.watch: Watch = engine.watch(target, self._wakeup.set, seen=seen, reset_reason=reset_reason)
+        self.loop = asyncio.get_running_loop()
+        self._sleeper: tuple[asyncio.Future[None], StreamBudget | None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_due_s = inf
+        self.watch: Watch = engine.watch(target, self._wake, seen=seen, reset_reason=reset_reason)
 
-    async def next(
-        self, timeout_s: float, admit: Callable[[], Awaitable[None]] | None = None
-    ) -> WatchStep | None:
+    async def next(self, timeout_s: float, budget: StreamBudget | None = None) -> WatchStep | None:
         """Return the next batch of changes, or None on timeout or once the subscription has ended.
 
-        ``admit`` waits until there is memory for more output (``stream_budget.py``). It is awaited before
-        rows are read, and nothing suspends between it and the return of a batch, so no other stream can take
-        that memory first. Raises ``CorruptRowError`` if a row cannot be read.
+        The ``budget`` admits the watch before rows are read, and nothing suspends between that and the return
+        of a batch, so no other stream can take the memory first. Raises ``CorruptRowError`` if a row cannot
+        be read.
         """
-        loop = asyncio.get_running_loop()
+        loop = self.loop
         deadline_s = loop.time() + timeout_s
+        has_slept = False
+        if timeout_s > 0 and self.end_reason is None and not self.is_heartbeat_due and self.watch.try_idle():
+            await self._sleep(deadline_s, budget)
+            has_slept = True
         while self.end_reason is None:
-            if admit is not None:
-                await admit()
+            if budget is not None:
+                await budget.admit(has_queued=has_slept)
                 if self.end_reason is not None:
                     break
-            self._wakeup.clear()
             step = self.watch.take(read_now())
             if step is not None:
                 return step
@@ -84,28 +90,58 @@ class WatchSubscription:
             remaining_s = deadline_s - loop.time()
             if remaining_s <= 0 or self.is_heartbeat_due:
                 return None
-            try:
-                async with asyncio.timeout(
-                    min(remaining_s, SYNC_AFTER_S) if self.watch.is_behind else remaining_s
-                ):
-                    await self._wakeup.wait()
-            except TimeoutError:
-                if self.watch.is_behind:
-                    self._engine.refresh()
+            due_s = loop.time() + (min(remaining_s, SYNC_AFTER_S) if self.watch.is_behind else remaining_s)
+            if self.watch.is_behind:
+                self.cancel_timer()  # an earlier one would request anti-entropy too soon
+            await self._sleep(due_s, budget)
+            has_slept = True
+            has_timed_out = self._timer is None
+            if has_timed_out and self.watch.is_behind:
+                self._engine.refresh()
         return None
 
     def request_heartbeat(self) -> None:
         self.is_heartbeat_due = True
-        self._wakeup.set()
+        self._wake()
 
     def end(self, reason: EndReason) -> None:
         self.end_reason = self.end_reason or reason
-        self._wakeup.set()
+        self._wake()
+
+    def cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._timer_due_s = None, inf
+
+    def _sleep(self, due_s: float, budget: StreamBudget | None) -> asyncio.Future[None]:
+        """Return a future that completes after ``_wake``, which is called by ``due_s`` at the latest.
+
+        An earlier timer is left running, because one needless wakeup costs less than a timer per event.
+        """
+        if due_s < self._timer_due_s:
+            self.cancel_timer()
+            self._timer, self._timer_due_s = self.loop.call_at(due_s, self._handle_timer), due_s
+        waiter = self.loop.create_future()
+        self._sleeper = waiter, budget
+        return waiter
+
+    def _handle_timer(self) -> None:
+        self._timer, self._timer_due_s = None, inf
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._sleeper is None:
+            return
+        (waiter, budget), self._sleeper = self._sleeper, None
+        if budget is not None:
+            budget.time_slices.enqueue(waiter)
+        elif not waiter.done():  # otherwise its task was cancelled
+            waiter.set_result(None)
 
     def _reset(self) -> None:
         old_watch = self.watch
         self.watch = self._engine.watch(
-            old_watch.target, self._wakeup.set, seen=None, reset_reason=RESET_NODE_BEHIND
+            old_watch.target, self._wake, seen=None, reset_reason=RESET_NODE_BEHIND
         )
         self._engine.end_watch(old_watch)
 
@@ -113,6 +149,7 @@ class WatchSubscription:
 class WatchFeed:
     def __init__(self, engine: Engine) -> None:
         self.health = WatchHealth()
+        self.tokens = WatchTokens()
         self._engine = engine
         self._subscriptions: dict[WatchSubscription, None] = {}
         self._waiting_tokens: OrderedDict[int, tuple[float, float]] = OrderedDict()
@@ -144,6 +181,7 @@ class WatchFeed:
 
     def unsubscribe(self, subscription: WatchSubscription) -> None:
         del self._subscriptions[subscription]
+        subscription.cancel_timer()
         self.health.remove_listener(subscription.request_heartbeat)
         self._engine.end_watch(subscription.watch)
         if subscription.token_hash and subscription.watch.is_behind:

@@ -4,19 +4,22 @@ import asyncio
 import json
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from http.client import HTTPConnection
+from unittest.mock import patch
 from urllib.parse import quote
 
 import pytest
 
+from kvgossip.api.keys import watch as watch_api
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Kind, ReplicaId, make_key
 from kvgossip.model.tokens.watch_token import WatchToken, encode_token
 from kvgossip.node.watches.delivery import WatchStep
 from kvgossip.node.watches.target import WatchTarget
-from kvgossip.runtime.streams import watch_feed
+from kvgossip.runtime.streams import watch_feed, watch_tokens
 from kvgossip.service import watch
+from tests.api.fast_path_fuzzing import NO_GC
 from tests.api.server import RunningServer, memory_node, serving, stopped_wall_clock
 from tests.waiting import DEADLINE_S, until
 
@@ -85,6 +88,41 @@ def test_stream_sends_current_state_then_changes(server, accept):
         server, f"/v1/kv?watch&prefix={quote(prefix)}", Accept=accept, Last_Event_ID=token
     ) as events:
         assert names(events.until("present")) == [("put", f"{prefix}c"), ("present", None)]
+
+
+@pytest.mark.parametrize(
+    ("target", "written", "body"),
+    [
+        ("/v1/kv?watch&prefix=a", "/v1/kv/a", b"1"),
+        ("/v1/mv/a?watch", "/v1/mv/a", b"1"),
+        ("/v1/set/a?watch", "/v1/set/a?member=m", b""),
+        ("/v1/map?watch&keys", "/v1/map/a?field=f", b"1"),
+    ],
+)
+def test_watchers_in_all_formats_share_one_encoding_and_token(monkeypatch, target, written, body):
+    monkeypatch.setattr("kvgossip.node.watches.expiry.EXPIRY_POLL_MS", 10**9)
+    monkeypatch.setattr(watch, "HEARTBEAT_S", 2 * DEADLINE_S)
+    monkeypatch.setattr(watch, "_find_problems", lambda _: ())
+    # All watches run in one iteration of the event loop, so no other commit comes between them.
+    monkeypatch.setattr("kvgossip.runtime.streams.stream_budget.SLICE_S", DEADLINE_S)
+    with serving(memory_node(tuning=NO_GC)) as server, ExitStack() as stack:
+        server.put(written, body)
+        formats = ["*/*", "text/event-stream"] * 2
+        streams = [stack.enter_context(open_watch(server, target, Accept=accept)) for accept in formats]
+        for stream in streams:
+            stream.until("present")
+        poll = HTTPConnection("127.0.0.1", server.port, timeout=DEADLINE_S)
+        stack.callback(poll.close)
+        poll.request("GET", f"{target}&wait=300&token={quote(streams[0].token)}")
+        until(lambda: server.in_loop(lambda: server.node.key_feed.count) == 5, "the poll waits")
+        with (
+            patch.object(watch_api, "_encode_fields", wraps=watch_api._encode_fields) as encode,
+            patch.object(watch_tokens, "encode_token", wraps=encode_token) as sign,
+        ):
+            server.call("DELETE", written)
+            [expected] = json.load(poll.getresponse())["events"]
+            assert all(stream.next() | {"token": stream.token} == expected for stream in streams)
+        assert (expected["event"], encode.call_count, sign.call_count) == ("delete", 1, 1)
 
 
 def test_touches_are_reported_only_on_request(server):
