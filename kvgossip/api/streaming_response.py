@@ -138,6 +138,14 @@ class StreamingResponse(Response):
                 await self._request.connection.drain()
                 reservation.blocked_since_s = inf
 
+    @property
+    def is_drained(self) -> bool:
+        return not self._request.connection.has_unsent
+
+    def write_now(self, data: bytes) -> None:
+        """Send 1 to ``UNCOUNTED_BYTES_MAX`` bytes without waiting. The stream must be drained."""
+        self._request.connection.write(b"%x\r\n%b\r\n" % (len(data), data) if self._is_chunked else data)
+
     async def write_eof(self) -> None:
         """Send the final chunk, without which the client treats the body as truncated."""
         if not self._has_ended:

@@ -4,16 +4,18 @@ A typical stream is ``put a``, ``put b``, ``present`` (caught up), ``delete a``,
 ``node/watches`` decides which keys to send, and this module adds permissions, events and signed tokens.
 
 Watches that share a read also share its events. They have the same target, which holds only the prefixes that
-their accounts may read.
+their accounts may read. If their positions are equal too, they share the whole step, which a stream can
+send without waking its task.
 
 A watch also reports the node's health problems that make followers move to another node.
 """
 
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
+from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
 from math import inf
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.causality.node_clock import NodeClock
@@ -65,6 +67,27 @@ class WatchEvent(NamedTuple):
     """In ``present``, ``mark`` and ``reset``, the value of ``Watcher.read_health``."""
     encodings: dict[str, bytes] | None = None
     """Where a front end may keep the encoded event, without its token, for the other watches that send it."""
+
+
+class SharedStep(NamedTuple):
+    """A step that one watch has taken, for others at the same position."""
+
+    step: WatchStep
+    events: tuple[WatchEvent, ...]
+    token: str
+    size: int
+    """The stored bytes of its rows."""
+    encodings: dict[Hashable, bytes]
+    """Where a front end may keep the encoded step."""
+
+
+class StepWriter(Protocol):
+    """Writes shared steps to one client."""
+
+    def prepare(self, step: SharedStep) -> bytes | None:
+        """Return the bytes for the step, or None if they cannot be written without waiting."""
+
+    def write(self, step: SharedStep, data: bytes) -> None: ...
 
 
 def keys_target(caller: Caller, kinds: Iterable[Kind], prefix: bytes) -> WatchTarget:
@@ -132,6 +155,7 @@ class Watcher:
         else:
             position = None
         reset_reason = RESET_TOKEN_UNKNOWN if has_client_state and position is None else ""
+        self._heartbeat_due_s = inf
         self._caller = caller
         self._target = target
         self._subscription = node.key_feed.subscribe(
@@ -157,6 +181,10 @@ class Watcher:
         """Make a heartbeat due whenever the node's health changes, and more often while it is bad."""
         node = self._caller.node
         node.key_feed.health.add_listener(self._subscription.request_heartbeat, partial(_find_problems, node))
+
+    def send_shared_steps_to(self, writer: StepWriter) -> None:
+        """While ``next_events_or_heartbeat`` waits, let shared steps bypass it."""
+        self._subscription.shortcut = partial(self._try_send_shared, writer)
 
     def close(self) -> None:
         self._caller.node.key_feed.unsubscribe(self._subscription)
@@ -186,11 +214,15 @@ class Watcher:
             await self._caller.node.streams.time_slices.take()  # it is due in all watches at once
             return [self.heartbeat()]
         loop = self._subscription.loop
-        due_s = loop.time() + HEARTBEAT_S
-        while (events := await self.next_events(due_s - loop.time())) is not None:
+        self._heartbeat_due_s = loop.time() + HEARTBEAT_S
+        while self.end_reason is None:
+            due_s = self._heartbeat_due_s
+            events = await self.next_events(due_s - loop.time())
             if events:
                 return events
-            if self.is_caught_up and (loop.time() >= due_s or self._subscription.is_heartbeat_due):
+            is_due = loop.time() >= self._heartbeat_due_s or self._subscription.is_heartbeat_due
+            was_postponed = due_s != self._heartbeat_due_s
+            if (is_due and self.is_caught_up) or (events is None and not was_postponed):
                 break
         return [self.heartbeat()] if self.end_reason is None else []
 
@@ -207,6 +239,25 @@ class Watcher:
         self._subscription.is_heartbeat_due = False
         return WatchEvent("mark", self.token, health=self.read_health())
 
+    def _try_send_shared(self, writer: StepWriter) -> bool:
+        watch = self._subscription.watch
+        read = watch.peek_shared()
+        if read is None or self._phase is not _Phase.LIVE or not can_report_absence(self._caller):
+            return False
+        shared, wall_ms = read.events, self._caller.wall_ms()
+        if not (isinstance(shared, _SharedEvents) and shared.from_ms <= wall_ms < shared.until_ms):
+            return False
+        latest = shared.latest_step
+        if latest is None or (data := writer.prepare(latest)) is None:
+            return False
+        if not watch.try_adopt(latest.step, read, wall_ms):
+            return False
+        self.token, self.is_caught_up = latest.token, True
+        if latest.events:
+            self._heartbeat_due_s = self._subscription.loop.time() + HEARTBEAT_S
+            writer.write(latest, data)
+        return True
+
     def _events_of(self, step: WatchStep) -> list[WatchEvent]:
         events: list[WatchEvent] = []
         if step.reset_reason:
@@ -219,8 +270,8 @@ class Watcher:
         tokens, self.token = step.tokens(
             node.secret, replica.gc_horizon, self.token, replica.checkpoints, node.key_feed.tokens.encode
         )
-        if step.changes and self._phase is not _Phase.SKIPPING_EXISTING:
-            events += _change_events(self._caller, self._target, step, tokens)
+        if self._phase is not _Phase.SKIPPING_EXISTING:
+            events += _change_events(self._caller, self._target, step, tokens, self.token)
         self.is_caught_up = step.is_caught_up
         if step.is_caught_up and self._phase is not _Phase.LIVE:
             self._phase = _Phase.LIVE
@@ -236,35 +287,42 @@ def _find_problems(node: Node) -> Problems:
 # -- from changed rows to events
 
 
-class _SharedEvents(NamedTuple):
+@dataclass(slots=True)
+class _SharedEvents:
     """The event of each change in a step, and the period in which no expiry alters any of them."""
 
     events: list[WatchEvent | None]
     from_ms: int
     until_ms: float
+    latest_step: SharedStep | None = None
 
 
 def _change_events(
-    caller: Caller, target: WatchTarget, step: WatchStep, tokens: list[str]
+    caller: Caller, target: WatchTarget, step: WatchStep, tokens: list[str], final_token: str
 ) -> list[WatchEvent]:
-    wall_ms = caller.wall_ms()
-    shared = None if step.read is None else step.read.events
+    wall_ms, read = caller.wall_ms(), step.read
+    unshared = (
+        _event_of(caller, target, change, token, wall_ms)
+        for change, token in zip(step.changes, tokens, strict=True)
+    )
+    if read is None:
+        # A scan also finds the rows of elements whose set or map has expired or was deleted.
+        omitted = ("delete", "expire") if target.spans_collections and step.can_resume_mid_step else ()
+        return [event for event in unshared if event is not None and event.name not in omitted]
+    shared = read.events
     if not (isinstance(shared, _SharedEvents) and shared.from_ms <= wall_ms < shared.until_ms):
-        events = [
-            _event_of(caller, target, change, token, wall_ms)
-            for change, token in zip(step.changes, tokens, strict=True)
-        ]
-        if step.read is None:
-            # A scan also finds the rows of elements whose set or map has expired or was deleted.
-            omitted = ("delete", "expire") if target.spans_collections and step.can_resume_mid_step else ()
-            return [event for event in events if event is not None and event.name not in omitted]
-        events = [event and event._replace(encodings={}) for event in events]
-        shared = step.read.events = _SharedEvents(events, wall_ms, _next_expiry_ms(step, events, wall_ms))
-    return [
+        built = [event and event._replace(encodings={}) for event in unshared]
+        shared = read.events = _SharedEvents(built, wall_ms, _next_expiry_ms(step, built, wall_ms))
+    events = [
         event if event.token == token else WatchEvent(event.name, token, *event[2:])
         for event, token in zip(shared.events, tokens, strict=True)
         if event is not None
     ]
+    latest = shared.latest_step
+    if latest is None or latest.token != final_token or latest.step.previous_token != step.previous_token:
+        # Without ``read``, there is no reference cycle to delay freeing the values.
+        shared.latest_step = SharedStep(step._replace(read=None), tuple(events), final_token, read.size, {})
+    return events
 
 
 def _next_expiry_ms(step: WatchStep, events: list[WatchEvent | None], wall_ms: int) -> float:

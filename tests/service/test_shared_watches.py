@@ -1,4 +1,4 @@
-"""Sharing is invisible: a watch among many sends the same events and tokens as one that shares nothing."""
+"""Sharing is invisible: a watch among many sends the same bytes as one that shares nothing."""
 
 import asyncio
 import json
@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.api.keys.watch import _EventSource, _read_target
+from kvgossip.api.keys.watch import _EventSource, _read_target, _StreamWriter
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_element_key, make_key
 from kvgossip.model.permissions import Action, Permission
@@ -42,6 +42,14 @@ def sharing_nothing(node):
         yield
 
 
+class RecordedStream(bytearray):
+    is_drained = True
+    write_now = bytearray.extend
+
+    async def write_buffers(self, buffers, _chunk_bytes):
+        self.extend(b"".join(buffers))
+
+
 class Client:
     """Opens the same watch twice, and reads both at the same moments."""
 
@@ -51,6 +59,8 @@ class Client:
         self.key = make_key(kind, self.name) if self.name else bytes([kind])
         self.query = rng.choice(({}, {}, {"touches": ""}))
         self.keys_only = rng.random() < 0.3
+        self.is_json_lines = rng.random() < 0.5
+        self.shortcut_count = 0
         self.read_probability = rng.choice((0.2, 0.6, 1))
         self.token, self.etags, self.sources = "", {}, []
 
@@ -67,6 +77,10 @@ class Client:
             watcher = Watcher(caller, target, token=self.token)
             watcher.read_health = tuple
             self.sources.append(_EventSource(self.node, watcher, keys_only=self.keys_only))
+        self.writers = [
+            _StreamWriter(source, RecordedStream(), is_json_lines=self.is_json_lines)
+            for source in self.sources
+        ]
         single = self.sources[1].watcher._subscription.watch
         single.notify_all = lambda changes: [single.notify(*change) for change in changes.items()]
 
@@ -77,9 +91,15 @@ class Client:
     async def read(self, events_max=None):
         """Compare one step and apply its first events. Return False if there was none."""
         shared, single = self.sources
-        events = await shared.next(0)
+        shared_writer, single_writer = self.writers
+        if shared.watcher.end_reason is None and shared.watcher._try_send_shared(shared_writer):
+            self.shortcut_count += 1
+        else:
+            await shared_writer.send(await shared.next(0) or [])
         with sharing_nothing(self.node):
-            assert events == await single.next(0), "the watches differ"
+            events = await single.next(0)
+            await single_writer.send(list(events or []))
+        assert shared_writer._stream == single_writer._stream, "the watches differ"
         assert shared.watcher.token == single.watcher.token, "the watches differ"
         for encoded in (events or [])[:events_max]:
             event, self.token = json.loads(b"".join(encoded.as_json())), encoded.token or ""
@@ -193,6 +213,7 @@ async def compare(seed, clock):
                 pass
             if kind in (Kind.KV, Kind.MV):
                 client.check_keys(kind)
+        assert sum(client.shortcut_count for client in clients) > 0
     finally:
         for client in clients:
             client.close()
@@ -217,6 +238,10 @@ def find_for_any_queue(shared_reads, target, queue):
     [
         ("kvgossip.node.watches.shared_reads.SharedReads.clear", lambda _: None),
         ("kvgossip.node.watches.shared_reads.SharedReads.find", find_for_any_queue),
+        (
+            "kvgossip.node.watches.delivery.ClientPosition.try_adopt",
+            lambda self, token, _: not self.resume_from(token),
+        ),
         ("kvgossip.service.watch._next_expiry_ms", lambda *_: inf),
         ("kvgossip.runtime.streams.watch_tokens.id", lambda _: 0),
     ],

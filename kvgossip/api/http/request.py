@@ -71,6 +71,9 @@ class ClientConnection(BodySource, Protocol):
         """Queue data for sending. Raises ``ConnectionResetError`` if the client has disconnected."""
         ...
 
+    @property
+    def has_unsent(self) -> bool: ...
+
     async def drain(self) -> None:
         """Wait for the write buffer to drain. Raises ``ConnectionResetError`` on disconnect."""
         ...

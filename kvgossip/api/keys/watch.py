@@ -33,7 +33,7 @@ Source: WHATWG HTML, "Server-sent events".
 
 import asyncio
 import json
-from collections.abc import Callable, Collection
+from collections.abc import Collection, Iterable
 from functools import partial
 from json.encoder import encode_basestring_ascii
 from typing import NamedTuple
@@ -46,6 +46,7 @@ from kvgossip.api.keys.items import ELEMENT_NOUNS, JSON_LINES_TYPE, describe_wit
 from kvgossip.api.streaming_response import (
     EVENT_STREAM_TYPE,
     SSE_RETRY,
+    UNCOUNTED_BYTES_MAX,
     StreamingResponse,
     accepts_event_stream,
     sse_retry_on_503,
@@ -60,7 +61,7 @@ from kvgossip.runtime.streams.member_feed import EndReason
 from kvgossip.service import watch
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError
-from kvgossip.service.watch import Watcher, WatchEvent
+from kvgossip.service.watch import SharedStep, Watcher, WatchEvent
 
 PARAMETERS = ("watch", "wait", "token", "only-new", "keys")
 """The parameters of a single-key watch. A range watch also accepts ``prefix`` and ``touches``."""
@@ -103,7 +104,7 @@ class _EventSource:
         self.node = node
         self.watcher = watcher
         self._keys_only = keys_only
-        self._format = "keys" if keys_only else "values"
+        self.format = "keys" if keys_only else "values"
 
     def node_headers(self) -> dict[str, str]:
         health = ", ".join(self.watcher.read_health()) or "ok"
@@ -113,16 +114,16 @@ class _EventSource:
         events = await self.watcher.next_events(timeout_s)
         return None if events is None else self.encode_all(events)
 
-    def encode_all(self, events: list[WatchEvent]) -> list[_EncodedEvent]:
+    def encode_all(self, events: Iterable[WatchEvent]) -> list[_EncodedEvent]:
         return [_EncodedEvent(self._encode_once(event), event.token) for event in events]
 
     def _encode_once(self, event: WatchEvent) -> bytes:
         encodings = event.encodings
         if encodings is None:
             return self._encode(event)
-        if self._format not in encodings:
-            encodings[self._format] = self._encode(event)
-        return encodings[self._format]
+        if self.format not in encodings:
+            encodings[self.format] = self._encode(event)
+        return encodings[self.format]
 
     def _encode(self, event: WatchEvent) -> bytes:
         def encode() -> bytes:
@@ -245,9 +246,6 @@ async def _stream(request: Request, source: _EventSource) -> Response:
         "Vary": "Accept",
         **source.node_headers(),
     }
-    encode: Callable[[_EncodedEvent], tuple[bytes, ...]] = (
-        _encode_line if is_json_lines else _SseEncoder().encode
-    )
     watcher = source.watcher
     watcher.report_health_changes()
     stream = StreamingResponse(source.node, request, 200, headers)
@@ -257,23 +255,17 @@ async def _stream(request: Request, source: _EventSource) -> Response:
         return stream
     if not is_json_lines:
         await stream.write(b": watching\n" + SSE_RETRY)
-
-    async def send(events: list[_EncodedEvent]) -> None:
-        buffers = [buffer for event in events for buffer in encode(event)]
-        if len(events) > 1 and max(map(len, buffers)) < SHARED_BYTES_MIN:
-            buffers = [b"".join(buffers)]
-        events.clear()  # a blocked stream must hold only the buffers that the budget counts
-        await stream.write_buffers(buffers, CHUNK_BYTES)
-
+    writer = _StreamWriter(source, stream, is_json_lines=is_json_lines)
+    watcher.send_shared_steps_to(writer)
     try:
         while watcher.end_reason is None:
             # No variable holds the events, or an idle watch would retain its last value.
-            await send(source.encode_all(await watcher.next_events_or_heartbeat()))
+            await writer.send(source.encode_all(await watcher.next_events_or_heartbeat()))
     except (StoreError, OperationError) as error:
         cause: dict[str, Json] = {"problem": problem_of(error, what="a watch").document}
     else:
         cause = {"reason": watcher.end_reason.value}
-    await send([_EncodedEvent(_encode_fields({"event": "end", **cause}), watcher.token)])
+    await writer.send([_EncodedEvent(_encode_fields({"event": "end", **cause}), watcher.token)])
     await stream.write_eof()
     return stream
 
@@ -352,19 +344,48 @@ def _encode_fields(fields: dict[str, Json]) -> bytes:
     return json.dumps(fields).removesuffix("}").encode()
 
 
-def _encode_line(event: _EncodedEvent) -> tuple[bytes, ...]:
-    return event.as_json(b"\n")
+class _StreamWriter:
+    """Writes events as JSON Lines or as server-sent events."""
 
+    def __init__(self, source: _EventSource, stream: StreamingResponse, *, is_json_lines: bool) -> None:
+        self._source = source
+        self._stream = stream
+        self._is_json_lines = is_json_lines
+        self._last_id = ""
+        """Clients remember the ID of a server-sent event, so it is sent only when it changes."""
 
-class _SseEncoder:
-    """Encodes server-sent events. Clients remember the last ID, so it is sent only when it changes."""
+    async def send(self, events: list[_EncodedEvent]) -> None:
+        buffers = self._frame(events)
+        if len(events) > 1 and max(map(len, buffers)) < SHARED_BYTES_MIN:
+            buffers = [b"".join(buffers)]
+        if events:
+            self._last_id = events[-1].token or ""
+        events.clear()  # a blocked stream must hold only the buffers that the budget counts
+        await self._stream.write_buffers(buffers, CHUNK_BYTES)
 
-    def __init__(self) -> None:
-        self._token = ""
+    def prepare(self, step: SharedStep) -> bytes | None:
+        if not step.events:
+            return b""
+        if step.size > UNCOUNTED_BYTES_MAX or not self._stream.is_drained:
+            return None
+        variant = self._source.format, self._is_json_lines, step.events[0].token == self._last_id
+        data = step.encodings.get(variant)
+        if data is None:
+            data = step.encodings[variant] = b"".join(self._frame(self._source.encode_all(step.events)))
+        return data if len(data) <= UNCOUNTED_BYTES_MAX else None
 
-    def encode(self, event: _EncodedEvent) -> tuple[bytes, ...]:
-        """Encode one event. The data fits on one line, because JSON escapes line breaks in strings."""
-        token = event.token or ""
-        id_ = b"" if token == self._token else b"id: %b\n" % token.encode()
-        self._token = token
-        return b"%bevent: %b\ndata: " % (id_, event.name), event.fields, b"}\n\n"
+    def write(self, step: SharedStep, data: bytes) -> None:
+        self._last_id = step.events[-1].token or ""
+        self._stream.write_now(data)
+
+    def _frame(self, events: list[_EncodedEvent]) -> list[bytes]:
+        """Each event fits on one line, because JSON escapes line breaks in strings."""
+        if self._is_json_lines:
+            return [buffer for event in events for buffer in event.as_json(b"\n")]
+        buffers, last_id = list[bytes](), self._last_id
+        for event in events:
+            token = event.token or ""
+            id_ = b"" if token == last_id else b"id: %b\n" % token.encode()
+            buffers += b"%bevent: %b\ndata: " % (id_, event.name), event.fields, b"}\n\n"
+            last_id = token
+        return buffers

@@ -29,6 +29,7 @@ from kvgossip.node.watches.resume import (
     find_reason_to_reset,
     find_reason_to_wait,
 )
+from kvgossip.node.watches.shared_reads import QueueRead
 from kvgossip.node.watches.source import WatchSource
 from kvgossip.node.watches.target import WatchTarget
 
@@ -127,6 +128,23 @@ class Watch:
         step = self._next_step(now)
         self._is_idle = step is None
         return step
+
+    def peek_shared(self) -> QueueRead | None:
+        """Return another watch's read of all the keys that this one has yet to deliver, if there is one."""
+        return self._delivery.peek_shared() if isinstance(self._state, Streaming) else None
+
+    def try_adopt(self, step: WatchStep, read: QueueRead, wall_ms: int) -> bool:
+        """Count another watch's ``step`` as taken and become idle, if ``take`` would return an equal one.
+
+        ``read`` must be the origin of the step, and just have been returned by ``peek_shared``.
+        """
+        if self.target.collection:
+            cutoff = self._position.cutoff
+            comparison = compare_cutoff(self._source, self.target.collection, cutoff, wall_ms)
+            if comparison != (CutoffChange.NOTHING_TO_REPORT, cutoff):
+                return False
+        self._is_idle = self._delivery.try_adopt(step, read)
+        return self._is_idle
 
     def try_idle(self) -> bool:
         """Return True if nothing is queued, in which case ``on_update`` will be called. Reads no rows."""

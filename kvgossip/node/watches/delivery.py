@@ -187,6 +187,20 @@ class ClientPosition:
             cutoff=self.cutoff,
         )
 
+    def try_adopt(self, token: WatchToken, last_expiry_ms: int) -> bool:
+        """Move to ``token`` if a round that starts now, with values up to that expiry, would end there."""
+        source = self._source
+        is_same = (
+            token.clock is source.group_commit.committed_clock
+            and token.wall_ms == source.expiries_notified_until_ms
+            and token.expires_ms == max(self._last_value_expiry_ms, last_expiry_ms)
+            and token.cutoff == self.cutoff
+            and token.after is None
+        )
+        if is_same:
+            self.resume_from(token)
+        return is_same
+
     def token(self) -> WatchToken | None:
         """Return the position reached, with the requirement that a resuming node has this node's writes.
 
@@ -319,6 +333,26 @@ class Delivery:
         else:
             return None
         return self._finish_step(changes, read, read_in=phase)
+
+    def peek_shared(self) -> QueueRead | None:
+        is_busy = self._this_round or self._owes_final_step or self._corrupt_keys
+        if is_busy or not self._next_round or self._source.has_unnotified_rows:
+            return None
+        read = self._source.shared_reads.find(self._target, self._next_round)
+        if read is None or read.corrupt_keys or len(read.taken) < len(self._next_round):
+            return None
+        return read
+
+    def try_adopt(self, step: WatchStep, read: QueueRead) -> bool:
+        position = self._position
+        if step.token is None or position.last_token is None or not step.is_caught_up:
+            return False
+        if len(step.changes) > 1 and step.previous_token != position.token():
+            return False
+        if not position.try_adopt(step.token, read.last_expiry_ms):
+            return False
+        self._next_round.clear()
+        return True
 
     def current_token(self) -> WatchToken | None:
         """Return an up-to-date token if nothing is left to send, or else None."""

@@ -161,7 +161,7 @@ class TimeSlices:
     def __init__(self) -> None:
         self._deadline_s: float | None = None
         """When the current slice is used up; None if none has begun."""
-        self._waiters: deque[asyncio.Future[None]] = deque()
+        self._waiters: deque[tuple[asyncio.Future[None], Callable[[], bool] | None]] = deque()
         self._is_scheduled = False
 
     async def take(self) -> None:
@@ -172,19 +172,20 @@ class TimeSlices:
             await waiter
         await self.resume()
 
-    def enqueue(self, waiter: asyncio.Future[None]) -> None:
+    def enqueue(self, waiter: asyncio.Future[None], shortcut: Callable[[], bool] | None = None) -> None:
         """Complete ``waiter`` when its turn comes. Its task must then call ``resume``.
 
-        This spares a sleeping task from running only to join the queue.
+        This spares a sleeping task from running only to join the queue. If ``shortcut`` returns True in
+        that turn, it has done the task's brief work, and the task sleeps on. Its errors go to the task.
         """
-        self._waiters.append(waiter)
+        self._waiters.append((waiter, shortcut))
         self._schedule()
 
     async def resume(self) -> None:
         """Like ``take``, for a caller whose turn has come. If it must wait again, it goes to the front."""
         while self._is_exhausted():
             waiter = asyncio.get_running_loop().create_future()
-            self._waiters.appendleft(waiter)
+            self._waiters.appendleft((waiter, None))
             await waiter
         if self._deadline_s is None:
             self._deadline_s = monotonic() + SLICE_S
@@ -201,8 +202,13 @@ class TimeSlices:
     def _start_next_slice(self) -> None:
         self._deadline_s, self._is_scheduled = None, False
         for _ in range(min(WOKEN_MAX, len(self._waiters))):
-            waiter = self._waiters.popleft()
-            if not waiter.done():  # otherwise its task was cancelled
-                waiter.set_result(None)
+            waiter, shortcut = self._waiters.popleft()
+            if waiter.done():
+                continue  # its task was cancelled
+            try:
+                if shortcut is None or not shortcut():
+                    waiter.set_result(None)
+            except Exception as error:
+                waiter.set_exception(error)
         if self._waiters:
             self._schedule()

@@ -12,6 +12,7 @@ when it first saw each token, so that reconnecting does not restart the timeout.
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Callable
 from math import inf
 
 from kvgossip.model.tokens.watch_token import WatchToken
@@ -56,6 +57,9 @@ class WatchSubscription:
         """The event loop time at which the token was first presented."""
         self.is_heartbeat_due = False
         """While this is set, ``next`` does not wait. The owner clears it."""
+        self.shortcut: Callable[[], bool] | None = None
+        """May deliver a change while ``next`` sleeps. Returns True if it did, and left the watch idle."""
+        self._is_asleep = False
         self._engine = engine
         self.loop = asyncio.get_running_loop()
         self._sleeper: tuple[asyncio.Future[None], StreamBudget | None] | None = None
@@ -122,7 +126,7 @@ class WatchSubscription:
             self.cancel_timer()
             self._timer, self._timer_due_s = self.loop.call_at(due_s, self._handle_timer), due_s
         waiter = self.loop.create_future()
-        self._sleeper = waiter, budget
+        self._sleeper, self._is_asleep = (waiter, budget), True
         return waiter
 
     def _handle_timer(self) -> None:
@@ -130,13 +134,20 @@ class WatchSubscription:
         self._wake()
 
     def _wake(self) -> None:
-        if self._sleeper is None:
+        if self._sleeper is None or not self._is_asleep:
             return
-        (waiter, budget), self._sleeper = self._sleeper, None
+        (waiter, budget), self._is_asleep = self._sleeper, False
         if budget is not None:
-            budget.time_slices.enqueue(waiter)
+            budget.time_slices.enqueue(waiter, self._try_shortcut)
         elif not waiter.done():  # otherwise its task was cancelled
             waiter.set_result(None)
+
+    def _try_shortcut(self) -> bool:
+        has_timed_out = self._timer is None
+        if self.shortcut is None or has_timed_out or self.is_heartbeat_due or self.end_reason is not None:
+            return False
+        self._is_asleep = self.shortcut() and self.end_reason is None
+        return self._is_asleep
 
     def _reset(self) -> None:
         old_watch = self.watch
@@ -182,6 +193,7 @@ class WatchFeed:
     def unsubscribe(self, subscription: WatchSubscription) -> None:
         del self._subscriptions[subscription]
         subscription.cancel_timer()
+        subscription.shortcut = None
         self.health.remove_listener(subscription.request_heartbeat)
         self._engine.end_watch(subscription.watch)
         if subscription.token_hash and subscription.watch.is_behind:
