@@ -42,7 +42,13 @@ from kvgossip.api.http.problem import Problem, ProblemError, problem_of
 from kvgossip.api.http.query import Query, read_flag, read_seconds
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, Response
-from kvgossip.api.keys.items import ELEMENT_NOUNS, JSON_LINES_TYPE, describe_with_values, name_fields
+from kvgossip.api.keys.items import (
+    ELEMENT_NOUNS,
+    JSON_LINES_TYPE,
+    describe_with_values,
+    encode_json,
+    name_fields,
+)
 from kvgossip.api.streaming_response import (
     EVENT_STREAM_TYPE,
     SSE_RETRY,
@@ -341,7 +347,8 @@ class _LongPollResponse:
 
 def _encode_fields(fields: dict[str, Json]) -> bytes:
     """Encode an event whose first field is ``event``."""
-    return json.dumps(fields).removesuffix("}").encode()
+    may_have_floats = "problem" in fields
+    return (json.dumps(fields).encode() if may_have_floats else encode_json(fields)).removesuffix(b"}")
 
 
 class _StreamWriter:
