@@ -18,6 +18,7 @@ from kvgossip.cli.local_cluster import NodeProcess
 
 NODE_COUNT = 3
 REQUEST_TIMEOUT_S = 30.0
+QUORUM_TIMEOUT_S = 3.0
 START_TIMEOUT_S = 90.0
 
 Values = Mapping[str, str]
@@ -46,8 +47,8 @@ class Store(ABC):
     ports: ClassVar[tuple[int, int]]
     """For clients and for peers."""
     batch_keys: ClassVar[int] = 1_000
-    refusal_s: ClassVar[float] = REQUEST_TIMEOUT_S
-    """A single write that has no response after this long counts as refused."""
+    waits_for_quorum: ClassVar[bool] = False
+    """Whether the minority lets a write wait instead of rejecting it."""
 
     def __init__(self, nodes: Sequence[NodeProcess], interrupted: Event) -> None:
         self.nodes = nodes

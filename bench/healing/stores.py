@@ -18,11 +18,12 @@ from functools import partial
 from itertools import combinations, permutations
 from pathlib import Path
 from secrets import token_hex
-from typing import Any
+from typing import Any, ClassVar
 
 import kvgossip
 from bench.healing.store import (
     NODE_COUNT,
+    QUORUM_TIMEOUT_S,
     REQUEST_TIMEOUT_S,
     Store,
     StoreError,
@@ -40,11 +41,12 @@ class Kvgossip(Store):
     name = title = "kvgossip"
     settings = "defaults (every write is synced), encrypted peer links; writes with `/v1/batch`"
     program = sys.executable
+    flags: ClassVar[Sequence[str]] = ()
 
     @classmethod
     @contextmanager
     def unstarted_nodes(cls) -> Iterator[list[NodeProcess]]:
-        with LocalCluster(NODE_COUNT) as cluster:
+        with LocalCluster(NODE_COUNT, flags=cls.flags) as cluster:
             yield cluster.nodes
 
     def version(self) -> str:
@@ -81,7 +83,7 @@ class Etcd(Store):
     installation = "install Debian's etcd-server"
     ports = (2379, 2380)
     batch_keys = 128  # the default of --max-txn-ops
-    refusal_s = 3.0  # a member without a quorum does not reject a write, but lets it wait
+    waits_for_quorum = True
 
     def start(self) -> None:
         members = ",".join(f"{node.name}=http://{node.peer}" for node in self.nodes)
@@ -97,7 +99,7 @@ class Etcd(Store):
         for node in majority:
             node.start()
         # The third member starts after the election, so that it is a follower.
-        self.retry("elect a leader", partial(self.write, majority[0], {"elected": "yes"}, self.refusal_s))
+        self.retry("elect a leader", partial(self.write, majority[0], {"elected": "yes"}, QUORUM_TIMEOUT_S))
         minority.start()
 
     def write(self, node: NodeProcess, values: Values, timeout_s: float = REQUEST_TIMEOUT_S) -> None:

@@ -14,7 +14,7 @@ from threading import Event
 
 from bench.harness.namespaces import Network, network
 from bench.healing.convergence import choose_sample, wait_for_values
-from bench.healing.store import REQUEST_ERRORS, Store, StoreError, Values
+from bench.healing.store import QUORUM_TIMEOUT_S, REQUEST_ERRORS, REQUEST_TIMEOUT_S, Store, StoreError, Values
 from kvgossip.cli.local_cluster import NodeProcess
 
 VALUE_BYTES = 100
@@ -75,7 +75,7 @@ def run_series(
     trials: list[Trial] = []
     version = ""
     while len(trials) < len(plan.partitions_s):
-        with _cluster(kind, interrupted, network_index) as (store, net):
+        with running_cluster(kind, interrupted, network_index) as (store, net):
             if not trials:
                 version = store.version()
                 on_started()
@@ -91,7 +91,9 @@ def run_series(
 
 
 @contextmanager
-def _cluster(kind: type[Store], interrupted: Event, network_index: int) -> Iterator[tuple[Store, Network]]:
+def running_cluster(
+    kind: type[Store], interrupted: Event, network_index: int
+) -> Iterator[tuple[Store, Network]]:
     with kind.unstarted_nodes() as nodes, network(nodes, network_index) as net:
         store = kind(nodes, interrupted)
         store.start()
@@ -99,19 +101,24 @@ def _cluster(kind: type[Store], interrupted: Event, network_index: int) -> Itera
         yield store, net
 
 
+def wait_until_idle(store: Store, prefix: str, rest_s: float) -> None:
+    """Wait until the last partition has no more effect. This writes keys under the unused ``prefix``."""
+    _wait_for_replication(store, prefix)
+    store.retry("stop retransmitting", lambda: not any(map(_is_retransmitting, store.nodes)))
+    store.sleep(rest_s)
+
+
 def _run_trial(store: Store, net: Network, plan: Plan, index: int) -> Trial:
     rng = Random(f"{plan.seed} {index}")
     values = {f"t{index}-{number:07}": rng.randbytes(VALUE_BYTES // 2).hex() for number in range(plan.keys)}
     keys, planned_s = list(values), plan.partitions_s[index]
     sample = choose_sample(keys, rng)
-    _wait_for_replication(store, f"before-{index}")
-    store.retry("stop retransmitting", lambda: not any(map(_is_retransmitting, store.nodes)))
-    store.sleep(plan.rest_s)
+    wait_until_idle(store, f"before-{index}", plan.rest_s)
 
     net.partition([len(store.nodes)])
     cut_s = time.monotonic()
     sides = (store.nodes[0], store.nodes[-1])
-    accepts = [_accepts_write(store, node, f"probe-{index}-{node.name}") for node in sides]
+    accepts = [_accepts_write(store, node, f"probe-{index}-{node.name}", planned_s) for node in sides]
     _write(store, [node for node, accepted in zip(sides, accepts, strict=True) if accepted], values)
     write_s = time.monotonic() - cut_s
     if store.read(sides[1], keys[:1]) and store.read(sides[0], keys[:1]):
@@ -135,10 +142,13 @@ def _run_trial(store: Store, net: Network, plan: Plan, index: int) -> Trial:
     )
 
 
-def _accepts_write(store: Store, node: NodeProcess, key: str) -> bool:
+def _accepts_write(store: Store, node: NodeProcess, key: str, planned_s: float) -> bool:
     """Try a key of its own, because a write without a response may still take effect after the heal."""
+    timeout_s = REQUEST_TIMEOUT_S
+    if store.waits_for_quorum and node is store.nodes[-1]:
+        timeout_s = min(QUORUM_TIMEOUT_S, planned_s / 2)  # a longer wait would extend a short partition
     try:
-        store.write(node, {key: "yes"}, store.refusal_s)
+        store.write(node, {key: "yes"}, timeout_s)
     except REQUEST_ERRORS:
         return False
     return True

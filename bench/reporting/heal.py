@@ -8,12 +8,15 @@ from textwrap import fill
 from typing import TYPE_CHECKING
 
 from bench.harness.environment import Result, describe_machine
+from bench.reporting.visibility import render_table
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 _OVERRUN_S = 0.5
-"""A partition that lasted this much longer than planned is pointed out."""
+_OVERRUN_SHARE = 0.2
+"""A partition is pointed out if it lasted ``_OVERRUN_S`` or this share longer than planned."""
+_METHODS = {"iptables": "iptables", "fault_rules": "fault rules", "simulator": "simulator"}
 _LIMITS = """\
 What this comparison does not show:
 
@@ -47,6 +50,44 @@ def render_heal(result: Result) -> str:
     return "\n\n".join(["\n".join(times), _method(result), "\n".join(stores), _LIMITS])
 
 
+def render_short_heals(result: Result) -> str:
+    """Render each store's median heal by the length of the partition."""
+    parameters, points = result["parameters"], result["points"]
+    lengths = sorted(set(parameters["partitions_s"]))
+    rows = [["store", *(f"after {seconds:g} s" for seconds in lengths)]]
+    trials = {point["parameters"]["store"]: point["trials"] for point in points}
+    for store, heals in trials.items():
+        times = [[each["heal_s"] for each in heals if each["planned_s"] == seconds] for seconds in lengths]
+        cells = [format_time(median_time(each), parameters["timeout_s"]) for each in times]
+        rows.append([f"{store} {parameters['versions'][store].split()[0]}", *cells])
+    caption = (
+        f"`{result['command']}`, {_describe_runs(points[0]['runs'] // len(lengths))},"
+        f" {points[0]['parameters']['keys']} changed keys."
+    )
+    return f"{render_table(rows)}\n{caption}{_describe_overruns(trials)}\n"
+
+
+def render_agreement(result: Result) -> str:
+    """Render the median heal by length and method, and how far each prediction is from iptables."""
+    parameters, points = result["parameters"], result["points"]
+    rows = [["partition", *_METHODS.values()]]
+    largest_s = 0.0
+    for point in points:
+        real_s, *predicted = (round(point["median"][f"{method}_s"], 2) for method in _METHODS)
+        cells = [f"{seconds:.2f} s ({seconds - real_s:+.2f})" for seconds in predicted]
+        rows.append([f"{point['parameters']['partition_s']:g} s", f"{real_s:.2f} s", *cells])
+        largest_s = max(largest_s, *(abs(seconds - real_s) for seconds in predicted))
+    trials = {
+        title: [each for point in points for each in point["trials"][method]]
+        for method, title in _METHODS.items()
+    }
+    caption = (
+        f"`{result['command']}`, {_describe_runs(points[0]['runs'])}, {parameters['writes_hz']} writes/s."
+        f" The differences from iptables, in parentheses, are at most {largest_s:.2f} s."
+    )
+    return f"{render_table(rows)}\n{caption}{_describe_overruns(trials)}\n"
+
+
 def draw_heal(result: Result, path: Path) -> None:
     """Draw a panel for each number of keys, with a row for each store. This needs matplotlib."""
     from matplotlib.figure import Figure
@@ -75,7 +116,11 @@ def draw_heal(result: Result, path: Path) -> None:
     fastest_s = min(trial["heal_s"] or timeout_s for point in points for trial in point["trials"])
     panels[0].set_yticks(range(len(stores)), labels)
     panels[0].set(ylim=(len(stores) - 0.5, -0.7), xlim=(min(fastest_s / 2, 0.1), timeout_s * 2))
-    figure.suptitle("Measured: time from the end of a partition until every node returns every right value")
+    figure.suptitle(
+        "Measured: time from the end of a partition until every node returns the right values"
+        f" for a sample of {parameters['sample_keys']} keys",
+        fontsize=11,
+    )
     caption = (
         f"Three nodes, one cut off by iptables for {_lengths(result)}; default timers;"
         f" {parameters['value_bytes']}-byte values. Dots are partitions, bars are medians, and arrows are"
@@ -147,14 +192,34 @@ def _method(result: Result) -> str:
         " writes, heals and restarts after a timeout can overlap. With more, each store runs alone.",
     ]
     for point in result["points"]:
-        overruns = [trial["partition_s"] - trial["planned_s"] for trial in point["trials"]]
-        if late := [seconds for seconds in overruns if seconds > _OVERRUN_S]:
+        if late := _overruns(point["trials"]):
             store, keys = point["parameters"]["store"], point["parameters"]["keys"]
             sentences.append(
                 f"Writing {keys:,} keys to {store} extended {len(late)} of its partitions,"
                 f" by up to {max(late):.1f} s."
             )
     return " ".join(sentences)
+
+
+def _overruns(trials: Sequence[Result]) -> list[float]:
+    return [
+        seconds
+        for each in trials
+        if (seconds := each["partition_s"] - each["planned_s"])
+        > min(_OVERRUN_S, _OVERRUN_SHARE * each["planned_s"])
+    ]
+
+
+def _describe_overruns(trials: dict[str, list[Result]]) -> str:
+    return "".join(
+        f" With {title}, {len(late)} of {len(heals)} partitions lasted up to {max(late):.1f} s too long."
+        for title, heals in trials.items()
+        if (late := _overruns(heals))
+    )
+
+
+def _describe_runs(count: int) -> str:
+    return "one run" if count == 1 else f"medians of {count} runs"
 
 
 def _lengths(result: Result) -> str:

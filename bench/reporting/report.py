@@ -1,9 +1,9 @@
 """``python -m bench report``: regenerate the documentation's tables from bench/results.
 
 Everything between ``<!-- bench NAME -->`` and ``<!-- end -->`` is generated. NAME is a table that compares
-servers (``bench/reporting/comparisons.py``), ``workloads``, ``catch-up``, ``heal``, ``mirror``, ``soak``,
-``cluster``, ``visibility``, ``visibility-sites``, ``host``, or one of the README's: ``heal-summary``,
-``cluster-summary``, ``sites``, ``latency`` and ``summary``.
+servers (``bench/reporting/comparisons.py``), ``workloads``, ``catch-up``, ``heal``, ``heal-short``,
+``heal-agreement``, ``mirror``, ``soak``, ``cluster``, ``visibility``, ``visibility-sites``, ``host``, or one
+of the README's: ``heal-summary``, ``cluster-summary``, ``sites``, ``latency`` and ``summary``.
 
 ``--check`` writes nothing, and exits with status 1 if a page is out of date. ``--full DIR`` instead writes a
 report with every figure of every saved result, and the plots of the partition benchmarks.
@@ -25,7 +25,7 @@ from bench.reporting.headlines import (
     render_sites,
     render_throughput,
 )
-from bench.reporting.heal import draw_heal, render_heal
+from bench.reporting.heal import draw_heal, render_agreement, render_heal, render_short_heals
 from bench.reporting.soak_table import render_soak
 from bench.reporting.visibility import render_visibility
 from bench.wide_area.tables import render_wan
@@ -38,6 +38,7 @@ ROOT = Path(__file__).parents[2]
 PAGES = (ROOT / "README.md", ROOT / "docs/reference/benchmarks.md")
 
 _BLOCK = re.compile(r"(<!-- bench ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
+_HEAL_TABLES = {"heal": render_heal, "heal-short": render_short_heals, "heal-agreement": render_agreement}
 _UNITS = {
     "_us": " µs",
     "_ms": " ms",
@@ -181,8 +182,10 @@ def _render_block(name: str, results: dict[str, Result]) -> str:
             return _mirror_table(results[name])
         case "catch-up":
             return _catch_up_table(results[name])
-        case "heal":
-            return render_heal(results[name])
+        case "heal-short" | "heal-agreement" if name not in results:
+            return f"Not measured yet: run `python -m bench heal {name.removeprefix('heal-')}`.\n"
+        case _ if name in _HEAL_TABLES:
+            return _HEAL_TABLES[name](results[name])
         case "soak":
             return render_soak(results[name])
         case _:
@@ -198,7 +201,7 @@ def _hosts(results: dict[str, Result]) -> str:
         "soak",
         "mirror",
         "catch-up",
-        "heal",
+        *_HEAL_TABLES,
         "visibility",
         "visibility-sites",
     }
@@ -241,8 +244,8 @@ def _mirror_table(result: Result) -> str:
 def _full_table(name: str, result: Result) -> str:
     if name == "endpoints":
         return _endpoints_table(result)
-    if name == "heal":
-        return render_heal(result)
+    if name in _HEAL_TABLES:
+        return _HEAL_TABLES[name](result)
     if "points" in result:
         return _sweep_table(result)
     rows = ["| figure | median | range |", "|---|---|---|"]

@@ -9,9 +9,10 @@ from types import SimpleNamespace
 import pytest
 
 from bench.healing import command, convergence, trials
+from bench.healing.agreement import AgreementPlan, Heal, summarize_agreement
 from bench.healing.convergence import Convergence, choose_sample, wait_for_values
-from bench.healing.store import Store, Values
-from bench.healing.stores import Garage, Redis
+from bench.healing.store import REQUEST_TIMEOUT_S, Store, Values
+from bench.healing.stores import Etcd, Garage, Redis
 from bench.healing.trials import Plan, Series, Trial, partition_lengths
 from bench.reporting.heal import draw_heal
 from bench.reporting.report import render_full_report, render_page
@@ -123,3 +124,55 @@ def test_the_table_has_timeouts_versions_and_extended_partitions() -> None:
 def test_the_plot_labels_a_median_that_is_a_timeout(tmp_path: Path) -> None:
     draw_heal(result_with_timeouts(), tmp_path / "heal.svg")
     assert "over 60 s" in (tmp_path / "heal.svg").read_text()
+    assert "for a sample of 100 keys" in (tmp_path / "heal.svg").read_text()
+
+
+@pytest.mark.parametrize(
+    ("kind", "node", "planned_s", "timeout_s"),
+    [
+        (Etcd, 2, 0.5, 0.25),
+        (Etcd, 2, 20, 3),
+        (Etcd, 0, 0.5, REQUEST_TIMEOUT_S),
+        (Garage, 2, 0.5, REQUEST_TIMEOUT_S),
+    ],
+)
+def test_only_a_write_that_waits_for_a_quorum_is_given_up_within_the_partition(
+    kind: type[Store], node: int, planned_s: float, timeout_s: float
+) -> None:
+    store, timeouts = kind(["n1", "n2", "n3"], Event()), []
+    store.write = lambda _node, _values, timeout_s: timeouts.append(timeout_s)
+    trials._accepts_write(store, store.nodes[node], "key", planned_s)
+    assert timeouts == [timeout_s]
+
+
+@pytest.mark.linux
+def test_short_partitions_have_a_median_for_each_length() -> None:
+    plan = Plan(100, [0.5, 2] * 3, timeout_s=60, seed=1)
+    times = zip(plan.partitions_s, [0.1, None, 0.9, 1.0, 0.2, None], strict=True)
+    runs = [Trial(length, length + 0.3, 0.1, True, False, 9, heal_s, heal_s) for length, heal_s in times]
+    results = {"heal-short": command.summarize([Series(Redis, "1.2.3", 100, runs)], plan, "heal-short")}
+    for text in (
+        render_page("<!-- bench heal-short -->\n<!-- end -->", results),
+        render_full_report(results),
+    ):
+        assert "| Redis 1.2.3 | 0.20 s | over 60 s |" in text
+        assert "medians of 3 runs" in text
+        assert "3 of 6 partitions lasted up to 0.3 s too long" in text
+
+
+@pytest.mark.linux
+def test_agreement_compares_medians_of_the_same_length_in_both_directions() -> None:
+    def heals(short_s: float, long_s: float) -> list[Heal]:
+        medians = ((0.5, short_s), (20, long_s))
+        return [
+            Heal(length, length, seconds * factor) for factor in (9, 1, 0.5) for length, seconds in medians
+        ]
+
+    measured = {"iptables": heals(0.9, 0.1), "fault_rules": heals(0.8, 0.1), "simulator": heals(0.2, 0.4)}
+    results = {"heal-agreement": summarize_agreement(measured, AgreementPlan([0.5, 20], 3, 60, seed=1))}
+    page = render_page("<!-- bench heal-agreement -->\n<!-- end -->", results)
+    for text in (page, render_full_report(results)):
+        assert "| 0.5 s | 0.90 s | 0.80 s (-0.10) | 0.20 s (-0.70) |" in text
+        assert "| 20 s | 0.10 s | 0.10 s (+0.00) | 0.40 s (+0.30) |" in text
+        assert "at most 0.70 s" in text
+        assert "too long" not in text
