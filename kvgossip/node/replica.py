@@ -459,6 +459,16 @@ class Replica(ReplicaQueries):
             self._exchanges.handle_connected(to, now.monotonic_ms)
             self._react(now)
 
+    def handle_reconnected(self, to: Address, now: Now) -> None:
+        """Resend what ``to`` has not acknowledged, because the previous connection may have lost it.
+
+        Call this after ``handle_connected``. It only saves waiting for the retransmission timers.
+        """
+        if self._admission.is_started:
+            self._disseminator.handle_reconnected(to, now.monotonic_ms)
+            self._exchanges.handle_reconnected(to, now.monotonic_ms)
+            self._react(now)
+
     def handle_send_failed(self, to: Address, now: Now) -> None:
         """Handle dropped frames for ``to``. Anti-entropy repairs any data that they carried."""
         self._effects.count("sends_failed")
@@ -546,6 +556,11 @@ class Replica(ReplicaQueries):
         self._react(now)
 
     # -- inputs: snapshot transfer
+
+    def has_snapshot_in_transit(self, peer: Address, now: Now) -> bool:
+        """Return True if a snapshot, which cannot resume, may depend on the connection with ``peer``."""
+        source, receiver = self._components.snapshot_source, self._components.snapshot_receiver
+        return source.is_sending_to(peer, now.monotonic_ms) or receiver.is_receiving_from(peer)
 
     def set_slow_link_source(self, is_link_slow: Callable[[Address], bool]) -> None:
         """Tell the replica how to find out whether a link is too slow for a snapshot."""

@@ -219,6 +219,10 @@ class ExchangeManager:
         if exchange := self.scheduler.exchange_with(to):
             exchange.handle_connected(now_ms)
 
+    def handle_reconnected(self, to: Address, now_ms: int) -> None:
+        if exchange := self.scheduler.exchange_with(to):
+            exchange.handle_reconnected(now_ms)
+
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
         """Give up half-open exchanges with ``to`` in both roles, so that they do not block other peers."""
         self._responder.sessions.handle_send_failed(to, now_ms)

@@ -202,6 +202,10 @@ class ZoneLogs:
     def expect_other_replays(self, now_ms: int) -> None:
         self._writer_log.expect_other_replays(now_ms)
 
+    def handle_reconnected(self, to: Address, now_ms: int) -> None:
+        for log in self._logs:
+            log.handle_reconnected(to, now_ms)
+
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
         for log in self._logs:
             log.handle_send_failed(to, now_ms)

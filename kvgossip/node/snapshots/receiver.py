@@ -106,6 +106,9 @@ class SnapshotReceiver:
         """True while a transfer is running or about to begin, so that no rows must arrive another way."""
         return self.has_work() and self._is_safe() and (self._transfer or self._next_source()) is not None
 
+    def is_receiving_from(self, peer: Address) -> bool:
+        return self._transfer is not None and self._transfer.source == peer
+
     def has_work(self) -> bool:
         return bool(self._offers) or self._transfer is not None
 

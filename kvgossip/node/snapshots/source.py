@@ -5,6 +5,7 @@ receiver sets the pace: each request allows a few more blocks, and nothing is re
 retransmission. A snapshot pins overwritten data, so it is dropped once its receiver falls silent.
 """
 
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -72,6 +73,11 @@ class SnapshotSource:
         self._block_bytes = min(BLOCK_BYTES_MAX, profile.tuning.batch_bytes_max)
         self._timeout_ms = profile.tuning.exchange_timeout_ms * profile.tuning.exchange_tries_max
         self._transfers: dict[Address, _Transfer] = {}
+        self._finished: deque[tuple[Address, int]] = deque(maxlen=TRANSFERS_MAX)
+        """The latest receivers, each with the time until which its last blocks may be in transit."""
+
+    def is_sending_to(self, peer: Address, now_ms: int) -> bool:
+        return peer in self._transfers or any(to == peer and now_ms < ms for to, ms in self._finished)
 
     def handle_request(self, sender: Address, request: SnapshotAsk, now_ms: int) -> None:
         transfer = self._transfers.get(sender)
@@ -147,6 +153,7 @@ class SnapshotSource:
             transfer.sent_count += 1
         if len(data) < self._block_bytes:
             self._effects.count("snapshots_sent")
+            self._finished.append((peer, transfer.expires_ms))
             self._end(peer)
 
     def _cancel(self, peer: Address, session: int) -> None:

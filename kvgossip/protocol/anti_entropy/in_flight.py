@@ -227,6 +227,10 @@ class InFlightRequests:
         if self._is_repairing:
             self._retry_at_ms = min(self._retry_at_ms, now_ms)
 
+    def handle_reconnected(self, now_ms: int) -> None:
+        """Retry a control request too. On a first connection, it would merely have been queued."""
+        self._retry_at_ms = min(self._retry_at_ms, now_ms)
+
     def handle_timer(self, now_ms: int) -> bool:
         """Probe or retransmit if a timeout has expired. Return False if the session should fail."""
         unanswered = self._unanswered()

@@ -284,6 +284,9 @@ class Exchange:
     def handle_connected(self, now_ms: int) -> None:
         self._in_flight.handle_connected(now_ms)
 
+    def handle_reconnected(self, now_ms: int) -> None:
+        self._in_flight.handle_reconnected(now_ms)
+
     def handle_send_failed(self) -> None:
         """Record that frames were dropped. An unopened session fails, because other peers are waiting."""
         if self.phase is ExchangePhase.OPENING:

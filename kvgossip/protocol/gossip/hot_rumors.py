@@ -92,7 +92,7 @@ class HotRumors:
             self.schedule_later_round(rumor, now_ms)
 
     def make_all_due(self, now_ms: int) -> None:
-        """Skip the remaining delays, because this node is about to leave the cluster."""
+        """Skip the remaining delays, because this node is about to leave, or a peer has reconnected."""
         for rounds in (self._first_rounds, self._later_rounds):
             for rumor in rounds:
                 rumor.next_round_ms = now_ms

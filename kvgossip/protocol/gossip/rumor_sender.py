@@ -227,6 +227,15 @@ class RumorSender:
         peer.failure_count, peer.has_missed_many = 0, False
         return was_unresponsive
 
+    def handle_reconnected(self, to: Address, now_ms: int) -> None:
+        """Send the rumors of the unacknowledged pushes again, unless anti-entropy takes them over."""
+        pushes = self._pushes_to(to)
+        for sequence, push in pushes:
+            self._fail_push(sequence, push, now_ms)
+        if pushes:
+            self._hot.make_all_due(now_ms)
+            self.flush(to, now_ms)
+
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
         """Reschedule the pushes to ``to``, which may be lost."""
         for sequence, push in self._pushes_to(to):

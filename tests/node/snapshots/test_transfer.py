@@ -89,6 +89,25 @@ def test_a_snapshot_counts_as_anti_entropy_and_restarts_the_replica(copy: Copy) 
     assert status.replica != copy.source.running.status().replica
 
 
+def test_both_ends_need_their_connection_until_the_last_block_has_arrived(copy: Copy) -> None:
+    def needs() -> list[bool]:
+        now_us = copy.harness.scheduler.now_us
+        pairs = [
+            (copy.source, copy.new),
+            (copy.new, copy.source),
+            (copy.source, copy.source),
+            (copy.new, copy.new),
+        ]
+        return [node.running.has_snapshot_in_transit(peer.address, node.now(now_us)) for node, peer in pairs]
+
+    copy.run_to_the_middle()
+    assert needs() == [True, True, False, False]
+    copy.run_until(lambda: copy.harness.count("snapshots_sent") == 1)
+    assert needs()[0]
+    copy.harness.run(10_000)
+    assert not any(needs())
+
+
 def test_progress_shows_before_any_row_is_stored(copy: Copy) -> None:
     copy.run_to_the_middle()
     lag = copy.new.running.lag(copy.new.now(copy.harness.scheduler.now_us))
