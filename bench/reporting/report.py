@@ -29,10 +29,10 @@ from bench.reporting.heal import draw_heal, render_agreement, render_heal, rende
 from bench.reporting.soak_table import render_soak
 from bench.reporting.visibility import render_visibility
 from bench.wide_area.tables import render_wan
-from kvgossip.cli.bench import plot
 from kvgossip.cli.bench.metrics import format_size
-from kvgossip.cli.bench.sweep_panels import Point, constants_line
-from kvgossip.cli.bench.sweep_plot import draw_sweep
+from kvgossip.cli.bench.reporting import plot
+from kvgossip.cli.bench.reporting.sweep_panels import Point, constants_line
+from kvgossip.cli.bench.reporting.sweep_plot import draw_sweep
 
 ROOT = Path(__file__).parents[2]
 PAGES = (ROOT / "README.md", ROOT / "docs/reference/benchmarks.md")

@@ -10,9 +10,8 @@ In reading order: ``command`` and ``scenarios`` parse the flags, ``partition`` r
 ``experiment`` performs one run. Its nodes come from ``local_nodes`` (with ``link`` and ``bound_node``) or
 from ``existing_cluster`` (with ``member_discovery``), and ``cluster_setup`` separates them into ``sides``.
 ``workload`` plans the writes, ``load`` and ``replication`` time requests through ``node_client``, and
-``verification`` checks the outcome. A run yields ``measurements``, from which ``result`` derives the
-``metrics`` that ``report`` and ``plot`` present, with the ``findings`` of a sweep. ``tasks`` handles
-interruptions and shows the progress.
+``verification`` checks the outcome. A run yields ``measurements``, from which ``reporting`` derives and
+presents the ``metrics``. ``tasks`` handles interruptions and shows the progress.
 
 ``simulated`` provides the nodes for ``--simulate``, and ``clock`` their time.
 """

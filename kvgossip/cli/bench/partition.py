@@ -17,12 +17,12 @@ from random import Random
 from typing import Protocol
 
 from kvgossip.cli.bench.experiment import Cluster, run_experiment
-from kvgossip.cli.bench.findings import findings_of
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
-from kvgossip.cli.bench.plot import check_can_plot, save_plot
-from kvgossip.cli.bench.report import report_lines, saturation_warning, sweep_lines
-from kvgossip.cli.bench.result import BenchmarkResult, figures_of, sweep_document
+from kvgossip.cli.bench.reporting.findings import findings_of
+from kvgossip.cli.bench.reporting.plot import check_can_plot, save_plot
+from kvgossip.cli.bench.reporting.report import report_lines, saturation_warning, sweep_lines
+from kvgossip.cli.bench.reporting.result import BenchmarkResult, figures_of, sweep_document
 from kvgossip.cli.bench.simulated.target import SimulatedTarget
 from kvgossip.cli.bench.simulated.workers import simulate_all
 from kvgossip.cli.bench.tasks import Progress, progress_display, run_interruptibly

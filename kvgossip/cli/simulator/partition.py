@@ -14,8 +14,8 @@ from textwrap import fill
 from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
 from kvgossip.cli.bench.node_client import total_of
 from kvgossip.cli.bench.partition import Scenario, exit_code_of, run_partition
-from kvgossip.cli.bench.report import WIDTH_MAX
-from kvgossip.cli.bench.result import BenchmarkResult
+from kvgossip.cli.bench.reporting.report import WIDTH_MAX
+from kvgossip.cli.bench.reporting.result import BenchmarkResult
 from kvgossip.cli.bench.scenarios import convergence_timeout_s
 from kvgossip.cli.bench.simulated.target import SimulatedTarget
 from kvgossip.cli.flags.tuning import REPORTED_TUNING, checked_tuning, tuning_overrides

@@ -10,7 +10,7 @@ from kvgossip.cli.bench.measurements import ExperimentPlan, HealSample, RunMeasu
 from kvgossip.cli.bench.metrics import (
     Figures,
 )
-from kvgossip.cli.bench.result import BenchmarkResult
+from kvgossip.cli.bench.reporting.result import BenchmarkResult
 from kvgossip.cli.bench.sides import Sides
 from kvgossip.cli.bench.workload import Workload, json_record
 

@@ -13,8 +13,8 @@ from kvgossip.cli.bench.metrics import (
     WAITS,
 )
 from kvgossip.cli.bench.node_client import NodeStatus, received_between
-from kvgossip.cli.bench.report import describe_setup, report_lines, sweep_lines
-from kvgossip.cli.bench.result import BenchmarkResult, figures_of
+from kvgossip.cli.bench.reporting.report import describe_setup, report_lines, sweep_lines
+from kvgossip.cli.bench.reporting.result import BenchmarkResult, figures_of
 from kvgossip.cli.bench.sides import Sides
 from kvgossip.cli.bench.workload import PlannedWrite, Workload, json_record
 from kvgossip.model.causality.dot import Dot

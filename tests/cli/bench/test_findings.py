@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from kvgossip.cli.bench.findings import findings_of, has_effect
-from kvgossip.cli.bench.report import sweep_lines
+from kvgossip.cli.bench.reporting.findings import findings_of, has_effect
+from kvgossip.cli.bench.reporting.report import sweep_lines
 from tests.cli.bench.results import sweep
 
 

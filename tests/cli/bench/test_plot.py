@@ -13,9 +13,9 @@ from matplotlib.figure import Figure
 from kvgossip.cli.bench import partition
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.load import HostLoad
-from kvgossip.cli.bench.plot import save_plot
-from kvgossip.cli.bench.plot_scales import positions_of
-from kvgossip.cli.bench.result import BenchmarkResult
+from kvgossip.cli.bench.reporting.plot import save_plot
+from kvgossip.cli.bench.reporting.plot_scales import positions_of
+from kvgossip.cli.bench.reporting.result import BenchmarkResult
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from tests.cli.bench.results import figures, outcome, sweep

@@ -12,8 +12,8 @@ import pytest
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.load import HostLoad, HostLoadMeter
 from kvgossip.cli.bench.measurements import ExperimentPlan, HealSample, RunMeasurements
-from kvgossip.cli.bench.report import chart_lines, report_lines, sweep_lines
-from kvgossip.cli.bench.result import BenchmarkResult
+from kvgossip.cli.bench.reporting.report import chart_lines, report_lines, sweep_lines
+from kvgossip.cli.bench.reporting.result import BenchmarkResult
 from kvgossip.cli.bench.sides import Sides
 from kvgossip.cli.bench.workload import Workload, json_record
 from kvgossip.cli.main import main

@@ -19,7 +19,7 @@ from kvgossip.cli.bench.metrics import (
     Figures,
 )
 from kvgossip.cli.bench.replication import Replication
-from kvgossip.cli.bench.result import figures_of
+from kvgossip.cli.bench.reporting.result import figures_of
 from kvgossip.cli.bench.simulated.nodes import SimulatedNode
 from kvgossip.cli.bench.simulated.target import SimulatedTarget, simulate
 from kvgossip.cli.bench.simulated.workers import simulate_all

@@ -11,14 +11,21 @@ from math import ceil
 from statistics import median
 from typing import TYPE_CHECKING, NamedTuple
 
-from kvgossip.cli.bench.plot_scales import (
+from kvgossip.cli.bench.reporting.plot_scales import (
     CHARACTERS_PER_AXIS,
     label_values,
     positions_of,
     scale_x,
     scale_y,
 )
-from kvgossip.cli.bench.sweep_panels import PHASE_COLORS, Curve, Panel, Point, plotted_figures, varying_panels
+from kvgossip.cli.bench.reporting.sweep_panels import (
+    PHASE_COLORS,
+    Curve,
+    Panel,
+    Point,
+    plotted_figures,
+    varying_panels,
+)
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

@@ -10,7 +10,6 @@ from pathlib import Path
 from textwrap import wrap
 from typing import TYPE_CHECKING
 
-from kvgossip.cli.bench.findings import findings_of
 from kvgossip.cli.bench.metrics import (
     MECHANISM_TITLES,
     METRICS,
@@ -19,11 +18,12 @@ from kvgossip.cli.bench.metrics import (
     phases_of,
 )
 from kvgossip.cli.bench.node_client import total_of
-from kvgossip.cli.bench.plot_scales import fitting_points, label_values
-from kvgossip.cli.bench.report import describe_setup
-from kvgossip.cli.bench.result import BenchmarkResult
-from kvgossip.cli.bench.sweep_panels import MECHANISM_COLORS, PHASE_COLORS, Point, constants_line
-from kvgossip.cli.bench.sweep_plot import ROW_INCHES, axis_title, draw_sweep
+from kvgossip.cli.bench.reporting.findings import findings_of
+from kvgossip.cli.bench.reporting.plot_scales import fitting_points, label_values
+from kvgossip.cli.bench.reporting.report import describe_setup
+from kvgossip.cli.bench.reporting.result import BenchmarkResult
+from kvgossip.cli.bench.reporting.sweep_panels import MECHANISM_COLORS, PHASE_COLORS, Point, constants_line
+from kvgossip.cli.bench.reporting.sweep_plot import ROW_INCHES, axis_title, draw_sweep
 from kvgossip.cli.bench.verification import HISTORY_OVERHEAD_NOTE
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.extras import install_advice

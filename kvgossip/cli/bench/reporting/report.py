@@ -7,7 +7,6 @@ from math import ceil
 from statistics import median
 from textwrap import wrap
 
-from kvgossip.cli.bench.findings import findings_of
 from kvgossip.cli.bench.link import REAL_TCP_SLOWDOWN
 from kvgossip.cli.bench.metrics import (
     MECHANISM_TITLES,
@@ -20,7 +19,8 @@ from kvgossip.cli.bench.metrics import (
     phases_of,
     reliable_figures,
 )
-from kvgossip.cli.bench.result import (
+from kvgossip.cli.bench.reporting.findings import findings_of
+from kvgossip.cli.bench.reporting.result import (
     SIMULATION_NOTE,
     BenchmarkResult,
     shared_parameters,

@@ -11,7 +11,7 @@ from math import exp, lgamma, log
 from statistics import fmean, median
 
 from kvgossip.cli.bench.metrics import figure_name, format_seconds
-from kvgossip.cli.bench.result import BenchmarkResult
+from kvgossip.cli.bench.reporting.result import BenchmarkResult
 
 SIGNIFICANCE = 0.01
 RUNS_MIN = 3
