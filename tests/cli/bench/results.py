@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Mapping
+from dataclasses import replace
 from itertools import product
 from random import Random
 
@@ -62,7 +63,7 @@ def sweep(varied: Mapping[str, str], shape: LinkShape | None = None) -> list[Ben
             ExperimentPlan(2_000, 200 * number, 1.0),
             shape,
             True,
-            [outcome()] * 3,
+            [replace(outcome(), seed=seed) for seed in (1, 2, 3)],
             [figures(number * factor) for factor in (0.9, 1.0, 1.3)],
             dict(zip(varied, texts, strict=True)),
         )

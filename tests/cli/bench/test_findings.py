@@ -1,48 +1,63 @@
 """A sweep says whether its parameter had an effect, and whether its mechanism took part."""
 
 from dataclasses import replace
-from math import exp
-from random import Random
 
 import pytest
 
-from kvgossip.cli.bench.reporting.findings import findings_of, has_effect
+from kvgossip.cli.bench.reporting.findings import findings_of
 from kvgossip.cli.bench.reporting.report import sweep_lines
+from kvgossip.cli.bench.reporting.result import BenchmarkResult
 from tests.cli.bench.results import sweep
 
-
-@pytest.mark.parametrize(
-    ("times", "expected"),
-    [
-        ([[0.03, 0.06, 0.1], [0.11, 0.14, 0.3]], False),
-        ([[0.1, 0.12, 0.13], [1.0, 1.1, 1.5]], True),
-        ([[0.02] * 3, [0.025] * 3], False),
-        ([[0.02] * 3, [0.04] * 3], True),
-    ],
-    ids=["disjoint by chance", "tenfold", "one poll apart", "no spread"],
-)
-def test_an_effect_must_exceed_the_noise(times: list[list[float]], expected: bool) -> None:
-    assert has_effect([times]) is expected
+FAST, SLOW = [0.3, 1.0, 3.0], [0.57, 2.0, 6.3]
+"""The ranges overlap widely, but each seed is about twice as slow."""
 
 
-@pytest.mark.parametrize(("f", "expected"), [(21.1, False), (21.3, True)])
-def test_the_threshold_is_the_critical_value_of_f(f: float, expected: bool) -> None:
-    """With 1 and 4 degrees of freedom, F exceeds 21.2 with a probability of 1%."""
-    times = [[exp(shift + each) for each in (9, 10, 11)] for shift in (0, (f / 1.5) ** 0.5)]
-    assert has_effect([times]) is expected
+def timed(varied: dict[str, str], *times: list[float]) -> list[BenchmarkResult]:
+    return [
+        replace(each, runs=[each.runs[0] | {"converged_s": time_s} for time_s in row])
+        for each, row in zip(sweep(varied), times, strict=False)
+    ]
 
 
-def test_noise_is_rarely_called_an_effect() -> None:
-    rng = Random(1)
-    sweeps = ([[0.03 + rng.expovariate(10) for _ in range(3)] for _ in range(4)] for _ in range(500))
-    assert sum(has_effect([times]) for times in sweeps) <= 10
+@pytest.mark.parametrize(("times", "slower", "faster"), [((FAST, SLOW), 4, 2), ((SLOW, FAST), 2, 4)])
+def test_an_effect_has_a_direction_a_size_and_an_interval(times, slower, faster):
+    assert findings_of(timed({"nodes": "2,4"}, *times)) == [
+        f"Converging takes 2.00 times as long with nodes={slower} as with nodes={faster}"
+        " (95% confidence interval: 1.76 to 2.26)."
+    ]
+
+
+def test_runs_are_paired_by_their_seeds() -> None:
+    first, second = timed({"nodes": "2,4"}, FAST, SLOW)
+    reordered = replace(second, outcomes=second.outcomes[::-1], runs=second.runs[::-1])
+    extra = replace(first.outcomes[0], seed=4)
+    longer = replace(first, outcomes=[*first.outcomes, extra], runs=[*first.runs, first.runs[0]])
+    assert findings_of([longer, reordered]) == findings_of([first, second])
+
+
+def test_a_peak_is_reported_as_a_rise_and_a_fall() -> None:
+    (sentence,) = findings_of(timed({"nodes": "2,4,8"}, FAST, SLOW, FAST))
+    assert "nodes=4 as with nodes=2" in sentence
+    assert "nodes=4 as with nodes=8" in sentence
+
+
+def test_opposite_effects_of_a_parameter_do_not_cancel() -> None:
+    sentence, _ = findings_of(timed({"nodes": "2,4", "zones": "1,2"}, FAST, SLOW, SLOW, FAST))
+    assert "nodes=4 as with nodes=2, at zones=1" in sentence
+    assert "nodes=2 as with nodes=4, at zones=2" in sentence
+
+
+def test_a_parameter_that_an_incomplete_sweep_never_varied_is_not_judged() -> None:
+    (sentence,) = findings_of(timed({"nodes": "2,4", "zones": "1,2"}, FAST, SLOW))
+    assert "zones=2 as with zones=1" in sentence
 
 
 def test_the_report_ends_with_the_effect_and_the_idle_mechanism() -> None:
     first, second = sweep({"anti-entropy-interval": "1s,2s"})
     runs = [run | {"anti_entropy_entries": 0} for run in first.runs]
     assert " ".join(sweep_lines([replace(each, runs=runs) for each in (first, second)], None)).endswith(
-        "No clear effect: the time to converge differs no more than the runs do (0.54 s to 0.78 s). "
+        "change the time to converge by at most 2%, if at all (95% confidence). "
         " Anti-entropy delivered nothing in any heal (to study --anti-entropy-interval, use --mechanism"
         " anti-entropy)."
     )
@@ -53,8 +68,9 @@ def test_two_parameters_are_judged_separately() -> None:
     results = [
         replace(each, runs=results[index].runs) for each, index in zip(results, (0, 0, 3, 3), strict=True)
     ]
-    effect, idle = findings_of(results)
-    assert "by more than the runs do with --nodes, but not clearly with --mechanism" in effect
+    effect, bound, idle = findings_of(results)
+    assert "4.00 times as long with nodes=4 as with nodes=2" in effect
+    assert "--mechanism change the time to converge by at most 2%" in bound
     assert idle == "Rumors delivered nothing in the heals with mechanism=rumors."
 
 
@@ -64,9 +80,8 @@ def test_single_runs_allow_no_conclusion() -> None:
 
 
 def test_disjoint_ranges_that_prove_nothing_ask_for_more_runs() -> None:
-    results = [
-        replace(each, runs=[each.runs[0] | {"converged_s": time_s} for time_s in times])
-        for each, times in zip(sweep({"nodes": "2,4"}), ([0.03, 0.06, 0.1], [0.11, 0.14, 0.3]), strict=True)
-    ]
-    (sentence,) = findings_of(results)
-    assert sentence.endswith("(medians of 0.060 s to 0.14 s), but that could be noise, so use more --runs.")
+    (sentence,) = findings_of(timed({"nodes": "2,4"}, [0.03, 0.06, 0.1], [0.3, 0.11, 0.14]))
+    assert sentence.startswith(
+        "Too few runs to tell whether --nodes has an effect: converging took 2.95 times"
+    )
+    assert sentence.endswith("Use more --runs.")

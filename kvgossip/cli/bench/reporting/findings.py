@@ -1,69 +1,86 @@
 """What a sweep shows: whether a parameter changed the time to converge, and whether it could have.
 
-A parameter has an effect if an analysis of variance finds one at the level ``SIGNIFICANCE``. It uses the
-logarithms of the times, whose spread grows with their size. Comparing ranges would not do: those of two
-points with three runs each are disjoint by chance in one sweep out of ten. With two parameters, each is
-tested among the points that share a value of the other.
+Each varied parameter gets one of three verdicts: its largest effect, a bound on an effect that was not found,
+or that there were too few runs to tell. With two parameters, each is judged among the points that share a
+value of the other. ``effects`` has the statistics.
 """
 
-from collections.abc import Sequence
-from math import exp, lgamma, log
-from statistics import fmean, median
+from collections.abc import Iterator, Sequence
+from itertools import combinations
+from math import ceil
 
-from kvgossip.cli.bench.metrics import figure_name, format_seconds
+from kvgossip.cli.bench.metrics import figure_name
+from kvgossip.cli.bench.reporting.effects import CONFIDENCE, RUNS_MIN, Comparison, compare_points
 from kvgossip.cli.bench.reporting.result import BenchmarkResult
 
-SIGNIFICANCE = 0.01
-RUNS_MIN = 3
-RESOLUTION_S = 0.0075
-"""Medians must differ by more than this, because one poll of the nodes takes at least 5 ms."""
 _TUNED_MECHANISMS = {"anti-entropy-interval": "anti-entropy", "fanout": "rumors"}
-
-_Comparison = list[list[float]]
-"""The times of the runs at points that differ in only one parameter."""
 
 
 def findings_of(results: Sequence[BenchmarkResult]) -> list[str]:
     """Return the closing sentences of a sweep. There are none for a single point, or after a wrong result."""
     if len(results) < 2 or not all(result.is_correct for result in results):
         return []
-    return [sentence for sentence in (_effect_sentence(results), _idle_sentence(results)) if sentence]
+    return [sentence for sentence in (*_verdicts(results), _idle_sentence(results)) if sentence]
 
 
-def has_effect(comparisons: Sequence[_Comparison]) -> bool:
-    """Return whether the points of each comparison differ by more than the runs at one point do."""
-    if all(max(map(median, each)) - min(map(median, each)) <= RESOLUTION_S for each in comparisons):
-        return False
-    within = total = 0.0
-    for comparison in comparisons:
-        points = [[log(time_s + RESOLUTION_S) for time_s in times] for times in comparison]
-        within += sum(map(_squared_deviation, points))
-        total += _squared_deviation([value for point in points for value in point])
-    within_freedom = sum(len(times) - 1 for each in comparisons for times in each)
-    between_freedom = sum(len(each) - 1 for each in comparisons)
-    # Without an effect, the share of the variance that lies within the points has a beta distribution.
-    share, a, b = within / total, within_freedom / 2, between_freedom / 2
-    return share < a / (a + b) and _beta_probability(share, a, b) < SIGNIFICANCE
+def _verdicts(results: Sequence[BenchmarkResult]) -> Iterator[str]:
+    times_s = _paired_times_s(results)
+    parameter_of = {}
+    for (first, one), (second, other) in combinations(enumerate(results), 2):
+        differing = [name for name, value in one.varied.items() if value != other.varied[name]]
+        if len(differing) == 1:
+            parameter_of[first, second] = differing[0]
+    if len(times_s[0]) < RUNS_MIN or not parameter_of:
+        yield f"Too few runs to tell an effect on the time to converge: each point needs at least {RUNS_MIN} runs."
+        return
+    compared = list(zip(parameter_of.values(), compare_points(times_s, list(parameter_of)), strict=True))
+    for name in results[0].varied:
+        if comparisons := [each for parameter, each in compared if parameter == name]:
+            yield _verdict(results, name, comparisons)
 
 
-def _effect_sentence(results: Sequence[BenchmarkResult]) -> str:
-    times = [result.values("converged_s") for result in results]
-    if min(map(len, times)) < RUNS_MIN:
-        return f"Telling an effect on the time to converge from noise needs at least {RUNS_MIN} runs."
-    names = list(results[0].varied)
-    effective = [name for name in names if has_effect(_comparisons(results, name))]
-    low, high = (format_seconds(pick(map(median, times))) for pick in (min, max))
-    if not effective and max(map(min, times)) - min(map(max, times)) > RESOLUTION_S:  # disjoint ranges
+def _paired_times_s(results: Sequence[BenchmarkResult]) -> list[list[float]]:
+    """Return each point's times for the seeds that all points have. A sweep may have stopped early."""
+    by_seed = [
+        {outcome.seed: run["converged_s"] for outcome, run in zip(each.outcomes, each.runs, strict=False)}
+        for each in results
+    ]
+    seeds = sorted(set(by_seed[0]).intersection(*by_seed))
+    return [[times_s[seed] for seed in seeds] for times_s in by_seed]
+
+
+def _verdict(results: Sequence[BenchmarkResult], name: str, comparisons: Sequence[Comparison]) -> str:
+    def describe_largest(candidates: Sequence[Comparison]) -> str:
+        return _describe(results, name, max(candidates, key=lambda each: each.ratio))
+
+    # The time may both rise and fall along the values, or move in opposite ways with another parameter.
+    rises = [each for each in comparisons if each.is_effect and each.slower > each.faster]
+    falls = [each for each in comparisons if each.is_effect and each.slower < each.faster]
+    if rises or falls:
+        return f"Converging takes {', and '.join(describe_largest(each) for each in (rises, falls) if each)}."
+    if undecided := [each for each in comparisons if each.needs_more_runs]:
         return (
-            f"No clear effect: the time to converge differs (medians of {low} to {high}), but that could be"
-            " noise, so use more --runs."
+            f"Too few runs to tell whether --{name} has an effect: converging took"
+            f" {describe_largest(undecided)}. Use more --runs."
         )
-    if not effective:
-        low, high = format_seconds(min(map(min, times))), format_seconds(max(map(max, times)))
-        return f"No clear effect: the time to converge differs no more than the runs do ({low} to {high})."
-    others = "".join(f", but not clearly with --{name}" for name in names if name not in effective)
-    causes = f" with --{' and --'.join(effective)}{others}" if len(names) > 1 else ""
-    return f"The time to converge differs by more than the runs do{causes} (medians of {low} to {high})."
+    percent = ceil(100 * (max(each.high for each in comparisons) - 1))
+    return (
+        f"These values of --{name} change the time to converge by at most {percent}%, if at all"
+        f" ({CONFIDENCE:.0%} confidence)."
+    )
+
+
+def _describe(results: Sequence[BenchmarkResult], name: str, comparison: Comparison) -> str:
+    slower, faster = results[comparison.slower].varied, results[comparison.faster].varied
+    condition = "".join(f", at {other}={value}" for other, value in slower.items() if other != name)
+    ratio, low, high = (
+        f"{factor:.2f}" if factor < 10 else f"{factor:,.0f}"
+        for factor in (comparison.ratio, comparison.low, comparison.high)
+    )
+    return (
+        f"{ratio} times as long with {name}={slower[name]} as with {name}={faster[name]}{condition}"
+        f" ({CONFIDENCE:.0%} confidence interval: {low} to {high})"
+    )
 
 
 def _idle_sentence(results: Sequence[BenchmarkResult]) -> str:
@@ -81,28 +98,3 @@ def _idle_sentence(results: Sequence[BenchmarkResult]) -> str:
             subject = "the replication log" if mechanism == "log" else mechanism
             clauses.append(f"{subject} delivered nothing in the heals with mechanism={value}")
     return f"{', and '.join(clauses).capitalize()}." if clauses else ""
-
-
-def _comparisons(results: Sequence[BenchmarkResult], name: str) -> list[_Comparison]:
-    comparisons: dict[tuple[str, ...], _Comparison] = {}
-    for result in results:
-        others = tuple(value for other, value in result.varied.items() if other != name)
-        comparisons.setdefault(others, []).append(result.values("converged_s"))
-    return list(comparisons.values())
-
-
-def _squared_deviation(values: Sequence[float]) -> float:
-    center = fmean(values)
-    return sum((value - center) ** 2 for value in values)
-
-
-def _beta_probability(x: float, a: float, b: float) -> float:
-    """The regularized incomplete beta function, by a series whose terms shrink if ``x < a / (a + b)``."""
-    if not x:
-        return 0.0
-    series, term, index = 0.0, 1.0, 0
-    while term > 1e-9:
-        series += term
-        term *= x * (a + b + index) / (a + 1 + index)
-        index += 1
-    return series * exp(a * log(x) + b * log(1 - x) + lgamma(a + b) - lgamma(a + 1) - lgamma(b))
