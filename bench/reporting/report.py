@@ -31,6 +31,7 @@ from bench.reporting.visibility import render_visibility
 from bench.wide_area.tables import render_wan
 from kvgossip.cli.bench.metrics import format_size
 from kvgossip.cli.bench.reporting import plot
+from kvgossip.cli.bench.reporting.heal_plot import draw_layers
 from kvgossip.cli.bench.reporting.sweep_panels import Point, constants_line
 from kvgossip.cli.bench.reporting.sweep_plot import draw_sweep
 
@@ -123,7 +124,7 @@ def draw_partitions(results: dict[str, Result], directory: Path) -> None:
             with plot.saved_figure(directory / f"{name}-{suffix}.png", title, plot.HEAL_INCHES) as figure:
                 times, values = zip(*result["series"][series], strict=True)
                 base = min(values)  # the counters of bytes include the load of the keys
-                plot.draw_layers(figure.subplots(), times, [[each - base for each in values]], show, [legend])
+                draw_layers(figure.subplots(), times, [[each - base for each in values]], show, [legend])
                 figure.legend(loc="upper center")
     pair = ("partition-divergence", "partition-nodes")
     if sweeps.keys() >= set(pair):

@@ -203,6 +203,7 @@ class _Experiment:
                 self._workload.uncertain.add(operation.name)
                 raise
             self._workload.record(operation, dot, stamp)
+            self._outcome.acknowledged_at_s[dot] = now_s()
 
         deadline_s = now_s() + self._plan.partition_s
         rate_hz = len(operations) / max(self._plan.partition_s, len(operations) / WRITES_HZ_MAX)
@@ -234,7 +235,9 @@ class _Experiment:
         meter = HostLoadMeter(self._cluster.pids)
         outcome.healed_at_s = await self._cluster.partition.heal()
         outcome.missing.append((0.0, 1.0))
-        outcome.samples.append(HealSample(0.0, received_between(before, before)))
+        outcome.samples.append(
+            HealSample(0.0, received_between(before, before), new_by_node=[0] * len(before))
+        )
         async with task_group() as group:
             group.create_task(self._time_membership())
             sampling = group.create_task(self._sample_keys(sample))
@@ -260,7 +263,8 @@ class _Experiment:
             at_s = self._since_heal_s()
             # The members are read last, so that no entry seems to cross before the first frame.
             is_reconnected = samples[-1].is_reconnected or await self._has_crossed()
-            samples.append(HealSample(at_s, received_between(before, latest), is_reconnected))
+            new = [now.new_entry_count - old.new_entry_count for old, now in zip(before, latest, strict=True)]
+            samples.append(HealSample(at_s, received_between(before, latest), is_reconnected, new))
             return _agree(latest, before)
 
         poll_s = self._cluster.heal_poll_s or min(POLL_S, HEAL_POLL_S_PER_NODE * len(self._nodes))

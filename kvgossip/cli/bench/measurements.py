@@ -29,6 +29,7 @@ from kvgossip.cli.bench.replication import Replication
 from kvgossip.cli.bench.sides import Sides
 from kvgossip.cli.bench.verification import Conflicts, Verification
 from kvgossip.cli.bench.workload import SurvivingWrite, Workload, json_record
+from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 
 HEAL_READS_S_MIN = 0.2
@@ -77,6 +78,8 @@ class HealSample(NamedTuple):
     received: Received
     is_reconnected: bool = False
     """Whether a frame had crossed the former partition (``has_crossed``)."""
+    new_by_node: Sequence[int] = ()
+    """The new entries in ``received``, for each node."""
 
     @property
     def difference_count(self) -> int:
@@ -120,6 +123,8 @@ class RunMeasurements:
     conflicts: Conflicts | None = None
     lacked: list[list[SurvivingWrite]] = field(default_factory=list)
     """The writes that each node lacked at the heal."""
+    acknowledged_at_s: dict[Dot, float] = field(default_factory=dict)
+    """When each write during the partition was acknowledged."""
     seed: int = 1
 
     def find_lacked_writes(self) -> None:

@@ -53,6 +53,11 @@ class NodeStatus:
     tuning: Mapping[str, object] | None
 
     @property
+    def new_entry_count(self) -> int:
+        """The new entries that all mechanisms together have delivered to the node."""
+        return sum(counts["entries"] for counts in (self.received or _older_totals(self.counters)).values())
+
+    @property
     def counts_superseded(self) -> bool:
         return any("superseded" in counts for counts in (self.received or {}).values())
 

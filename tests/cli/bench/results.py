@@ -12,14 +12,14 @@ from kvgossip.cli.bench.metrics import (
     Figures,
 )
 from kvgossip.cli.bench.reporting.result import BenchmarkResult
-from kvgossip.cli.bench.sides import Sides
+from kvgossip.cli.bench.sides import Split
 from kvgossip.cli.bench.workload import Workload, json_record
 
 TUNING = {"mechanism": "default", "fanout": 3, "own_fanout": 3, "exchange_interval_ms": 10_000}
 MECHANISMS = ("log", "rumors", "anti-entropy")
 
 
-def outcome() -> RunMeasurements:
+def outcome(node_count: int = 2) -> RunMeasurements:
     """A heal that reconnects for 0.2 s, waits 0.1 s for the replay and transfers for 0.3 s."""
     samples = []
     for step, count in enumerate((0, 0, 0, 0, 400, 900, 1_000)):
@@ -27,10 +27,26 @@ def outcome() -> RunMeasurements:
         for name, share in zip(MECHANISMS, (3, 0, 1), strict=True):
             received[name, "entries"], received[name, "duplicates"] = count * share, count // 10
             received[name, "bytes"] = count * share * 300
-        samples.append(HealSample(step / 10, received, is_reconnected=step > 2))
+        samples.append(
+            HealSample(
+                step / 10,
+                received,
+                is_reconnected=step > 2,
+                new_by_node=[4 * count // node_count] * node_count,
+            )
+        )
     workload = Workload("bench/", 1, Random(0), json_record)
+    names = [f"n{node + 1}" for node in range(node_count)]
     return RunMeasurements(
-        workload, Sides(([0], [1])), ["n1", "n2"], [None] * 2, [TUNING] * 2, converged_s=0.6, samples=samples
+        workload,
+        Split().sides(node_count),
+        names,
+        [None] * node_count,
+        [TUNING] * node_count,
+        healed_at_s=1.0,
+        converged_s=0.6,
+        samples=samples,
+        lacked=[[] for _ in names],
     )
 
 

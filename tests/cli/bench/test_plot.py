@@ -16,8 +16,11 @@ from kvgossip.cli.bench.load import HostLoad
 from kvgossip.cli.bench.reporting.plot import save_plot
 from kvgossip.cli.bench.reporting.plot_scales import positions_of
 from kvgossip.cli.bench.reporting.result import BenchmarkResult
+from kvgossip.cli.bench.workload import SurvivingWrite
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.ids import ReplicaId
 from tests.cli.bench.results import figures, outcome, sweep
 
 pytestmark = pytest.mark.long
@@ -93,6 +96,27 @@ def test_categories_get_bars_with_ranges(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_categories_are_rotated_only_if_neighbors_would_collide(texts, rotation, monkeypatch):
     labels = panels(sweep({"mechanism": texts}), monkeypatch)["Time to converge"].get_xticklabels()
     assert {label.get_rotation() for label in labels} == {rotation}
+
+
+@pytest.mark.parametrize(
+    ("node_count", "labels"),
+    [
+        (8, [f"n{node + 1} (side {node // 4 + 1})" for node in range(8)]),
+        (9, ["side 1 (4 nodes)", "side 2 (5 nodes)"]),
+    ],
+)
+def test_one_run_has_a_line_for_each_node_or_side(node_count, labels, monkeypatch):
+    run, dot = outcome(node_count), Dot(ReplicaId(1), 1)
+    run.lacked = [[SurvivingWrite(0, run.workload.name_at(0), dot, 100)]] * node_count
+    run.acknowledged_at_s[dot] = 0.5
+    shown = panels([replace(sweep({})[0], outcomes=[run] * 3)], monkeypatch)
+    for title, ends in (("Writes that each node lacks", (0, 1)), ("After the heal (estimate)", (1, 0))):
+        lines = lines_of(shown[title])
+        assert {label: (counts[0], counts[-1]) for label, counts in lines.items()} == dict.fromkeys(
+            labels, ends
+        )
+    layers = shown["New entries on all nodes (and 300 duplicates)"].collections
+    assert [each.get_label().split(":")[0] for each in layers] == ["replication log", "anti-entropy"]
 
 
 def test_the_phases_of_a_short_heal_are_not_rounded_to_zero(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,10 +1,9 @@
 """The result of a partition benchmark as an image. It needs matplotlib, from the extra ``plots``."""
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from importlib.util import find_spec
-from itertools import accumulate, pairwise
 from os import W_OK, access
 from pathlib import Path
 from textwrap import wrap
@@ -12,29 +11,25 @@ from typing import TYPE_CHECKING
 
 from kvgossip.cli.bench.metrics import (
     MECHANISM_TITLES,
-    METRICS,
     format_seconds,
     format_size,
-    phases_of,
 )
-from kvgossip.cli.bench.node_client import total_of
 from kvgossip.cli.bench.reporting.findings import findings_of
-from kvgossip.cli.bench.reporting.plot_scales import fitting_points, label_values
+from kvgossip.cli.bench.reporting.heal_plot import draw_heal
+from kvgossip.cli.bench.reporting.plot_scales import fitting_points
 from kvgossip.cli.bench.reporting.report import describe_setup
 from kvgossip.cli.bench.reporting.result import BenchmarkResult
-from kvgossip.cli.bench.reporting.sweep_panels import MECHANISM_COLORS, PHASE_COLORS, Point, constants_line
+from kvgossip.cli.bench.reporting.sweep_panels import Point, constants_line
 from kvgossip.cli.bench.reporting.sweep_plot import ROW_INCHES, axis_title, draw_sweep
 from kvgossip.cli.bench.verification import HISTORY_OVERHEAD_NOTE
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.extras import install_advice
-from kvgossip.formats.text import pluralize
 
 if TYPE_CHECKING:
-    from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
 SUFFIXES = (".png", ".svg", ".pdf")
-HEAL_INCHES, SWEEP_INCHES = (9.0, 3.6), (9.0, ROW_INCHES)
+HEAL_INCHES, SWEEP_INCHES = (9.0, 5.0), (9.0, ROW_INCHES)
 """The size without the text above and below. A sweep grows with its rows of panels."""
 MARGIN_INCHES = 0.12
 CHARACTER_POINTS = 0.56
@@ -91,7 +86,7 @@ def save_plot(results: Sequence[BenchmarkResult], path: Path, warning: str = "")
         if first.varied:
             draw_sweep(figure, _points_of(results))
         else:
-            _draw_heal(figure, first)
+            draw_heal(figure, first)
 
 
 @contextmanager
@@ -150,22 +145,6 @@ def saved_figure(
         raise CommandError(f"--plot {path}: {error.strerror}") from None
 
 
-def draw_layers(
-    axes: "Axes",
-    times: Sequence[float],
-    layers: Sequence[Sequence[float]],
-    show: Callable[[float], str],
-    labels: Sequence[str],
-    colors: Sequence[str] | None = None,
-) -> None:
-    """Stack curves over the seconds since the heal, and mark each sample."""
-    axes.stackplot(times, layers, labels=labels, colors=colors, alpha=0.8)
-    totals = list(map(sum, zip(*layers, strict=True)))
-    axes.plot(times, totals, ".", color="black", markersize=2, clip_on=False)
-    axes.set(xlabel=f"seconds since the heal ({len(times)} samples)", ylim=(0, max(1, *totals) * 1.08))
-    label_values(axes, show)
-
-
 def _caveat(results: Sequence[BenchmarkResult]) -> str:
     """Abridge the notes of the report to one line."""
     first, sentences = results[0], []
@@ -198,37 +177,3 @@ def _points_of(results: Sequence[BenchmarkResult]) -> list[Point]:
         for (varied, _), result in zip(points, results, strict=True):
             varied["differences"] = str(result.plan.difference_count)
     return list(points)
-
-
-def _draw_heal(figure: "Figure", result: BenchmarkResult) -> None:
-    """Stack what each mechanism has delivered, as entries and as bytes, under a strip with the phases."""
-    run = result.median_run
-    mechanisms = [name for name in result.mechanisms if run.received[name, "entries"]] or result.mechanisms
-    times = [sample.at_s for sample in run.samples]
-    phases = phases_of([run.phases_s])
-    durations_s = [run.phases_s[name] for name in phases]
-    spans = list(pairwise(accumulate(durations_s, initial=0.0)))
-    duplicates = total_of(run.received, "duplicates")
-    repeated = "" if duplicates is None else f" (and {pluralize(duplicates, 'duplicate')})"
-    panels = (
-        (f"New entries{repeated}", "entries", "{:,.0f}".format),
-        ("Bytes received, before compression", "bytes", format_size),
-    )
-    for axes, (title, unit, show) in zip(figure.subplots(1, 2), panels, strict=True):
-        layers = [[sample.received[name, unit] for sample in run.samples] for name in mechanisms]
-        labels = [
-            f"{MECHANISM_TITLES.get(name, name)}: {show(run.received[name, unit])}" for name in mechanisms
-        ]
-        draw_layers(axes, times, layers, show, labels, [MECHANISM_COLORS[name] for name in mechanisms])
-        axes.legend(loc="upper left", bbox_to_anchor=(0, -0.2), ncols=2, fontsize="small", frameon=False)
-        strip = []
-        for (start_s, end_s), name in zip(spans, phases, strict=True):
-            label = f"{METRICS[name].title}: {format_seconds(end_s - start_s)}"
-            strip.append(axes.axvspan(start_s, end_s, 0.96, 1, facecolor=PHASE_COLORS[name], label=label))
-            axes.axvline(end_s, color="black", linestyle=":", linewidth=0.8)
-        axes.set_xlim(0, run.converged_s * 1.02 or 1)
-        axes.locator_params(axis="x", nbins=6)
-        axes.locator_params(axis="y", integer=True)
-        axes.set_title(title, fontsize="medium", fontweight="bold", loc="left")
-    title = f"Time to converge: {format_seconds(run.converged_s)}"
-    figure.legend(handles=strip, title=title, loc="upper center", ncols=3, frameon=False)

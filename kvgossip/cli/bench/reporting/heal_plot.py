@@ -1,0 +1,182 @@
+"""The panels of one run: how many writes each node lacks, and what each mechanism has delivered.
+
+A node *lacks* the acknowledged writes of the other sides, except those that lose a conflict or cross a
+one-way partition. Their number rises with each acknowledgment. Its fall is an estimate, because a node counts
+its new entries without saying which they are: the number falls in proportion to that counter, which the
+benchmark polls anyway. So the plot costs the nodes no request.
+
+A heal is often a hundred times shorter than its partition, so each has its own time scale.
+"""
+
+from bisect import bisect_right
+from collections.abc import Callable, Sequence
+from itertools import accumulate, pairwise
+from statistics import fmean
+from typing import TYPE_CHECKING, NamedTuple
+
+from kvgossip.cli.bench.measurements import RunMeasurements
+from kvgossip.cli.bench.metrics import (
+    MECHANISM_TITLES,
+    METRICS,
+    format_count,
+    format_seconds,
+    format_size,
+    phases_of,
+)
+from kvgossip.cli.bench.node_client import total_of
+from kvgossip.cli.bench.reporting.plot_scales import label_values
+from kvgossip.cli.bench.reporting.result import BenchmarkResult
+from kvgossip.cli.bench.reporting.sweep_panels import MECHANISM_COLORS, PHASE_COLORS
+from kvgossip.formats.text import pluralize
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+    from matplotlib.figure import Figure
+
+NODE_LINES_MAX = 8
+"""A larger cluster gets a line for each side."""
+RISE_STEPS = 400
+_COLORS = ("#332288", "#88ccee", "#882255", "#ddaa33", "#44aa99", "#cc6677", "#000000", "#999999")
+"""These differ from the colors of the mechanisms and the phases."""
+
+
+class _Line(NamedTuple):
+    label: str
+    nodes: Sequence[int]
+    width: float
+
+
+def draw_heal(figure: "Figure", result: BenchmarkResult) -> None:
+    """Draw the median run. The deliveries lie below the fall, on the same time axis."""
+    run = result.median_run
+    (rise, fall), (beside, deliveries) = figure.subplots(2, 2, width_ratios=(2, 3), height_ratios=(5, 2))
+    fall.sharey(rise)
+    deliveries.sharex(fall)
+    _draw_lacked_writes(rise, fall, run)
+    _draw_deliveries(deliveries, result)
+    beside.set_axis_off()
+    beside.legend(
+        *deliveries.get_legend_handles_labels(), loc="center right", fontsize="small", frameon=False
+    )
+    _draw_phases(figure, fall, run)
+    fall.set_xlim(0, run.converged_s * 1.02 or 1)
+    fall.locator_params(axis="x", nbins=6)
+
+
+def draw_layers(
+    axes: "Axes",
+    times: Sequence[float],
+    layers: Sequence[Sequence[float]],
+    show: Callable[[float], str],
+    labels: Sequence[str],
+    colors: Sequence[str] | None = None,
+) -> None:
+    """Stack curves over the seconds since the heal, and mark each sample."""
+    axes.stackplot(times, layers, labels=labels, colors=colors, alpha=0.8)
+    totals = list(map(sum, zip(*layers, strict=True)))
+    axes.plot(times, totals, ".", color="black", markersize=2, clip_on=False)
+    axes.set(xlabel=f"seconds since the heal ({len(times)} samples)", ylim=(0, max(1, *totals) * 1.08))
+    label_values(axes, show)
+
+
+def lacked_during_partition(run: RunMeasurements, node: int, times_s: Sequence[float]) -> list[float]:
+    """Count the writes that a node lacked at each of these times since the partition began."""
+    acknowledged_s = sorted(
+        run.acknowledged_at_s[write.dot] - run.partitioned_at_s for write in run.lacked[node]
+    )
+    return [bisect_right(acknowledged_s, time_s) for time_s in times_s]
+
+
+def lacked_after_heal(run: RunMeasurements, node: int) -> list[float]:
+    """Estimate the writes that a node lacked at each of the run's samples."""
+    counts = [sample.new_by_node[node] for sample in run.samples]
+    # What arrived before the reconnection came from other clients on the same side.
+    reconnect_s = run.reconnect_s
+    unrelated = max(sample.new_by_node[node] for sample in run.samples if sample.at_s <= reconnect_s)
+    total = counts[-1] - unrelated
+    shares = [min(1.0, (counts[-1] - count) / total) if total > 0 else 1.0 for count in counts[:-1]]
+    return [len(run.lacked[node]) * share for share in (*shares, 0.0)]
+
+
+def _lines_of(run: RunMeasurements) -> list[_Line]:
+    if len(run.names) > NODE_LINES_MAX:
+        return [
+            _Line(f"side {number} ({pluralize(len(side), 'node')})", side, 1.8)
+            for number, side in enumerate(run.sides.groups, start=1)
+        ]
+    # The nodes of a side lack the same writes, so each line is narrower than the one that it covers.
+    return [
+        _Line(
+            f"{run.names[node]} (side {number})", [node], 1.4 + min(1.5, 5 / len(side)) * (len(side) - rank)
+        )
+        for number, side in enumerate(run.sides.groups, start=1)
+        for rank, node in enumerate(side, start=1)
+    ]
+
+
+def _draw_lacked_writes(rise: "Axes", fall: "Axes", run: RunMeasurements) -> None:
+    partition_s = run.healed_at_s - run.partitioned_at_s
+    rise_s = [partition_s * (step / RISE_STEPS) for step in range(RISE_STEPS + 1)]
+    fall_s = [sample.at_s for sample in run.samples]
+    lines = _lines_of(run)
+    for index, line in enumerate(lines):
+        color = _COLORS[index % len(_COLORS)]
+        for axes, times_s, curves in (
+            (rise, rise_s, [lacked_during_partition(run, node, rise_s) for node in line.nodes]),
+            (fall, fall_s, [lacked_after_heal(run, node) for node in line.nodes]),
+        ):
+            counts = list(zip(*curves, strict=True))
+            means = list(map(fmean, counts))
+            axes.plot(
+                times_s, means, label=line.label, color=color, linewidth=line.width, zorder=2 + 1 / line.width
+            )
+            if len(curves) > 1:
+                lows, highs = list(map(min, counts)), list(map(max, counts))
+                axes.fill_between(times_s, lows, highs, color=color, alpha=0.2, linewidth=0)
+    if len(lines) <= len(_COLORS):
+        rise.legend(loc="upper left", fontsize="small", frameon=False, labelspacing=0.25).set_in_layout(False)
+    top = max(1, *map(len, run.lacked))
+    rise.set(
+        xlabel="seconds since the partition began", xlim=(0, partition_s), ylim=(-0.02 * top, 1.12 * top)
+    )
+    rise.locator_params(axis="y", integer=True, nbins=6)
+    if len(run.names) > NODE_LINES_MAX:
+        rise.set_ylabel("mean and range on each side")
+    fall.set_xlabel("seconds since the heal")
+    for axes, title in ((rise, "Writes that each node lacks"), (fall, "After the heal (estimate)")):
+        label_values(axes, format_count)
+        _set_title(axes, title)
+
+
+def _draw_deliveries(axes: "Axes", result: BenchmarkResult) -> None:
+    run = result.median_run
+    mechanisms = [name for name in result.mechanisms if run.received[name, "entries"]] or result.mechanisms
+    layers = [[sample.received[name, "entries"] for sample in run.samples] for name in mechanisms]
+    labels = [
+        f"{MECHANISM_TITLES.get(name, name)}: {pluralize(run.received[name, 'entries'], 'entry', 'entries')},"
+        f"\n{format_size(run.received[name, 'bytes'])} before compression"
+        for name in mechanisms
+    ]
+    times_s = [sample.at_s for sample in run.samples]
+    draw_layers(axes, times_s, layers, format_count, labels, [MECHANISM_COLORS[name] for name in mechanisms])
+    axes.locator_params(axis="y", integer=True, nbins=4)
+    duplicates = total_of(run.received, "duplicates")
+    repeated = "" if duplicates is None else f" (and {pluralize(duplicates, 'duplicate')})"
+    _set_title(axes, f"New entries on all nodes{repeated}")
+
+
+def _draw_phases(figure: "Figure", axes: "Axes", run: RunMeasurements) -> None:
+    """Draw a strip with the phases along the top of ``axes``, and give the figure its legend."""
+    phases = phases_of([run.phases_s])
+    spans = pairwise(accumulate((run.phases_s[name] for name in phases), initial=0.0))
+    strip = []
+    for (start_s, end_s), name in zip(spans, phases, strict=True):
+        label = f"{METRICS[name].title}: {format_seconds(end_s - start_s)}"
+        strip.append(axes.axvspan(start_s, end_s, 0.96, 1, facecolor=PHASE_COLORS[name], label=label))
+        axes.axvline(end_s, color="black", linestyle=":", linewidth=0.8)
+    title = f"Time to converge: {format_seconds(run.converged_s)}"
+    figure.legend(handles=strip, title=title, loc="upper center", ncols=3, frameon=False)
+
+
+def _set_title(axes: "Axes", title: str) -> None:
+    axes.set_title(title, fontsize="medium", fontweight="bold", loc="left")
