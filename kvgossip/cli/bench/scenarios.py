@@ -230,10 +230,10 @@ def _check_all_take_effect(scenarios: Sequence[Scenario]) -> None:
                 f" {peer_count}; {remedy}"
             )
     mechanisms = {target.tuning.get("mechanism") for target in targets}
-    if {"default", "rumors"} <= mechanisms and all(target.zone_count > 1 for target in targets):
+    if {"default", "rumors"} <= mechanisms and all(each.zone_count == each.node_count for each in targets):
         raise usage_error(
-            "the mechanisms default and rumors are the same with zones, which never use the replication"
-            " log; add --zones 1"
+            "the mechanisms log and rumors differ only within a zone, and each node is alone in its zone;"
+            " use more nodes, or --zones 1"
         )
     for one, other in combinations(scenarios, 2):
         if (one.target, one.plan) == (other.target, other.plan):

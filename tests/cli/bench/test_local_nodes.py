@@ -150,6 +150,11 @@ def test_the_fanout_also_binds_the_writer_and_excludes_the_log(monkeypatch: pyte
 
 
 @pytest.mark.linux
+@pytest.mark.parametrize("flags", ["--zones 2", "--simulate --rtt 50ms --nodes 3", "--nodes 2"])
+def test_the_log_and_rumors_can_be_compared_if_any_zone_has_two_nodes(flags, monkeypatch):
+    assert len(scenarios_of(f"{flags} --vary mechanism=log,rumors", monkeypatch)) == 2
+
+
 @pytest.mark.parametrize(("flags", "count"), [("--rtt 1ms", 2), ("--rtt 1ms --zones 1", 1), ("--zones 2", 2)])
 def test_a_link_implies_two_zones_unless_the_flag_says_otherwise(
     flags: str, count: int, monkeypatch: pytest.MonkeyPatch
@@ -221,7 +226,7 @@ def test_the_log_of_a_dead_node_is_quoted_on_one_line() -> None:
         ("--fanout 2 --vary mechanism=rumors,anti-entropy", "applies only to rumor mongering"),
         ("--nodes 4 --vary fanout=2,4", "in its zone, which is 3; lower it or raise --nodes\n"),
         ("--nodes 4 --zones 2 --fanout 2", "which is 1; lower it, raise --nodes, or use --zones 1"),
-        ("--zones 2 --vary mechanism=default,rumors", "add --zones 1"),
+        ("--nodes 2 --zones 2 --vary mechanism=log,rumors", "alone in its zone"),
         ("--mechanism anti-entropy --anti-entropy-interval 1h", "at most 1m"),
         ("--write-rate 10 --differences 5", "omit --differences"),
         ("--write-rate 1000 --vary duration=1s,1m", "46,154 keys, which exceeds the 20,000 keys"),
