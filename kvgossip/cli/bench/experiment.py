@@ -247,7 +247,8 @@ class _Experiment:
             sampling.cancel()
             outcome.missing.append((outcome.converged_s, 0.0))
             outcome.sent = _sent_totals(after) - _sent_totals(before)
-            outcome.frame_bytes = _frame_bytes(after) - _frame_bytes(before)
+            outcome.frame_bytes = _increase("frame_bytes_sent", before, after)
+            outcome.saved_bytes = _increase("frame_bytes_saved", before, after)
             if link is not None:
                 outcome.link_bytes = link.sent_bytes - link_bytes
                 outcome.lost_segment_count = link.lost_segment_count - lost_segment_count
@@ -368,5 +369,9 @@ def _sent_totals(statuses: Sequence[NodeStatus]) -> Counter[tuple[str, str]]:
     return sent
 
 
-def _frame_bytes(statuses: Sequence[NodeStatus]) -> int:
-    return sum(status.counters["frame_bytes_sent"] for status in statuses)
+def _increase(counter: str, before: Sequence[NodeStatus], after: Sequence[NodeStatus]) -> int:
+    """Sum the growth of a counter over all nodes. Older releases may lack it."""
+    return sum(
+        new.counters.get(counter, 0) - old.counters.get(counter, 0)
+        for old, new in zip(before, after, strict=True)
+    )

@@ -107,7 +107,13 @@ class RunMeasurements:
     traffic: list[tuple[float, int]] = field(default_factory=list)
     """Monotonic times from the partition to convergence, and the bytes that all nodes had sent by then."""
     frame_bytes: int = 0
-    """The size of those messages after compression."""
+    """What the connections sent in that time, after compression.
+
+    ``sent`` counts a message when it is queued, so it omits those that were waiting at the heal, and includes
+    those that never left.
+    """
+    saved_bytes: int = 0
+    """What compression saved in ``frame_bytes``."""
     link_bytes: int | None = None
     """The bytes that crossed the emulated link in that time, if there is a link."""
     lost_segment_count: int = 0

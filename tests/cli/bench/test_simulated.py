@@ -59,6 +59,14 @@ def test_tasks_and_events_share_the_simulated_time() -> None:
         assert runner.run(wait()) == [3_600, 3_600.25]
 
 
+@pytest.mark.long
+def test_the_traffic_before_and_after_compression_covers_the_same_frames() -> None:
+    """Frames wait for a connection at the heal, and these nodes compress nothing."""
+    for seed in (1, 2, 3):
+        run = figures_of(simulate(SimulatedTarget(3, None, 1, Tuning()), ExperimentPlan(40, 40, 4.0), seed))
+        assert run["sent_bytes"] == run["uncompressed_bytes"]
+
+
 def test_simulated_run_verifies_every_key(monkeypatch: pytest.MonkeyPatch) -> None:
     read_all = SimulatedNode.read_all
 

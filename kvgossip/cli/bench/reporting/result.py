@@ -312,7 +312,7 @@ def figures_of(outcome: RunMeasurements, *, is_simulated: bool = False) -> Figur
         "lacked_bytes": missing_bytes,
         "sent_bytes": outcome.frame_bytes,
         "sent_ratio": outcome.frame_bytes / missing_bytes,
-        "uncompressed_bytes": outcome.message_bytes,
+        "uncompressed_bytes": outcome.frame_bytes + outcome.saved_bytes,
     }
     if outcome.link_bytes is not None:
         figures |= {"link_bytes": outcome.link_bytes, "link_ratio": outcome.link_bytes / differing_bytes}

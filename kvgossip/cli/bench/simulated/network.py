@@ -42,6 +42,7 @@ _DELAY_US_MIN, _DELAY_US_MAX = NetworkQuality().delay_us
 class Host(Protocol):
     address: Address
     frame_bytes_sent: int
+    frame_bytes_saved: int
 
     def receive(self, sender: Address, frame: bytes) -> None: ...
 
@@ -230,6 +231,7 @@ class Network:
         """Count a frame as sent, and return its size on the wire."""
         size = len(compress(frame) if stream.is_crossing and self._compresses else frame)
         stream.source.frame_bytes_sent += size
+        stream.source.frame_bytes_saved += len(frame) - size
         return size
 
     def _deliver(self, stream: _Stream, frame: bytes, earliest_us: int) -> None:

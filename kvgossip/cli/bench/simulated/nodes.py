@@ -45,6 +45,7 @@ class SimulatedNode:
         self.url = profile.name
         self.address = profile.peer
         self.frame_bytes_sent = 0
+        self.frame_bytes_saved = 0
         self.cluster: Sequence[SimulatedNode] = (self,)
         self.is_committing = False
         self._loaded_count = 0
@@ -79,7 +80,11 @@ class SimulatedNode:
             self.address,
             status.root,
             status.clock,
-            {**status.counters, "frame_bytes_sent": self.frame_bytes_sent},
+            {
+                **status.counters,
+                "frame_bytes_sent": self.frame_bytes_sent,
+                "frame_bytes_saved": self.frame_bytes_saved,
+            },
             status.hot_rumor_count + status.log_queue_count,
             {mechanism: received._asdict() for mechanism, received in status.received.items()},
             self._tuning,
