@@ -23,11 +23,32 @@ let partitionedAtMs = 0;
  *  node to the other side). `atMs` is when the first node applied it, and `lastMs` when the last one did. */
 let openings = [];
 let rulesSeenMs = 0;
+/** When this page last saw fault rules in force, by `performance.now`. */
+let rulesInForceMs = -Infinity;
 
 const responding = (subset = nodes) => subset.filter((node) => !node.isUnreachable);
 const haveConverged = (subset = nodes) => new Set(responding(subset).map((node) => node.root)).size < 2;
-const reachableFrom = (node) => nodes.filter((other) => !isPartitioned || other.side === node.side);
+/** Whether either node considers the other suspect or down, for a reason other than the lab's partition, such as a firewall. */
+const areSeparated = (a, b) => a.lostPeers.includes(b.name) || b.lostPeers.includes(a.name);
+const areLinked = (a, b) => !areSeparated(a, b) && !a.failedLinks.includes(b.name) && !b.failedLinks.includes(a.name);
+/** Whether the network itself has a partition, which the lab cannot heal. */
+const hasExternalPartition = () => !isPartitioned && connectedGroups().length > 1;
 const memberCount = () => nodes.length + hiddenNodes.length;
+
+/** The nodes that an update can reach from this one, directly or through others. */
+function reachableFrom(node) {
+  if (isPartitioned) return nodes.filter((other) => other.side === node.side);
+  const reached = new Set([node]);
+  for (const each of reached) for (const other of responding()) if (!areSeparated(each, other)) reached.add(other);
+  return nodes.filter((other) => other.isUnreachable || reached.has(other));
+}
+
+/** The nodes that respond, grouped by which of them can reach each other. */
+function connectedGroups() {
+  const groups = [];
+  for (const node of responding()) if (!groups.flat().includes(node)) groups.push(responding(reachableFrom(node)));
+  return groups;
+}
 
 /** The members of the cluster, as the node at this URL sees them. */
 async function readMembers(url) {
@@ -49,7 +70,7 @@ async function findNodes(confirm) {
 /** Try every address that has not responded yet. */
 async function probeHiddenNodes() {
   const apis = new Set(listedApis.length ? listedApis : members.map((member) => member.api));
-  const probed = [...apis].map((api) => ({ api, url: `${location.protocol}//${api}`, after: 0, arrivals: [], polling: Promise.resolve() }))
+  const probed = [...apis].map((api) => ({ api, url: `${location.protocol}//${api}`, after: 0, arrivals: [], lostPeers: [], failedLinks: [], polling: Promise.resolve() }))
     .filter((node) => !nodes.some((shown) => shown.api === node.api));
   await Promise.all(probed.map(pollNode));
   hiddenNodes = probed;
@@ -105,6 +126,21 @@ function pollAll() {
     node.retry ||= pollNode(node).then(() => { node.retry = null; });
     return null;
   }));
+}
+
+/** Ask each node, in the background, which peers it cannot reach. During the lab's own partition and just after it, the
+ *  answers would only reflect the fault rules, and the requests would slow the heal. */
+function pollLinks() {
+  const areRulesRecent = () => performance.now() - rulesInForceMs < HEAL_WINDOW_MS;
+  const record = (node, peers) => {
+    const unlinked = areRulesRecent() ? [] : peers.filter((peer) => !peer.is_self && !peer.is_linked);
+    node.lostPeers = unlinked.filter((peer) => peer.state !== "alive").map((peer) => peer.name);
+    node.failedLinks = unlinked.filter((peer) => peer.link_trouble).map((peer) => peer.name);
+  };
+  for (const node of nodes) {
+    if (node.isUnreachable || areRulesRecent()) record(node, []);
+    else node.readingLinks ||= readMembers(node.url).catch(() => []).then((peers) => { record(node, peers); node.readingLinks = null; });
+  }
 }
 
 /** Send operations to a node in one batch, and return their results. A missing key is not an error. */
@@ -176,6 +212,7 @@ function updatePartitionState() {
   const wasPartitioned = isPartitioned;
   const dropping = responding().find((node) => node.dropsTo.length);
   isPartitioned = Boolean(dropping);
+  if (isPartitioned || wasPartitioned) rulesInForceMs = performance.now();
   const times = responding().map((node) => node.rulesChangedMs);
   const lastMs = Math.max(0, ...times);
   if (isPartitioned && !wasPartitioned) partitionedAtMs = Math.min(...responding().filter((node) => node.dropsTo.length).map((node) => node.rulesChangedMs));

@@ -108,7 +108,8 @@ function edgePath(edge, end = 1) {
 
 function meshPath() {
   return graphGroups().map((group) => responding(group))
-    .flatMap((group) => group.flatMap((node, index) => group.slice(0, index).map((other) => edgePath(edgeBetween(node, other))))).join("");
+    .flatMap((group) => group.flatMap((node, index) => group.slice(0, index).filter((other) => areLinked(node, other))
+      .map((other) => edgePath(edgeBetween(node, other))))).join("");
 }
 
 /** A hop at the current point of the replay: nothing yet, an update in flight, or an arrow. */

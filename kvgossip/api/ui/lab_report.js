@@ -26,8 +26,9 @@ function drawStatus() {
   const silentCount = nodes.length - responding().length;
   const downCount = hiddenNodes.filter((node) => members.some((member) => member.api === node.api && member.state === "down")).length;
   const settled = silentCount || downCount ? "Degraded" : "Converged"; // a node that does not respond may hold other data
-  const label = !responding().length ? "Unreachable" : isPartitioned ? "Partitioned" : haveConverged() ? settled : "Converging";
-  const size = `${graphGroups().map((group) => group.length).join(" + ")} nodes${silentCount ? `, ${silentCount} not responding` : ""}`;
+  const label = !responding().length ? "Unreachable" : isPartitioned || hasExternalPartition() ? "Partitioned" : haveConverged() ? settled : "Converging";
+  const groups = hasExternalPartition() ? connectedGroups() : graphGroups();
+  const size = `${groups.map((group) => group.length).join(" + ")} nodes${silentCount ? `, ${silentCount} not responding` : ""}`;
   $("state").dataset.state = label.toLowerCase();
   setText($("state"), label);
   setText($("size"), size);

@@ -49,6 +49,7 @@ const TOUR = [
   () => {
     if (isPartitioned) return ["Heal the partition", "Once the sides can reach each other again, the nodes find and merge what they missed.", () => mainButton("Heal the partition", () => setPartition(false))];
     const again = () => mainButton("Start over", () => goToStep(0));
+    if (hasExternalPartition()) return ["Some nodes cannot reach each other", "The lab did not create this partition. The nodes will converge once their network is restored.", again];
     const headline = responding().length < memberCount() ? "The nodes that respond have converged" : "The cluster has converged";
     return haveConverged() ? [headline, outcomeText(), again] : ["Merging…", "The nodes are exchanging the updates that they missed.", again];
   },
@@ -247,7 +248,7 @@ async function startLab() {
   $("lab").classList.add("ready");
   const showError = (error) => announce("The lab has run into an error", error.message);
   pollEvery(DISCOVERY_MS, discoverNodes, showError);
-  return pollEvery(LAB_POLL_MS, refreshLab, showError);
+  return pollEvery(LAB_POLL_MS, () => refreshLab().then(pollLinks), showError);
 }
 
 startLab().catch((error) => announce("The lab could not start", error.message));

@@ -181,6 +181,26 @@ def test_a_partition_and_a_heal_from_elsewhere_are_shown(tab: Tab) -> None:
         tab.until(f"!{DIVIDER} && /\\d/.test({CONVERGENCE})")
 
 
+def test_a_partition_that_the_lab_did_not_create_has_no_links_across_it(tab: Tab) -> None:
+    def drop_from(node: NodeProcess, *peers: NodeProcess) -> None:
+        """The lab recognizes its own partitions by ``drop_to``, so this looks like a firewall to it."""
+        rules = json.dumps({"drop_from": [each.peer for each in peers]}).encode()
+        urlopen(Request(f"{node.url}/v1/faults", rules), timeout=DEADLINE_S).close()
+
+    with open_lab(tab, 3) as (first, second, third):
+        drop_from(first, third)
+        drop_from(second, third)
+        drop_from(third, first, second)
+        put(first, "lab/pet", "cat")
+        tab.until(f"$('state').textContent === 'Partitioned' && {EDGES} === 1")
+        tab.shows("2 + 1 nodes")
+        faults(second, "DELETE")
+        faults(third, "DELETE")
+        tab.until(f"$('state').textContent === 'Converged' && {EDGES} === 2")  # through the second node
+        faults(first, "DELETE")
+        tab.until(f"$('state').textContent === 'Converged' && {EDGES} === 3")
+
+
 def test_a_node_that_switches_sides_gets_the_write_of_its_new_side(tab: Tab) -> None:
     with open_lab(tab, 3):
         press(tab, "Partition the network")
