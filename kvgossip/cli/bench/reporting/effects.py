@@ -6,7 +6,9 @@ on the logarithms of the times, whose spread grows with their size.
 
 The intervals of a sweep hold simultaneously (Bonferroni's correction), so it is safe to report the largest of
 many differences. A few runs say little about the noise of one pair of points. The variance is then pooled
-over all points, as in a randomized block design, unless the pair's own is larger.
+over all points, as in a randomized block design, unless the pair's own is larger. Without pooling, three runs
+would show almost nothing. Its price is that the intervals are too narrow for a point that is far noisier than
+the others.
 """
 
 from collections.abc import Sequence

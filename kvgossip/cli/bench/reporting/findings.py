@@ -31,7 +31,7 @@ def _verdicts(results: Sequence[BenchmarkResult]) -> Iterator[str]:
         if len(differing) == 1:
             parameter_of[first, second] = differing[0]
     if len(times_s[0]) < RUNS_MIN or not parameter_of:
-        yield f"Too few runs to tell an effect on the time to converge: each point needs at least {RUNS_MIN} runs."
+        yield f"Too few runs to tell an effect from noise: each point needs at least {RUNS_MIN} runs."
         return
     compared = list(zip(parameter_of.values(), compare_points(times_s, list(parameter_of)), strict=True))
     for name in results[0].varied:
