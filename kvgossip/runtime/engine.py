@@ -363,6 +363,9 @@ class Engine:
     def handle_connected(self, to: Address) -> None:
         self._feed(self._replica.handle_connected, to, read_now())
 
+    def handle_reconnected(self, to: Address) -> None:
+        self._feed(self._replica.handle_reconnected, to, read_now())
+
     def handle_send_failed(self, to: Address) -> None:
         self._feed(self._replica.handle_send_failed, to, read_now())
 

@@ -51,6 +51,7 @@ class LoopbackPeer:
             (sender, data)
         )
         self.connected: Counter[Address] = Counter()
+        self.reconnected: Counter[Address] = Counter()
         self.failed: Counter[Address] = Counter()
         self.events: list[Event] = []
         hello = PeerHello(cluster=cluster, address=self.address, instance=urandom(16), nonce=b"")
@@ -63,6 +64,7 @@ class LoopbackPeer:
             TransportHandlers(
                 receive=lambda sender, data: self.on_frame(sender, data),
                 handle_connected=lambda to: self.connected.update([to]),
+                handle_reconnected=lambda to: self.reconnected.update([to]),
                 handle_send_failed=lambda to: self.failed.update([to]),
                 handle_event=self.events.append,
             ),

@@ -75,6 +75,7 @@ class PeerNetwork:
             tls=tls,
             rejects_public_peers=settings.shuns_internet,
             invitation_server=self._make_invitation_server(secret.cluster, log),
+            must_keep_link=lambda peer: replica.has_snapshot_in_transit(peer, read_now()),
             policy=LinkPolicy(
                 compression=Compression(settings.peer_compression),
                 congestion_control=CongestionControl(settings.peer_congestion_control),
@@ -84,6 +85,7 @@ class PeerNetwork:
         handlers = TransportHandlers(
             receive=self._receive,
             handle_connected=self._handle_connected,
+            handle_reconnected=engine.handle_reconnected,
             handle_send_failed=engine.handle_send_failed,
             handle_event=self.unreachable_log.handle_event,
             handle_rejected=self._handle_rejected,

@@ -18,4 +18,5 @@ In reading order: ``transport`` sends frames by address, using the table in ``pe
 closes. ``link_opener`` runs the ``handshake`` over a ``websocket``, and ``link`` serves the open connection,
 which ``wan`` adapts to a slow network path. ``frame_scheduler`` keeps the links from starving clients.
 ``address_recheck`` notices when an alias, or an address that led to this node, has come to lead elsewhere.
+``side_dials`` replaces a link on which TCP has backed off during a short partition.
 """

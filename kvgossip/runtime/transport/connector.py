@@ -12,6 +12,7 @@ An address conflict fails the handshake, and a node that chose its address autom
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
 
 from aiohttp import ClientError
 
@@ -39,6 +40,7 @@ from kvgossip.runtime.transport.rejection_messages import (
     address_conflict_reason,
     peer_label,
 )
+from kvgossip.runtime.transport.side_dials import SideDialer
 from kvgossip.runtime.transport.wan.tuning import LinkTuner
 from kvgossip.runtime.transport.websocket import AcceptedSocket, PeerSocket
 
@@ -73,7 +75,14 @@ class Connector:
         self._config = config
         self._on_link_closed = on_link_closed
         self._loop = asyncio.get_running_loop()
-        self._opener = LinkOpener(hello, config, link_to=peers.link_to, register_link=self._register_link)
+        self.side_dialer = SideDialer(config, start_dial=self._start_side_dial)
+        self._opener = LinkOpener(
+            hello,
+            config,
+            link_to=peers.link_to,
+            register_link=self._register_link,
+            may_replace=lambda link: self.side_dialer.may_replace(link, self._loop.time()),
+        )
         self.dial_scheduler = DialScheduler(
             self._opener, self.dial_results, start_dial=lambda peer: self._spawn(self._dial(peer))
         )
@@ -205,6 +214,37 @@ class Connector:
         if count := peer.queue.clear():
             self._dropped.record(count, *self._peers.addresses_of(peer))
 
+    # -- side dials
+
+    def _start_side_dial(self, stuck: Link) -> bool:
+        is_admitted = self.dial_scheduler.admit_side_dial(stuck.peer.address)
+        if is_admitted:
+            self._spawn(self._side_dial(stuck))
+        return is_admitted
+
+    async def _side_dial(self, stuck: Link) -> None:
+        link = None
+        # The stuck link may still recover. If it does not, the ordinary dials report what is wrong.
+        with suppress(HandshakeError, *_CONNECT_ERRORS):
+            link = await self._open_beside(stuck)
+        if link is not None:
+            await self._run(link)
+
+    async def _open_beside(self, stuck: Link) -> Link | None:
+        address = stuck.peer.address
+        is_reachable = stuck.injected_drop_s is not None or await self._opener.probe(address)
+        if not is_reachable or not self.side_dialer.handle_probe_success(stuck, self._loop.time()):
+            return None
+        peer = self._peers.get(address)
+        if peer is None or peer.link not in (stuck, None) or self.is_in_handshake(peer):
+            return None
+        peer.dials_in_flight += 1
+        peer.last_dial_s = self._loop.time()
+        try:
+            return await self._opener.dial(address)
+        finally:
+            peer.dials_in_flight -= 1
+
     # -- rechecks of redirected addresses
 
     async def _recheck(self, address: Address) -> bool:
@@ -293,6 +333,7 @@ class Connector:
         previous = peer.link
         if previous is not None:
             previous.abort()
+            peer.lost_instance = previous.peer.instance
         peer.link = Link(
             sock,
             remote,
@@ -322,13 +363,17 @@ class Connector:
 
     def _mark_connected(self, peer: PeerState, link: Link) -> None:
         self._log.warn_if_unencrypted(link)
-        if peer.drops_frames:  # a failed peer is back, so a partition may have healed for others too
+        is_reconnected, peer.lost_instance = peer.lost_instance == link.peer.instance, b""
+        if peer.drops_frames or is_reconnected:  # a partition may have healed for other peers too
+            self._loop.call_soon(self.side_dialer.dial_all, self._loop.time())
             round_trip_s = link.round_trip_s or 0.0
             self._loop.call_soon(self.dial_scheduler.redial_unreachable, self._peers.values(), round_trip_s)
         peer.clear_failure()
         self.dial_results.record(peer.address, SeedState.REACHED)
         self._log.record_connected(peer)
         self._handlers.handle_connected(peer.address)
+        if is_reconnected:
+            self._handlers.handle_reconnected(peer.address)
 
     def _add_alias(self, alias: Address, peer: PeerState) -> None:
         """Route frames for the dialed address ``alias`` to ``peer`` until its link closes or a recheck."""
@@ -353,6 +398,8 @@ class Connector:
     async def _run(self, link: Link) -> None:
         try:
             await link.run()
+            # A peer that accepts a side dial drops the old link, which may be noticed before its WELCOME.
+            await self._opener.wait_for_welcome(link.peer.address)
         finally:
             self._handle_link_closed(link)
 
@@ -368,6 +415,7 @@ class Connector:
         peer.next_dial_s = max(self._loop.time(), link.opened_s + RETRY_S)
 
         ended_abruptly = link.is_lost
+        peer.lost_instance = link.peer.instance if ended_abruptly else b""
         if ended_abruptly and link.keepalive.is_awaiting_response:
             # The peer had stopped responding, so drop new frames too, until it is reached again.
             peer.drops_frames = True
@@ -478,6 +526,14 @@ class DialScheduler:
                 self._dial_within_limits(peer, now_s)
             elif peer.last_dial_s < hung_cutoff_s and self._are_dials_hung(peer):
                 self._dial_within_limits(peer, now_s)
+
+    def admit_side_dial(self, address: Address) -> bool:
+        """Charge a side dial to the rate limit. Return False if it must not start."""
+        if self.is_stopped or self._starvation.seconds > STARVED_S or self._opener.is_opening(address):
+            return False
+        is_admitted = self._budget.take(self._loop.time())
+        self.dial_count += is_admitted
+        return is_admitted
 
     def _is_unreachable(self, peer: PeerState) -> bool:
         """Return True if the link timed out or a dial failed, other than by a rejected handshake."""

@@ -1,11 +1,12 @@
 """Injects network partitions by silently dropping frames, as a firewall would.
 
 The filter sits between the protocol and the socket. Frames to and from the selected peers are discarded, and
-handshakes with them hang. To the replica and the operator, this looks like a real partition. It is enabled
-only by ``--allow-faults``.
+handshakes with them hang. To the replica and the operator, this looks like a real partition. A link that
+has dropped a frame counts as stuck, so the heal also takes the usual course (``side_dials.py``). The filter
+is enabled only by ``--allow-faults``.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from time import monotonic, time
 
@@ -23,6 +24,7 @@ class Faults:
     _changed_at_ms: float | None = None
     frames_dropped_to: int = 0
     frames_dropped_from: int = 0
+    on_replaced: Callable[[], None] = lambda: None
 
     @property
     def dropping_to(self) -> frozenset[Address]:
@@ -56,6 +58,7 @@ class Faults:
         self._heal_if_due()
         self._set_rules(frozenset(to), frozenset(from_), ago_s=0.0)
         self._heal_at_s = None if duration_s is None else monotonic() + duration_s
+        self.on_replaced()
 
     def drops_to(self, peer: Address) -> bool:
         """Return True, and count the drop, if a frame to ``peer`` must be dropped."""

@@ -26,6 +26,8 @@ class TransportConfig:
     """If True, hosts on public IP addresses get no link and no information."""
     invitation_server: InvitationServer | None = None
     policy: LinkPolicy = field(default_factory=LinkPolicy)
+    must_keep_link: Callable[[Address], bool] = lambda peer: False
+    """Tells whether losing a frame would cost more than waiting for TCP, as during a snapshot transfer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +48,8 @@ class TransportHandlers:
     """Called with a dialed address and the different address that the node there advertises."""
     handle_no_longer_self: Callable[[], None] = lambda: None
     """Called when an address that led to this node has stopped doing so."""
+    handle_reconnected: Callable[[Address], None] = lambda to: None
+    """Called after ``handle_connected`` if the previous link to the same process may have lost frames."""
 
 
 class DroppedFrames:

@@ -97,6 +97,8 @@ class Link:
         """
         self.is_lost = False
         """True if the link ended without a closing handshake, so frames may have been lost."""
+        self.injected_drop_s: float | None = None
+        """When fault injection last dropped a frame of this link, in either direction."""
         self._sock = sock
         self._queue = queue
         self._receive = receive
@@ -121,6 +123,9 @@ class Link:
         """The local and remote IP addresses, or None if the connection is closed."""
         local, remote = self._sock.get_extra_info("sockname"), self._sock.get_extra_info("peername")
         return (normalize_ip(local[0]), normalize_ip(remote[0])) if local and remote else None
+
+    def read_retransmission(self) -> tcp.Retransmission | None:
+        return tcp.read_retransmission(self._sock.get_extra_info("socket"))
 
     async def run(self) -> None:
         """Send and receive frames until the link closes. Raises only on cancellation."""
@@ -193,6 +198,8 @@ class Link:
         started_s = time.monotonic()
         if self._faults is None or not self._faults.drops_from(self.peer.address):
             self._dispatch(message)
+        else:
+            self.injected_drop_s = self._loop.time()
         return time.monotonic() - started_s
 
     def _dispatch(self, message: WSMessage) -> None:
@@ -277,7 +284,10 @@ class Link:
             await asyncio.sleep(0)  # compressing a full queue without a pause would stall the event loop
 
     def _drops_outbound(self) -> bool:
-        return self._faults is not None and self._faults.drops_to(self.peer.address)
+        if self._faults is None or not self._faults.drops_to(self.peer.address):
+            return False
+        self.injected_drop_s = self._loop.time()
+        return True
 
 
 # -- detecting a silent peer

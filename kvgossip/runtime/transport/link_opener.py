@@ -12,6 +12,8 @@ it. There are two rules:
     gets B's PROOF, and waits for its dial     gets A's PROOF, sends WELCOME, registers the link
     gets WELCOME, registers the link
     answers B's PROOF with DUPLICATE           gets DUPLICATE, and gives up its dial
+
+The first rule does not protect a link that is stuck (``side_dials.py``).
 """
 
 import asyncio
@@ -56,7 +58,8 @@ class LinkOpener:
     """Opens links in both directions.
 
     ``link_to`` returns the open link to an address. ``register_link`` creates a link from an authenticated
-    socket, the peer's hello and the address that this node advertised.
+    socket, the peer's hello and the address that this node advertised. ``may_replace`` tells whether a dial
+    should go on although a link is open.
     """
 
     def __init__(
@@ -66,12 +69,14 @@ class LinkOpener:
         *,
         link_to: Callable[[Address], Link | None],
         register_link: Callable[[PeerSocket, PeerHello, Address], Link],
+        may_replace: Callable[[Link], bool],
     ) -> None:
         self._hello = hello
         self._secret = config.secret
         self._faults = config.faults
         self._link_to = link_to
         self._register_link = register_link
+        self._may_replace = may_replace
         self._loop = asyncio.get_running_loop()
         self._tls = config.tls
         self._tls_mode = TlsMode.from_config(config.tls)
@@ -96,6 +101,17 @@ class LinkOpener:
     def is_opening(self, address: Address) -> bool:
         """Return True if a handshake with ``address`` is about to finish, so a new dial is redundant."""
         return address in self._proofs_sent or address in self._waiting_inbound
+
+    async def wait_for_welcome(self, address: Address) -> None:
+        """Wait briefly for the outcome of a dial that has sent its proof to ``address``, if there is one."""
+        dial_done = self._proofs_sent.get(address)
+        if dial_done is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(OUTBOUND_WAIT_S):
+                    await dial_done.wait()
+
+    async def probe(self, address: Address) -> bool:
+        return await self._dialer.probe(address)
 
     async def dial(self, address: Address) -> Link:
         """Open a link to ``address`` within the opening timeout.
@@ -170,7 +186,7 @@ class LinkOpener:
         while (other := self._proofs_sent.get(remote.address)) is not None:
             await other.wait()
         link = self._link_to(remote.address)
-        if link is not None and link.peer.instance == remote.instance:
+        if link is not None and link.peer.instance == remote.instance and not self._may_replace(link):
             raise DuplicateLinkError("a link is open already", peer=remote.address)
         self._proofs_sent[remote.address] = dial_done
 
@@ -201,11 +217,7 @@ class LinkOpener:
             return
         self._waiting_inbound.add(remote.address)
         try:
-            dial_done = self._proofs_sent.get(remote.address)
-            if dial_done is not None:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(OUTBOUND_WAIT_S):
-                        await dial_done.wait()
+            await self.wait_for_welcome(remote.address)
         finally:
             self._waiting_inbound.discard(remote.address)
         link = self._link_to(remote.address)

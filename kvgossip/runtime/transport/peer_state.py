@@ -35,6 +35,8 @@ class PeerState:
     needed_until_s: float = 0.0
     """The time of the last frame addressed to the peer, plus ``REDIAL_WINDOW_S``."""
     link: Link | None = None
+    lost_instance: bytes = b""
+    """The instance ID of the peer if its last link ended abruptly, until another link opens."""
     dials_in_flight: int = 0
     last_dial_s: float = -inf
     waiting_since_s: float | None = None

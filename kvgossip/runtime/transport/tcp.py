@@ -28,8 +28,10 @@ _LINUX_OPTIONS = {"TCP_USER_TIMEOUT": 18, "TCP_NOTSENT_LOWAT": 25} if sys.platfo
 _INFO_BYTES = 232
 _U32 = Struct("I")
 _STATE_OFFSET, _ESTABLISHED = 0, 1
+_TIMEOUTS_OFFSET, _PROBES_OFFSET = 2, 3
 _UNACKED_OFFSET = 24
 _LAST_SENT_OFFSET, _LAST_RECEIVED_OFFSET = 44, 52
+_LAST_ACK_OFFSET = 56
 _RTT_OFFSET = 68
 _U64_PAIR = Struct("QQ")
 _PACING_RATES_OFFSET = 104
@@ -63,6 +65,16 @@ class Progress(NamedTuple):
     bytes_acked: int
     has_unacked_data: bool
     """True if any bytes are in flight, or are waiting in the kernel to be sent."""
+
+
+class Retransmission(NamedTuple):
+    """The state of a connection whose data awaits an acknowledgment."""
+
+    bytes_acked: int
+    timeout_count: int
+    """The consecutive retransmission timeouts. A tail loss probe before them does not count."""
+    silent_s: float
+    """The time since the peer's last acknowledgment, even a duplicate one."""
 
 
 class PathSample(NamedTuple):
@@ -100,6 +112,22 @@ def read_progress(sock: Socket | None) -> Progress | None:
     (notsent,) = _U32.unpack_from(info, _NOTSENT_OFFSET)
     acked, received = _U64_PAIR.unpack_from(info, _BYTE_COUNTERS_OFFSET)
     return Progress(bytes_received=received, bytes_acked=acked, has_unacked_data=bool(unacked or notsent))
+
+
+def read_retransmission(sock: Socket | None) -> Retransmission | None:
+    """Return None unless the kernel reports data in flight."""
+    info = _read_info(sock)
+    if info is None:
+        return None
+    # If packets are dropped before they leave this host, the kernel counts its attempts as probes.
+    timeout_count = max(info[_TIMEOUTS_OFFSET], info[_PROBES_OFFSET])
+    if not timeout_count and not _U32.unpack_from(info, _UNACKED_OFFSET)[0]:
+        return None
+    return Retransmission(
+        bytes_acked=_U64_PAIR.unpack_from(info, _BYTE_COUNTERS_OFFSET)[0],
+        timeout_count=timeout_count,
+        silent_s=_U32.unpack_from(info, _LAST_ACK_OFFSET)[0] / 1_000,
+    )
 
 
 def read_unsent_s(sock: Socket | None) -> float:

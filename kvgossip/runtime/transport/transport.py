@@ -35,6 +35,8 @@ FLUSH_TIMEOUT_S = 1.0
 _TICK_S = 0.1
 IDLE_TICK_S = 1.0
 """The slower tick used while every peer has a healthy link, so that an idle node rarely wakes."""
+ACTIVE_S = 0.6
+"""The fast tick lasts this long after a write was sent, so that it sees TCP's first retransmissions."""
 FULL_CHECK_TICKS = 30
 """Links that expect no response are checked only once in this many ticks."""
 
@@ -66,6 +68,9 @@ class Transport:
         self._tick_due_s = self._loop.time()
         self._tick_count = 0
         self._tick_handle: asyncio.TimerHandle | None = None
+        self._active_until_s = 0.0
+        if self._faults is not None:
+            self._faults.on_replaced = self._tick_soon
 
     async def start(self, sock: socket.socket) -> None:
         await self._listener.start(sock)
@@ -95,7 +100,12 @@ class Transport:
             if peer.link is not None:
                 # Start the link's keepalive timer, so that an injected partition times out like a real one.
                 peer.link.keepalive.record_sent(now_s)
+                peer.link.injected_drop_s = now_s
             return
+        if lane is Lane.WRITES:
+            if now_s >= self._active_until_s:
+                self._tick_soon()
+            self._active_until_s = now_s + ACTIVE_S
         is_queued = False
         if peer.link is not None or not peer.drops_frames:
             is_queued = peer.queue.push(data, lane)
@@ -208,6 +218,10 @@ class Transport:
             self._check_peer(peer, now_s, stall_s)
         if self._log.secret_mismatch.is_active:
             self._log.flush_deferred(now_s, link_count=len(self.connected_peers()))
+        side_dialer = self._connector.side_dialer
+        side_dialer.poll(self._peers.open_links(), now_s)
+        if side_dialer.is_active or now_s < self._active_until_s:
+            return False
         return all(peer.link is not None and not peer.link.keepalive.has_unacked_data for peer in peers)
 
     def _check_peer(self, peer: PeerState, now_s: float, stall_s: float) -> None:

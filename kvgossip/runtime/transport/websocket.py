@@ -18,7 +18,7 @@ import logging
 import socket
 import ssl
 from base64 import b64decode, b64encode
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Protocol
 
@@ -341,6 +341,8 @@ version 6.5.
 
 The timeout allows for a retransmission even if this node lags by a second.
 """
+PROBE_TIMEOUT_S = 0.9
+"""A probe ends before the kernel would retransmit its SYN."""
 _TLS_CLOSED_MESSAGE = (
     "the TLS connection was closed; check that this node's certificate is valid and signed by the peer's"
     " --tls-ca, and that nothing between the nodes breaks TLS"
@@ -381,18 +383,30 @@ class PeerDialer:
         self._make_hello = make_hello
         self._tls = tls
         self._compression = compression
+        self._resolver = _ResolverAdapter(resolver, rejects_public_peers=rejects_public_peers)
         redirects = TraceConfig()
         redirects.on_request_redirect.append(_reject_redirect)
         self._session = ClientSession(
             connector=TCPConnector(
                 limit=0,
                 use_dns_cache=False,
-                resolver=_ResolverAdapter(resolver, rejects_public_peers=rejects_public_peers),
+                resolver=self._resolver,
             ),
             timeout=ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_S),
             ws_response_class=DialedSocket,
             trace_configs=[redirects],
         )
+
+    async def probe(self, address: Address) -> bool:
+        """Return True if ``address`` accepts a TCP connection. Raises the errors of resolving it."""
+        endpoint, loop = Endpoint.parse_remote(address), asyncio.get_running_loop()
+        for ip in await self._resolver.last_known(endpoint.host):
+            with suppress(OSError):
+                async with asyncio.timeout(PROBE_TIMEOUT_S):
+                    transport, _ = await loop.create_connection(asyncio.Protocol, ip, endpoint.port)
+                transport.close()
+                return True
+        return False
 
     async def connect(self, address: Address) -> PeerSocket:
         """Open a WebSocket to ``address``, falling back to plaintext unless TLS is required.
@@ -468,7 +482,6 @@ class _ResolverAdapter(AbstractResolver):
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
     ) -> list[ResolveResult]:
         addresses = await self._resolver.resolve_or_cached(host)
-        private = [address for address in addresses if not is_public_address(address)]
         return [
             ResolveResult(
                 hostname=host,
@@ -478,8 +491,16 @@ class _ResolverAdapter(AbstractResolver):
                 proto=socket.IPPROTO_TCP,
                 flags=socket.AI_NUMERICHOST | socket.AI_NUMERICSERV,
             )
-            for ip in (private if private and self._rejects_public_peers else addresses)
+            for ip in self._select(addresses)
         ]
+
+    async def last_known(self, host: str) -> Sequence[str]:
+        """Prefer the cache, because a partition may cut off the DNS servers too."""
+        return self._select(self._resolver.cached(host) or await self._resolver.resolve(host))
+
+    def _select(self, addresses: Sequence[str]) -> Sequence[str]:
+        private = [address for address in addresses if not is_public_address(address)]
+        return private if private and self._rejects_public_peers else addresses
 
     async def close(self) -> None:
         """Do nothing, because the adapter owns no resources."""

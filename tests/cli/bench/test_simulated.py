@@ -6,6 +6,7 @@ import json
 import multiprocessing
 from collections import Counter
 from concurrent.futures import Future
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -217,3 +218,10 @@ def test_rumors_take_part_only_in_a_tiny_heal_as_the_guide_says() -> None:
     tiny, larger = (figures_of(simulate(target, ExperimentPlan(100, count, 3), 1)) for count in (50, 100))
     assert tiny["rumors_entries"] > tiny["missing_entries"] / 4
     assert larger["rumors_entries"] < larger["missing_entries"] / 10
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("duration_s", "limit_s"), [(0.5, 0.15), (2.0, 0.15), (5.0, 0.35)])
+def test_a_heal_waits_for_the_next_dial_but_for_no_timeout(duration_s: float, limit_s: float) -> None:
+    outcome = simulate(SimulatedTarget(2, None, 1, Tuning()), replace(PLAN, duration_s=duration_s), seed=1)
+    assert 0.02 < outcome.reconnect_s < outcome.converged_s < limit_s

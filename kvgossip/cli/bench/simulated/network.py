@@ -4,9 +4,10 @@ The network of ``sim check`` injects faults frame by frame. This one follows the
 behavior decides who repairs what after a heal:
 
 * A connection opens on the first send, after a handshake, and delivers its frames in order.
-* A partition drops frames silently. A connection that stays silent is closed, and is redialed about once a
-  second. A node that reaches one lost peer redials all the others. The timeout also ends what a
-  one-way partition lets through, since it gets no response and a handshake needs both directions.
+* A partition drops frames silently. A connection that was used meanwhile is stuck, and carries nothing more
+  until a side dial replaces it. One that stays silent is closed, and is redialed less often. The timeout also
+  ends what a one-way partition lets through, since a handshake needs both directions.
+* A node that reaches one lost peer redials all the others, and both ends resend what was not acknowledged.
 * Between the sides, frames wait in the transport's send queue, are compressed where a real link would
   compress them, and pass through the lanes of the emulated link, with its delay, bandwidth and loss.
 """
@@ -23,9 +24,10 @@ from kvgossip.cli.bench.sides import Sides
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Send
 from kvgossip.runtime.transport.compression import compress
-from kvgossip.runtime.transport.connector import RETRY_S
+from kvgossip.runtime.transport.connector import OVERLAP_INTERVAL_S
 from kvgossip.runtime.transport.link import SILENCE_TIMEOUT_S
 from kvgossip.runtime.transport.send_queue import ByteBudget, SendQueue
+from kvgossip.runtime.transport.side_dials import side_dial_interval_s
 from kvgossip.runtime.transport.wan.tuning import LONG_ROUND_TRIP_S, LOW_BANDWIDTH_BYTES_PER_S
 from kvgossip.sim.world.network import NetworkQuality
 from kvgossip.sim.world.scheduler import SECOND, Scheduler
@@ -36,6 +38,8 @@ HANDSHAKE_BYTES = 2_740
 """The TCP payload of a real handshake with TLS, in both directions together."""
 REDIAL_HANDSHAKES = 4
 """The handshakes that a pair of real nodes performs in a heal, because both ends have overlapping dials."""
+SYN_INTERVAL_S = OVERLAP_INTERVAL_S / 2
+"""The time between the SYNs to an unreachable peer. The kernel's retransmissions fall between the dials."""
 _DELAY_US_MIN, _DELAY_US_MAX = NetworkQuality().delay_us
 
 
@@ -47,6 +51,8 @@ class Host(Protocol):
     def receive(self, sender: Address, frame: bytes) -> None: ...
 
     def handle_connected(self, peer: Address) -> None: ...
+
+    def handle_reconnected(self, peer: Address) -> None: ...
 
     def handle_send_failed(self, peer: Address) -> None: ...
 
@@ -79,6 +85,8 @@ class _Stream:
     is_dialing: bool = False
     is_silent: bool = False
     """True if the current partition has dropped one of its frames, or the response."""
+    is_stuck: bool = False
+    """True from the heal until the connection reopens, if the partition has dropped its frames."""
     is_lost: bool = False
     """True from the silence timeout until the connection reopens."""
     is_throttled: bool = False
@@ -136,6 +144,8 @@ class Network:
                 self._scheduler.after(round(SILENCE_TIMEOUT_S * SECOND), partial(self._time_out, stream))
             if stream.is_blocked or not stream.is_open:
                 return
+        if stream.is_stuck or stream.back.is_stuck:
+            return
         if stream.is_open and stream.lane is None:
             self._count(stream, send.data)
             self._deliver(stream, send.data, self._scheduler.now_us)
@@ -157,16 +167,24 @@ class Network:
 
     async def heal(self) -> float:
         self._is_cut = False
-        for streams in self._streams.values():
-            for stream in streams.values():
-                stream.is_silent = False
-                if stream.is_lost or (stream.queue and not stream.is_open):
-                    # This wait dominates a small heal. It depends on nothing but the seed and the pair of
-                    # nodes, so that it is the same at every point of a sweep.
-                    rng = Random(f"{self._redial_seed} {stream.source.address} {stream.target.address}")
-                    delay_us = rng.randrange(round(RETRY_S * SECOND))
-                    self._scheduler.after(delay_us, partial(self._dial, stream))
+        streams = [stream for by_target in self._streams.values() for stream in by_target.values()]
+        for stream in streams:
+            stream.is_stuck, stream.is_silent = stream.is_silent and not stream.is_lost, False
+            if stream.is_stuck:
+                stream.is_open = stream.back.is_open = False
+            if stream.is_stuck or stream.is_lost or (stream.queue and not stream.is_open):
+                self._scheduler.after(self._redial_delay_us(stream), partial(self._dial, stream))
         return now_s()
+
+    def _redial_delay_us(self, stream: _Stream) -> int:
+        """Return the time from the heal until the next SYN of the stream's source.
+
+        This wait dominates a small heal. Its phase depends on nothing but the seed and the node, so that it
+        is the same at every point of a sweep.
+        """
+        round_trip_s = self._link.rtt_us / SECOND if self._link else 0.0
+        interval_s = side_dial_interval_s(round_trip_s) if stream.is_stuck else SYN_INTERVAL_S
+        return round(Random(f"{self._redial_seed} {stream.source.address}").random() * interval_s * SECOND)
 
     def _time_out(self, stream: _Stream) -> None:
         if stream.is_silent:
@@ -189,13 +207,16 @@ class Network:
             return
         dialed.is_open = dialed.back.is_open = True
         handshake_count = REDIAL_HANDSHAKES if dialed.is_lost or dialed.back.is_lost else 1
+        was_broken = any(stream.is_lost or stream.is_stuck for stream in (dialed, dialed.back))
+        for stream in (dialed, dialed.back):
+            stream.is_lost = stream.is_stuck = False
         for stream in (dialed, dialed.back):
             if stream.lane is not None:
                 stream.lane.send(handshake_count * HANDSHAKE_BYTES // 2, self._scheduler.now_us / SECOND)
-            was_lost, stream.is_lost = stream.is_lost, False
-            if was_lost:
-                self._redial_all(stream.source.address)
             stream.source.handle_connected(stream.target.address)
+            if was_broken:
+                self._redial_all(stream.source.address)
+                stream.source.handle_reconnected(stream.target.address)
             if not stream.is_throttled:
                 self._drain(stream)
 
@@ -203,7 +224,7 @@ class Network:
         if source not in self._redialing:
             self._redialing.add(source)
             for stream in self._streams[source].values():
-                if stream.is_lost:
+                if stream.is_lost or stream.is_stuck:
                     self._dial(stream)
 
     # -- frames

@@ -172,6 +172,10 @@ class SimulatedNode:
         self.replica.handle_connected(peer, self._now())
         self._perform_effects()
 
+    def handle_reconnected(self, peer: Address) -> None:
+        self.replica.handle_reconnected(peer, self._now())
+        self._perform_effects()
+
     def handle_send_failed(self, peer: Address) -> None:
         self.replica.handle_send_failed(peer, self._now())
         self._perform_effects()

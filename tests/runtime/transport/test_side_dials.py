@@ -1,0 +1,259 @@
+"""When a node dials beside a stuck link, and when the new connection replaces it."""
+
+import asyncio
+import socket
+import struct
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from kvgossip.model.cluster_identity import ClusterSecret
+from kvgossip.runtime.addresses.resolver import DnsResolver
+from kvgossip.runtime.transport import connector, side_dials, tcp, transport
+from kvgossip.runtime.transport import link as link_module
+from kvgossip.runtime.transport.handlers import TransportConfig
+from kvgossip.runtime.transport.side_dials import FAILURES_MIN, SideDialer
+from kvgossip.wire.handling import Lane
+from tests.runtime.peers import NEVER_S, LoopbackPeer, run_with_two, wait_ticks
+from tests.waiting import until_async
+
+STUCK = tcp.Retransmission(bytes_acked=100, timeout_count=1, silent_s=0.3)
+BACKED_OFF = STUCK._replace(timeout_count=FAILURES_MIN, silent_s=NEVER_S)
+
+
+class FakeLink:
+    def __init__(self, address, report):
+        self.peer = SimpleNamespace(address=address)
+        self.keepalive = SimpleNamespace(is_awaiting_response=True)
+        self.report, self.round_trip_s = report, 0.001
+        self.is_lost, self.injected_drop_s = False, None
+
+    def read_retransmission(self):
+        return self.report
+
+
+class Driver:
+    """A dialer with a manual clock. Its probes fail unless the test says otherwise."""
+
+    def __init__(self, report=STUCK, addresses="a"):
+        self.links = [FakeLink(address, report) for address in addresses]
+        self.link = self.links[0]
+        self.now_s, self.dialed = 0.0, ""
+        self.has_budget, self.has_snapshot = True, False
+        secret = ClusterSecret.derive("test", None)
+        config = TransportConfig(secret, Random(0), DnsResolver(), must_keep_link=lambda _: self.has_snapshot)
+        self.dialer = SideDialer(config, start_dial=self._dial)
+
+    def tick(self, count):
+        for _ in range(count):
+            self.now_s += 0.1
+            self.dialer.poll(self.links, self.now_s)
+
+    def goes_on_after(self, ticks):
+        self.tick(ticks)
+        return self.dialer.handle_probe_success(self.link, self.now_s)
+
+    def _dial(self, link):
+        if self.has_budget:
+            self.dialed += link.peer.address
+        return self.has_budget
+
+
+@pytest.mark.parametrize(
+    ("timeouts", "failed_probes", "is_replaced"),
+    [(1, 0, False), (1, 1, False), (1, 2, True), (3, 0, True), (0, 9, False)],
+)
+def test_only_a_series_of_failures_replaces_a_link(timeouts, failed_probes, is_replaced):
+    assert Driver(STUCK._replace(timeout_count=timeouts)).goes_on_after(failed_probes + 1) == is_replaced
+
+
+@pytest.mark.parametrize(
+    ("report", "round_trip_s"), [(None, 0), (STUCK._replace(silent_s=0.05), 0), (STUCK, 0.2)]
+)
+def test_a_healthy_congested_or_slow_link_is_left_alone(report, round_trip_s):
+    driver = Driver(report)
+    driver.link.round_trip_s = round_trip_s
+    driver.tick(10)
+    assert (driver.dialed, driver.dialer.is_active) == ("", False)
+
+
+def test_data_after_a_pause_gets_time_for_its_acknowledgment():
+    driver = Driver(STUCK._replace(timeout_count=0))
+    driver.tick(2)
+    assert not driver.dialed
+    driver.tick(1)
+    assert driver.dialed == "a"
+
+
+@pytest.mark.parametrize("report", [None, BACKED_OFF._replace(bytes_acked=101)])
+def test_any_progress_saves_the_link(report):
+    driver = Driver()
+    assert driver.goes_on_after(5)
+    driver.link.report = report
+    assert not driver.dialer.may_replace(driver.link, driver.now_s)
+
+
+def test_a_link_with_a_snapshot_is_kept():
+    driver = Driver(BACKED_OFF)
+    driver.has_snapshot = True
+    assert not driver.goes_on_after(20)
+
+
+def test_a_dial_that_never_started_has_not_failed():
+    driver = Driver()
+    driver.has_budget = False
+    driver.tick(10)
+    driver.has_budget = True
+    assert not driver.goes_on_after(1)
+
+
+@pytest.mark.parametrize(
+    ("later_s", "ticks", "is_replaced"), [(1, 3, False), (1, 4, True), (side_dials.FALSE_ALARM_S, 3, True)]
+)
+def test_a_false_alarm_calls_for_another_failure_for_a_while(later_s, ticks, is_replaced):
+    driver = Driver()
+    assert not driver.goes_on_after(1)
+    driver.now_s += later_s
+    driver.link.report = STUCK._replace(bytes_acked=200)
+    assert driver.goes_on_after(ticks) == is_replaced
+
+
+def test_a_slow_handshake_is_not_joined_by_others():
+    driver = Driver(BACKED_OFF)
+    assert driver.goes_on_after(1)
+    assert not driver.goes_on_after(8)
+    assert driver.dialed == "a"
+
+
+def test_stuck_links_take_turns_until_one_is_replaced():
+    driver = Driver(addresses="abc")
+    assert driver.goes_on_after(4)
+    assert driver.dialed == "abca"
+    for _ in range(2):
+        driver.dialer.dial_all(driver.now_s)
+        assert driver.dialed == "abcabc"
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_dials_briefly_outlast_a_link_that_has_no_successor(is_replaced):
+    driver = Driver()
+    driver.tick(1)
+    driver.link.is_lost, driver.link.report = True, None
+    driver.links = [FakeLink("a", None)] if is_replaced else []
+    driver.tick(10)
+    assert len(driver.dialed) == (1 if is_replaced else 11)
+    driver.tick(10)
+    assert not driver.dialer.is_active
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize(("retransmits", "probes"), [(1, 0), (0, 1)])
+def test_the_report_is_read_from_tcp_info(retransmits, probes):
+    info = struct.pack("2xBB52xI60xQ104x", retransmits, probes, 300, 100)
+    assert tcp.read_retransmission(SimpleNamespace(getsockopt=lambda *_: info)) == STUCK
+    with socket.socket() as idle:
+        assert tcp.read_retransmission(idle) is None
+
+
+# -- with real connections
+
+
+@pytest.fixture
+def _no_timeouts(monkeypatch):
+    monkeypatch.setattr(connector, "STARVED_S", NEVER_S)
+    monkeypatch.setattr(link_module, "PING_AFTER_S", NEVER_S)
+    monkeypatch.setattr(link_module, "SILENCE_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr(side_dials, "SILENCE_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr(transport, "aligned_delay_s", lambda _: NEVER_S)
+    monkeypatch.setattr(transport, "ACTIVE_S", NEVER_S)
+    monkeypatch.setattr(transport, "_TICK_S", 0.01)
+
+
+async def connect_and_go_idle(first: LoopbackPeer, second: LoopbackPeer):
+    first.send(second)
+    await until_async(lambda: second.frames)
+    soon_s = asyncio.get_running_loop().time() + NEVER_S / 2
+    await until_async(lambda: all(peer.transport._tick_due_s > soon_s for peer in (first, second)))
+
+
+def get_stuck(peer: LoopbackPeer, other: LoopbackPeer):
+    """Send a write that never arrives, and let the kernel report retransmissions."""
+    link = peer.transport._peers.link_to(other.address)
+    link.read_retransmission = lambda: BACKED_OFF
+    link._drops_outbound = lambda: True
+    peer.transport.send(other.address, bytes(100), Lane.WRITES)
+    return link
+
+
+async def check_replaced(first: LoopbackPeer, second: LoopbackPeer):
+    await until_async(lambda: first.reconnected and second.reconnected)
+    first.send(second, b"after")
+    second.send(first, b"after")
+    await until_async(lambda: b"after" in first.frames and b"after" in second.frames)
+    for peer in (first, second):
+        assert (peer.connected.total(), peer.reconnected.total(), peer.failed.total()) == (2, 1, 0)
+
+
+@pytest.mark.usefixtures("_no_timeouts")
+@pytest.mark.parametrize("are_both_stuck", [False, True])
+def test_a_stuck_link_is_replaced_once_and_both_ends_are_told(are_both_stuck):
+    async def main(first, second):
+        await connect_and_go_idle(first, second)
+        get_stuck(first, second)
+        if are_both_stuck:
+            get_stuck(second, first)
+        await check_replaced(first, second)
+
+    run_with_two(main)
+
+
+@pytest.mark.usefixtures("_no_timeouts")
+def test_a_link_that_recovers_during_the_handshake_is_kept():
+    async def main(first, second):
+        await connect_and_go_idle(first, second)
+        link, dialer = get_stuck(first, second), first.transport._connector._opener._dialer
+        connect = dialer.connect
+
+        async def connect_and_recover(address):
+            sock = await connect(address)
+            link.read_retransmission = lambda: None
+            return sock
+
+        dialer.connect = connect_and_recover
+        peer = first.transport._peers[second.address]
+        await until_async(lambda: link.read_retransmission() is None and not peer.is_dialing)
+        assert (peer.link, second.connected.total()) == (link, 1)
+
+    run_with_two(main)
+
+
+@pytest.mark.usefixtures("_no_timeouts")
+@pytest.mark.parametrize("lacks", ["budget", "cpu"])
+def test_side_dials_obey_the_limits_of_the_node(monkeypatch, lacks):
+    async def main(first, second):
+        await connect_and_go_idle(first, second)
+        if lacks == "budget":
+            first.transport._dial_scheduler._budget.take = lambda now_s: False
+        else:
+            monkeypatch.setattr(connector, "STARVED_S", -1)
+        get_stuck(first, second)
+        await wait_ticks(first, 3)
+        assert first.transport.counters()["dials"] == 1
+
+    run_with_two(main)
+
+
+@pytest.mark.usefixtures("_no_timeouts")
+@pytest.mark.parametrize("is_sender_blocking", [False, True])
+def test_a_fault_rule_at_either_end_makes_the_link_stuck(is_sender_blocking):
+    async def main(first, second):
+        await connect_and_go_idle(first, second)
+        blocking, other = (first, second) if is_sender_blocking else (second, first)
+        blocking.faults.replace(to=[other.address], from_=[other.address])
+        first.send(second, b"lost")
+        await until_async(lambda: first.faults.frames_dropped_to + second.faults.frames_dropped_from)
+        blocking.faults.replace(to=[], from_=[])
+        await check_replaced(first, second)
+
+    run_with_two(main)
