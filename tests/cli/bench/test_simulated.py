@@ -215,7 +215,7 @@ def test_the_timed_writes_are_not_sent_again_in_the_heal() -> None:
 @pytest.mark.long
 def test_rumors_take_part_only_in_a_tiny_heal_as_the_guide_says() -> None:
     target = SimulatedTarget(9, None, 1, Tuning(mechanism=Mechanism.RUMORS, fanout=2, own_fanout=2))
-    tiny, larger = (figures_of(simulate(target, ExperimentPlan(100, count, 3), 1)) for count in (50, 100))
+    tiny, larger = (figures_of(simulate(target, ExperimentPlan(100, count, 10), 1)) for count in (50, 100))
     assert tiny["rumors_entries"] > tiny["missing_entries"] / 4
     assert larger["rumors_entries"] < larger["missing_entries"] / 10
 
@@ -223,5 +223,5 @@ def test_rumors_take_part_only_in_a_tiny_heal_as_the_guide_says() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize(("duration_s", "limit_s"), [(0.5, 0.15), (2.0, 0.15), (5.0, 0.35)])
 def test_a_heal_waits_for_the_next_dial_but_for_no_timeout(duration_s: float, limit_s: float) -> None:
-    outcome = simulate(SimulatedTarget(2, None, 1, Tuning()), replace(PLAN, duration_s=duration_s), seed=1)
+    outcome = simulate(SimulatedTarget(2, None, 1, Tuning()), replace(PLAN, partition_s=duration_s), seed=1)
     assert 0.02 < outcome.reconnect_s < outcome.converged_s < limit_s
