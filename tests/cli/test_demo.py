@@ -3,6 +3,7 @@
 import asyncio
 import os
 import re
+import shlex
 import signal
 import subprocess
 from contextlib import closing
@@ -24,6 +25,7 @@ from kvgossip.cli.local_cluster import ClusterError, LocalCluster
 from kvgossip.client.http.request import HttpResponse
 from tests.api.server import RunningServer
 from tests.cli.processes import command, read_until, signal_and_wait
+from tests.docs.markdown import read, scripts
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
@@ -60,7 +62,9 @@ def test_demo_verifies_all_keys_and_cleans_up(tmp_path: Path) -> None:
     ):
         assert text in out
     repair = out.partition("6. Repair")[2]
-    assert re.search(r" 10 of its [\d,]+ keys differ", repair), repair
+    (key_count,) = re.findall(r" 10 of its ([\d,]+) keys differ", repair)
+    assert f"Read {key_count} keys from each" in repair
+    assert re.search(r"node +entries +Merkle root", repair), "the column includes tombstones"
     assert re.search(r"replication log 0, rumors 0, anti-entropy [1-9]", repair), repair
     total_kb, values_kb = (int(size.replace(",", "")) for size in re.findall(r"([\d,]+) kB", repair))
     assert total_kb > values_kb > 0
@@ -125,9 +129,11 @@ def test_keep_leaves_the_cluster_running_with_instructions(tmp_path: Path) -> No
             os.kill(pid, signal.SIGKILL)
 
 
-def test_the_lab_is_served_at_the_printed_address_and_leaves_nothing(tmp_path: Path) -> None:
+def test_the_readmes_command_serves_the_lab_and_leaves_nothing(tmp_path: Path) -> None:
     no_desktop = {"DISPLAY": "", "WAYLAND_DISPLAY": "", "BROWSER": "true"}
-    with command("demo", "--lab", env={"TMPDIR": str(tmp_path), **no_desktop}) as process:
+    program, *arguments = shlex.split(scripts(read("README.md"))[0].splitlines()[-1], comments=True)
+    assert program == "kvgossip"
+    with command(*arguments, env={"TMPDIR": str(tmp_path), **no_desktop}) as process:
         with urlopen(read_until(process, "/ui/lab").split()[-1], timeout=DEADLINE_S) as response:
             assert b'id="graph"' in response.read()
         assert signal_and_wait(process, signal.SIGINT) == 0
@@ -159,7 +165,7 @@ def test_convergence_is_recognized_after_the_tombstones_have_been_collected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def status_row() -> StatusRow:
-        return StatusRow("n", keys=1, root=next(roots))
+        return StatusRow("n", entries=1, root=next(roots))
 
     async def converged(*_: object) -> dict[str, object]:
         return {"converged": True, "received": {}}

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shutil
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -73,7 +74,7 @@ def trial(image: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tria
 
 def test_the_story_gives_the_responses_shown_from_top_to_bottom(trial: TrialCluster) -> None:
     for commands, shown in STORY:
-        trial.follow(commands, shown)
+        assert trial.paste(commands).expandtabs() == shown, commands
     trial.follow(f"{BENCHMARK.strip()} --keys 200 --duration 1s", MEASURED)
     trial.wait_converged()
     for api in trial.apis().values():
@@ -106,6 +107,13 @@ def test_the_benchmark_and_the_script_partition_the_cluster(trial: TrialCluster)
     assert "correct on all 5 nodes" in trial.paste(f"{benchmark.strip()} --keys 200 --duration 1s")
     assert "n1: drops packets from n3 n4 n5" in trial.paste(script)
     assert trial.partition("status").splitlines() == [f"{name}: connected" for name in NODES]
+
+
+def test_the_host_plots_a_benchmark_of_the_cluster(trial: TrialCluster) -> None:
+    (benchmark,) = scripts(section(PAGE, "Plotting a benchmark"))
+    output = trial.paste(f'"{sys.executable}" -m {benchmark.strip()} --keys 200 --duration 1s')
+    assert "correct on all 5 nodes" in output
+    trial.paste("test -s heal.png")
 
 
 def test_the_lab_reaches_every_node_but_a_foreign_page_cannot_inject_faults(trial: TrialCluster) -> None:
@@ -152,6 +160,7 @@ def test_faults_are_on_by_default_only_in_the_trial_cluster_on_loopback(
 def test_one_command_resizes_the_cluster(trial: TrialCluster) -> None:
     """This leaves three nodes, so only the removal may follow. Six cover the same steps as nine."""
     (resize,) = scripts(section(PAGE, "Choosing the size"))
+    assert f"`{resize.strip()}`" in README
     benchmark, _ = scripts(section(PAGE, "Partitioning the network"))
     assert "converged: all 6 nodes" in trial.paste(resize.replace("9", "6 --no-build"))
     assert "correct on all 6 nodes" in trial.paste(f"{benchmark.strip()} --keys 200 --duration 1s")

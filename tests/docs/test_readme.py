@@ -1,7 +1,6 @@
 """The README's commands work when they are pasted, as does the cluster of docs/operations/running.md.
 
-``tests/faults/hosts/test_readme_commands.py`` goes on with the three machines, and
-``tests/docker/test_readme.py`` with Docker.
+``tests/cli/test_demo.py`` runs its command for the lab, and ``tests/docker/test_readme.py`` those for Docker.
 """
 
 import re
@@ -34,6 +33,8 @@ def test_curl_writes_at_one_node_and_reads_at_another(tmp_path: Path) -> None:
         output = terminal.run("set -e\n" + script.replace(get, f"kvgossip check --wait 60\n{get}"))
         assert is_shown(output, shown), output
         assert '"status": 404' in terminal.run(get)
+        (ui,) = re.findall(r"<(http://.*?/ui)>", page)
+        assert "<html" in terminal.run(f"curl --fail {ui}")
         (stop,) = re.findall(r"`(kill %.*?)`", PAGE)
         assert terminal.run(f"{stop}; wait; jobs -r").strip() == ""
 
@@ -63,6 +64,13 @@ def test_the_pip_line_installs_what_the_plot_needs() -> None:
     assert "matplotlib" in str(
         tomllib.loads(read("pyproject.toml"))["project"]["optional-dependencies"][extra]
     )
+
+
+def test_the_first_commands_install_kvgossip_before_they_open_the_lab() -> None:
+    activate, install, lab = scripts(PAGE)[0].splitlines()
+    assert activate.endswith(". .venv/bin/activate")
+    assert install.startswith("pip install ")
+    assert lab.startswith("kvgossip demo --lab")
 
 
 def test_every_step_in_docker_shows_its_response() -> None:

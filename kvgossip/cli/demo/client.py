@@ -75,7 +75,7 @@ class DemoClient(SingleNodeClient):
         status = reply.json()
         return StatusRow(
             name=self.name,
-            keys=status["entries"],
+            entries=status["entries"],
             root=status["root"],
             log_queue=status["log_queue"],
             hot_rumors=status["hot_rumors"],

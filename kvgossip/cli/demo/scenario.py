@@ -100,6 +100,7 @@ class _Scenario:
         await _wait_until("all nodes are ready", all_ready)
         await _wait_until("every node has discovered all its peers", all_discovered)
         self._view.log(f"All {len(self._clients)} nodes are up and have discovered each other.")
+        self._view.log("The table counts entries: keys, plus the tombstones of deleted keys.")
         await self._refresh_table()
 
     async def _load(self) -> None:
@@ -266,11 +267,12 @@ class _Scenario:
                 f" starting with {result.differences[0]}"
             )
         await self._refresh_table()
-        keys, nodes = len(self._expected_state.all_keys()), len(self._clients)
+        nodes = len(self._clients)
+        keys = (result.read_count - result.deleted_count) // nodes
         self._view.log(
             f"Read {keys:,} keys from each of {nodes} nodes ({result.read_bytes / 1e6:.1f} MB in total)."
         )
-        self._view.log(f"All {result.deleted_count:,} reads of deleted keys returned 404.")
+        self._view.log(f"The {result.deleted_count // nodes:,} deleted keys returned 404 on every node.")
         return (
             f"Verified: all {result.read_count:,} reads match the original file or the last write (SHA-256)."
         )

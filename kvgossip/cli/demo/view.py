@@ -12,7 +12,7 @@ from rich.table import Table
 from rich.text import Text
 
 ROOT_CHARS_SHOWN = 12
-HEADER = ("node", "keys", "Merkle root", "log queue", "rumors", "anti-entropy bytes")
+HEADER = ("node", "entries", "Merkle root", "log queue", "rumors", "anti-entropy bytes")
 
 CAPTION = "Nodes with the same Merkle root hold the same data."
 
@@ -22,7 +22,7 @@ class StatusRow:
     """A snapshot of one node's status. ``root`` is None if the node did not respond."""
 
     name: str
-    keys: int = 0
+    entries: int = 0
     root: str | None = None
     log_queue: int = 0
     hot_rumors: int = 0
@@ -33,7 +33,7 @@ class StatusRow:
             return (self.name, "-", "no response", "-", "-", "-")
         return (
             self.name,
-            f"{self.keys:,}",
+            f"{self.entries:,}",
             self.root[:ROOT_CHARS_SHOWN],
             f"{self.log_queue:,}",
             f"{self.hot_rumors:,}",
@@ -64,9 +64,9 @@ class DemoView:
             return
         self._printed_rows, self._printed_at_s = list(rows), now_s
         lines = [HEADER, *(row.cells() for row in rows)]
-        for name, keys, root, queued, hot, exchanged in lines:
+        for name, entries, root, queued, hot, exchanged in lines:
             traffic = f"{queued:>9}  {hot:>6}  {exchanged:>18}"
-            print(f"{'':9}{name:<5}{keys:>7}  {root:<{ROOT_CHARS_SHOWN}}  {traffic}")
+            print(f"{'':9}{name:<5}{entries:>7}  {root:<{ROOT_CHARS_SHOWN}}  {traffic}")
         sys.stdout.flush()
 
     def close(self) -> None:
@@ -104,9 +104,9 @@ class LiveView(DemoView):
             )
         roots = [row.root for row in rows]
         for row in rows:
-            name, keys, root, *rest = row.cells()
+            name, entries, root, *rest = row.cells()
             color = "green" if roots.count(row.root) == len(rows) else "yellow"
-            table.add_row(name, keys, Text(root, style=color), *rest)
+            table.add_row(name, entries, Text(root, style=color), *rest)
         self._live.update(table, refresh=True)
 
     def close(self) -> None:
