@@ -20,7 +20,7 @@ READ_BYTES = 64 << 10
 def add_command(commands: Commands) -> None:
     parser = commands.add_parser(
         "batch",
-        help="run many operations, one JSON line each",
+        help="run many reads and writes, given as JSON lines",
         description='Each line is a JSON object such as {"op": "put", "key": …, "value": …, "ttl": 60}. op'
         " is put, get or delete, and ttl is in seconds. The responses go to stdout. The exit code is that of"
         " the first line that failed.",

@@ -9,7 +9,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 def add_command(commands: Commands) -> None:
     parser = commands.add_parser(
         "demo",
-        help="run a local cluster through a network partition; `--lab` does it in a browser",
+        help="partition and heal a local cluster, in the terminal or, with `--lab`, in a browser",
         description="Start a cluster of five nodes on this host and load Python's standard library into it."
         " The demo then partitions the network, writes to both sides, and heals the partition. It lets"
         " anti-entropy repair a node that has missed writes, and verifies every value on every node. It takes"

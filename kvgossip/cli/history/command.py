@@ -13,7 +13,7 @@ from kvgossip.duration import lacks_unit
 def add_command(commands: Commands) -> None:
     parser = commands.add_parser(
         "history",
-        help="show who changed a key and when, or switch history on",
+        help="show who changed a key and when, or start recording changes",
         description="Lists the versions of a key, or of all keys under a prefix, newest first. Times are in"
         " UTC. `kvgossip revert` brings a version back. Long values are shortened in the table, and -o json"
         " has them in full."

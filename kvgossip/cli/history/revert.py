@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 def add_command(commands: Commands) -> None:
     parser = commands.add_parser(
         "revert",
-        help="restore an earlier version of a key, or a prefix as it was",
+        help="restore an earlier version of a key, or of all keys under a prefix",
         description="Writes the old values again, with their content types and expiry times, and deletes the"
         " keys that were created since. History must have been on at that time; see `kvgossip history`. A"
         " revert is recorded like any other write, so it can be undone too."

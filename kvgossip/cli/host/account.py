@@ -96,7 +96,7 @@ def add_command(commands: Commands) -> None:
     _add_target(remove, run_remove)
     revoke = actions.add_parser(
         "revoke",
-        help="revoke single passwords or tokens of an account",
+        help="revoke individual passwords or tokens of an account",
         description="The account keeps its permissions and its other credentials.",
         epilog="example: kvgossip account revoke ci 5d41402abc4b --cluster",
     )
@@ -124,7 +124,7 @@ def add_command(commands: Commands) -> None:
     _add_target(listing, run_list)
     replicate = actions.add_parser(
         "replicate",
-        help="opt in to replicated accounts, starting with those in the file",
+        help="replicate accounts to all nodes, starting with those in the accounts file",
         description="Marks the file. The node that reads it copies its accounts to the cluster, and from then"
         " on every node requires them. This happens only once, and cannot be undone. Add and change accounts"
         " with --cluster afterward.",

@@ -1,4 +1,4 @@
-"""``kvgossip mirror``: keep prefixes of one cluster equal in another, one way."""
+"""``kvgossip mirror``: continuously copy the keys under a prefix to another cluster, one way."""
 
 import argparse
 import json
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 def add_command(commands: Commands) -> None:
     parser = commands.add_parser(
         "mirror",
-        help="keep prefixes of one cluster equal in another",
+        help="continuously copy the keys under a prefix to another cluster",
         description="Copies the keys, counters, sets and maps under each prefix with their TTLs, and then"
         " follows their changes and deletes until it is stopped. Writes to these prefixes at the destination"
         " are undone. It needs read permission at the source, and write permission at the destination.",

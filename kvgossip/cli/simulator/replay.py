@@ -10,7 +10,7 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 def add_action(actions: Any) -> None:
     parser = actions.add_parser(
         "watch",
-        help="write an HTML replay of a seed; exits with code 1 on a violation",
+        help="save one simulation as a web page that replays it; exits with code 1 on a violation",
         epilog="example: kvgossip sim watch --seed 3 -o run.html",
     )
     parser.add_argument("--seed", type=int, default=0, metavar="S", help="the seed (default: 0)")

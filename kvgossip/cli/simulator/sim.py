@@ -39,7 +39,7 @@ def add_command(commands: Commands) -> None:
     actions = parser.add_subparsers(title="actions", metavar="ACTION", required=True)
     check = actions.add_parser(
         "check",
-        help="run seeds and check every guarantee; exits with code 1 on a violation",
+        help="simulate random faults and check the guarantees; exits with code 1 on a violation",
         epilog="example: kvgossip sim check --seeds 100 -j 2",
     )
     jobs.add_arguments(check, seed_count=25)

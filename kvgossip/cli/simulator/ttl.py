@@ -25,7 +25,7 @@ GC_THRESHOLD = 50_000
 def add_action(actions: Any) -> None:
     parser = actions.add_parser(
         "ttl",
-        help="check the TTL rules in every short history; exits with code 1 on a violation",
+        help="check the TTL rules for all short sequences of operations; exits with code 1 on a violation",
         epilog="example: kvgossip sim ttl --depth 3 -j 2",
     )
     parser.add_argument(

@@ -1,4 +1,4 @@
-"""``kvgossip apply``, which makes a prefix equal to files, and the guards that it shares with ``mirror``.
+"""``kvgossip apply``, which updates keys to match files, and the guards that it shares with ``mirror``.
 
 A node is *cut off* if its cluster has other members, but it cannot complete an anti-entropy round with any of
 them. It still serves clients, with data that may be stale.

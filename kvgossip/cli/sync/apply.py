@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 def add_command(commands: Commands) -> None:
     parser = commands.add_parser(
         "apply",
-        help="make a prefix equal to configuration files",
+        help="update the keys under a prefix to match configuration files",
         description="Reads YAML, JSON, TOML, INI, Java properties and .env files, lists the keys that it will"
         " add, change and delete, and writes only those. If any file is invalid, nothing is written. A key"
         " that changes on the node in the meantime is reported and left alone, and the exit code is then 6."

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 def add_command(commands: Commands) -> None:
     parser = commands.add_parser(
         "watch",
-        help="stream changes to keys, or sync them to files or a command",
+        help="print changes to keys as they happen, write them to files, or run a command after each",
         description="Prints the current keys and then every change, until interrupted. Sets and maps are not"
         " included."
         "\n\n--files mirrors the keys into a directory, one file per key. The directory must be"
