@@ -10,5 +10,6 @@ from tests.docs.nodes import has_curl, run_section
 
 @pytest.mark.long
 @has_curl
-def test_a_key_is_stored_and_read_back(tmp_path: Path) -> None:
-    run_section(read("docs/start/tour.md"), "Store a key", tmp_path, start_node=True)
+@pytest.mark.parametrize("title", ["Store a key", "Keep conflicting values"])
+def test_the_requests_get_the_responses_shown(tmp_path: Path, title: str) -> None:
+    run_section(read("docs/start/tour.md"), title, tmp_path, start_node=True)
