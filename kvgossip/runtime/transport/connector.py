@@ -238,6 +238,7 @@ class Connector:
         peer = self._peers.get(address)
         if peer is None or peer.link not in (stuck, None) or self.is_in_handshake(peer):
             return None
+        self.dial_scheduler.dial_count += 1
         peer.dials_in_flight += 1
         peer.last_dial_s = self._loop.time()
         try:
@@ -531,9 +532,7 @@ class DialScheduler:
         """Charge a side dial to the rate limit. Return False if it must not start."""
         if self.is_stopped or self._starvation.seconds > STARVED_S or self._opener.is_opening(address):
             return False
-        is_admitted = self._budget.take(self._loop.time())
-        self.dial_count += is_admitted
-        return is_admitted
+        return self._budget.take(self._loop.time())
 
     def _is_unreachable(self, peer: PeerState) -> bool:
         """Return True if the link timed out or a dial failed, other than by a rejected handshake."""

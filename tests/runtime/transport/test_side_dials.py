@@ -5,6 +5,7 @@ import socket
 import struct
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -237,9 +238,10 @@ def test_side_dials_obey_the_limits_of_the_node(monkeypatch, lacks):
             first.transport._dial_scheduler._budget.take = lambda now_s: False
         else:
             monkeypatch.setattr(connector, "STARVED_S", -1)
+        probe = first.transport._connector._opener.probe = AsyncMock(return_value=False)
         get_stuck(first, second)
         await wait_ticks(first, 3)
-        assert first.transport.counters()["dials"] == 1
+        probe.assert_not_called()
 
     run_with_two(main)
 
