@@ -1,9 +1,6 @@
 """``python -m bench report``: regenerate the documentation's tables from bench/results.
 
-Everything between ``<!-- bench NAME -->`` and ``<!-- end -->`` is generated. NAME is a table that compares
-servers (``bench/reporting/comparisons.py``), ``workloads``, ``catch-up``, ``heal``, ``heal-short``,
-``heal-agreement``, ``mirror``, ``soak``, ``cluster``, ``visibility``, ``visibility-sites``, ``host``, or one
-of the README's: ``heal-summary``, ``cluster-summary``, ``sites``, ``latency`` and ``summary``.
+Everything between ``<!-- bench NAME -->`` and ``<!-- end -->`` is generated. ``_render_block`` has the names.
 
 ``--check`` writes nothing, and exits with status 1 if a page is out of date. ``--full DIR`` instead writes a
 report with every figure of every saved result, and the plots of the partition benchmarks.
@@ -21,9 +18,7 @@ from bench.reporting.comparisons import COMPARISONS, render_cluster, render_comp
 from bench.reporting.headlines import (
     render_cluster_summary,
     render_heal_summary,
-    render_latency,
     render_sites,
-    render_throughput,
 )
 from bench.reporting.heal import draw_heal, render_agreement, render_heal, render_short_heals
 from bench.reporting.soak_table import render_soak
@@ -161,26 +156,20 @@ def _render_block(name: str, results: dict[str, Result]) -> str:
     match name:
         case "host":
             return _hosts(results)
-        case "summary":
-            return render_throughput(results["peers"], results["workloads"])
         case "heal-summary":
-            return render_heal_summary(results["heal"], results["catch-up"])
+            return render_heal_summary(results["heal"], results["heal-short"])
         case "cluster-summary":
             return render_cluster_summary(results["cluster"])
         case "sites":
             return render_sites(results["visibility-sites"])
-        case "latency":
-            return render_latency(results["visibility"], results["visibility-simulated"])
         case "visibility" | "visibility-sites":
             return render_visibility(results[name])
-        case "cluster" | "workloads" | "soak" | "mirror" | "catch-up" | "heal" if name not in results:
+        case "cluster" | "workloads" | "soak" | "catch-up" | "heal" if name not in results:
             return f"Not measured yet: run `python -m bench {name}`.\n"
         case "workloads":
             return render_workloads(results[name])
         case "cluster":
             return render_cluster(results[name])
-        case "mirror":
-            return _mirror_table(results[name])
         case "catch-up":
             return _catch_up_table(results[name])
         case "heal-short" | "heal-agreement" if name not in results:
@@ -200,7 +189,6 @@ def _hosts(results: dict[str, Result]) -> str:
         "cluster",
         "workloads",
         "soak",
-        "mirror",
         "catch-up",
         *_HEAL_TABLES,
         "visibility",
@@ -211,6 +199,8 @@ def _hosts(results: dict[str, Result]) -> str:
         environment = results[name]["environment"]
         host = f"kvgossip {environment['kvgossip']}, {describe_machine(environment)}"
         names_by_host.setdefault(host, []).append(f"`{name}`")
+    if len(names_by_host) == 1:
+        return f"All figures are from one host: {next(iter(names_by_host))}.\n"
     return "".join(f"* {', '.join(names)}: {host}.\n" for host, names in names_by_host.items())
 
 
@@ -225,21 +215,6 @@ def _catch_up_table(result: Result) -> str:
         rows.append(f"| {titles.get(key, label(key).replace('.0%', '%'))} | {cells} |")
     runs = "one run" if points[0]["runs"] == 1 else f"medians of {points[0]['runs']} runs"
     return "\n".join([*rows, "", f"`{result['command']}`, {runs}", ""])
-
-
-def _mirror_table(result: Result) -> str:
-    keys, changes = result["parameters"]["keys"], result["parameters"]["changes"]
-    labels = {
-        "latency_median_ms": f"median latency of {changes:,} changes",
-        "latency_max_ms": "highest latency",
-        "small_copy_s": f"first copy of {keys // 10:,} keys",
-        "large_copy_s": f"first copy of {keys:,} keys",
-        "copy_ratio": "ratio of the two copies",
-        "peak_mb": "peak memory of the mirror",
-    }
-    rows = ["| figure | median | range |", "|---|--:|--:|"]
-    rows += [f"| {title} | {_median_and_range(result, key)} |" for key, title in labels.items()]
-    return "\n".join([*rows, "", f"`{result['command']}`", ""])
 
 
 def _full_table(name: str, result: Result) -> str:

@@ -10,10 +10,6 @@ from bench.harness.environment import Result
 PERIODS = 6
 _COLUMNS = {
     "resident_mib": "resident MiB",
-    "memtables_mib": "memtables, MiB",
-    "block_cache_mib": "block cache, MiB",
-    "read_cache_mib": "read cache, MiB",
-    "python_allocations": "live Python allocations",
     "rows": "stored rows",
     "peer_resident_mib": "the peer's resident MiB",
 }

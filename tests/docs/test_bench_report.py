@@ -10,7 +10,6 @@ from bench import __main__
 from bench.harness import environment, interpreter
 from bench.replication import partition
 from bench.reporting import report
-from bench.reporting.comparisons import COMPARISONS
 from bench.reporting.report import (
     PAGES,
     ROOT,
@@ -47,7 +46,7 @@ def test_page_matches_the_saved_results(page: Path) -> None:
     assert render_page(text, read_results()) == text, "run: python -m bench report"
 
 
-@pytest.mark.parametrize("name", [*COMPARISONS, "workloads"])
+@pytest.mark.parametrize("name", ["cluster", "redis", "workloads"])
 def test_published_ratios_come_from_several_runs_of_at_least_three_seconds(name: str) -> None:
     result = read_results()[name]
     assert result["parameters"]["seconds"] >= 3
@@ -77,8 +76,18 @@ def test_removed_benchmark_names_its_replacement(
 def test_only_the_generated_block_of_a_page_is_replaced() -> None:
     assert render_page("a\n<!-- bench host -->\nold\n<!-- end -->\nb", {"soak": RESULT}) == (
         "a\n<!-- bench host -->\n"
-        "* `soak`: kvgossip 1.0, 2026-11-21, 2 cores of some, Linux 6.1, Python 3.11.7.\n<!-- end -->\nb"
+        "All figures are from one host: kvgossip 1.0, 2026-11-21, 2 cores of some, Linux 6.1,"
+        " Python 3.11.7.\n<!-- end -->\nb"
     )
+
+
+def test_results_from_different_hosts_are_named() -> None:
+    other = RESULT | {"environment": ENVIRONMENT | {"cpu": "another"}}
+    lines = render_page("<!-- bench host -->\n<!-- end -->", {"soak": RESULT, "heal": other}).splitlines()
+    assert [(line[:8], "another" in line) for line in lines[1:-1]] == [
+        ("* `heal`", True),
+        ("* `soak`", False),
+    ]
 
 
 def test_the_full_report_has_every_figure_and_its_provenance() -> None:
@@ -111,7 +120,7 @@ def test_the_saved_heal_is_plotted(tmp_path: Path) -> None:
 @pytest.mark.long
 def test_the_full_report_of_the_saved_results_has_tables(tmp_path: Path) -> None:
     report.main(["--full", str(tmp_path)])
-    assert "## peers" in (tmp_path / "report.md").read_text()
+    assert "## cluster" in (tmp_path / "report.md").read_text()
 
 
 @pytest.mark.long

@@ -110,4 +110,4 @@ def test_the_soak_benchmark_samples_every_column_and_its_table_shows_the_peaks()
     assert sample["rows"] >= 5
     series = {name: [[0, 1], [30, 3], [600, 2], [630, 9]] for name in sample}
     table = render_soak({"command": "", "parameters": {"minutes": 60}, "series": series})
-    assert "| 0 to 10 | 3.0 | 3.0 | 3.0 | 3.0 | 3 | 3 | 3.0 |" in table
+    assert "| 0 to 10 | 3.0 | 3 | 3.0 |" in table

@@ -18,7 +18,7 @@ from re import _compiler, _parser
 import pytest
 
 import kvgossip
-from kvgossip.api.cached_gets import _COLLECTION_TARGET
+from kvgossip.api.cached_gets import _ROUTED_TARGET
 from kvgossip.formats import json_file, toml_file, yaml_file
 from kvgossip.resp.arguments import compile_glob
 
@@ -133,8 +133,8 @@ def test_an_unsafe_pattern_is_noticed(source: str, is_reported: bool) -> None:
         pytest.param(toml_file._TOKEN, '"""a""""""', '"""a"""""', id="toml-basic-string"),
         pytest.param(toml_file._TOKEN, "'''a''''''", "'''a'''''", id="toml-literal-string"),
         pytest.param(yaml_file._AMBIGUOUS, "1:6:", "1:6", id="yaml-base-60"),
-        pytest.param(_COLLECTION_TARGET, "/v1/map/a?p", "/v1/map/a", id="unknown-parameter"),
-        pytest.param(_COLLECTION_TARGET, "/v1/set/a?count&f", "/v1/set/a?count", id="second-parameter"),
+        pytest.param(_ROUTED_TARGET, "/v1/map/a?p", "/v1/map/a", id="unknown-parameter"),
+        pytest.param(_ROUTED_TARGET, "/v1/set/a?count&f", "/v1/set/a?count", id="second-parameter"),
     ],
 )
 def test_a_failed_iteration_consumes_nothing(pattern: re.Pattern[str], text: str, matched: str) -> None:
