@@ -12,6 +12,10 @@ proof, so the dial checks these conditions before its handshake, and again befor
 * Several attempts in a row have failed, counting retransmission timeouts and probes. Random loss rarely
   does that. It causes *false alarms*, in which the first probe succeeds, and each of those raises the bar.
 
+The first packet after a partition may acknowledge data from before it. TCP then takes its timeouts for
+spurious, and leaves the data that was really lost for another second or more. After a confirmed outage, a
+link that makes progress only once therefore still counts as stuck.
+
 The stuck links of a node take turns, so that a large partition causes no more dials than a small one. When
 one is replaced, all the others are dialed.
 
@@ -61,6 +65,10 @@ class _Stall:
     last_dial_s: float = -inf
     paused_until_s: float = -inf
     was_dialed_out_of_turn: bool = False
+    is_outage: bool = False
+    """True once TCP has timed out, and the failed probes alone would justify replacing the link."""
+    replaceable_from_s: float = inf
+    """If this period directly follows an outage, it needs no failures of its own from this time on."""
 
 
 class SideDialer:
@@ -123,15 +131,15 @@ class SideDialer:
             return True
         stall = self._stalls.get(link)
         report = None if stall is None else _read_if_still_stuck(link, stall)
-        if (
-            stall is None
-            or report is None
-            or not report.timeout_count
-            or self._must_keep_link(link.peer.address)
-        ):
+        if stall is None or report is None or self._must_keep_link(link.peer.address):
             return False
-        false_alarm_count = sum(now_s < at_s + FALSE_ALARM_S for at_s in self._false_alarms_s.get(link, ()))
-        return stall.failed_probe_count + report.timeout_count >= FAILURES_MIN + false_alarm_count
+        if now_s >= stall.replaceable_from_s:
+            return True
+        failure_count = stall.failed_probe_count + report.timeout_count
+        return report.timeout_count > 0 and failure_count >= self._required_failures(link, now_s)
+
+    def _required_failures(self, link: Link, now_s: float) -> int:
+        return FAILURES_MIN + sum(now_s < at_s + FALSE_ALARM_S for at_s in self._false_alarms_s.get(link, ()))
 
     def _dial(self, link: Link, stall: _Stall, now_s: float) -> bool:
         return now_s >= stall.paused_until_s and not self._is_blocked(link) and self._start_dial(link)
@@ -160,8 +168,8 @@ class SideDialer:
             if now_s < link.injected_drop_s + SILENCE_TIMEOUT_S:
                 return stall or _Stall(None, INTERVAL_S_MIN)
             link.injected_drop_s = None  # the peer cannot be dialed, but the link itself works again
-        if stall is not None and (link.is_lost or _read_if_still_stuck(link, stall) is not None):
-            return stall
+        if stall is not None and (continued := self._continue_stall(link, stall, now_s)) is not None:
+            return continued
         report = link.read_retransmission() if link.keepalive.is_awaiting_response else None
         if report is None:
             return None
@@ -173,6 +181,21 @@ class SideDialer:
         # The kernel does not report a tail loss probe, so the time without progress stands in for it.
         silent_s = report.silent_s if report.timeout_count else min(report.silent_s, now_s - since_s)
         return _Stall(report.bytes_acked, interval_s) if silent_s >= max(SILENT_S_MIN, interval_s) else None
+
+    def _continue_stall(self, link: Link, stall: _Stall, now_s: float) -> _Stall | None:
+        if link.is_lost:
+            return stall
+        report = link.read_retransmission()
+        if report is None:
+            return None
+        if report.bytes_acked == stall.bytes_acked:
+            if report.timeout_count and stall.failed_probe_count >= self._required_failures(link, now_s):
+                stall.is_outage = True
+            return stall
+        if not stall.is_outage:
+            return None
+        due_s = now_s + stall.interval_s - report.silent_s
+        return _Stall(report.bytes_acked, stall.interval_s, paused_until_s=due_s, replaceable_from_s=due_s)
 
     def _is_blocked(self, link: Link) -> bool:
         return self._faults is not None and self._faults.is_partitioned_from(link.peer.address)

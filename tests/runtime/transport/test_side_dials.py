@@ -95,6 +95,19 @@ def test_any_progress_saves_the_link(report):
     assert not driver.dialer.may_replace(driver.link, driver.now_s)
 
 
+@pytest.mark.parametrize(
+    ("timeouts", "ticks", "acknowledgments", "is_replaced"),
+    [(1, 10, 1, True), (1, 10, 2, False), (1, 2, 1, False), (0, 10, 1, False)],
+)
+def test_a_single_late_acknowledgment_does_not_end_an_outage(timeouts, ticks, acknowledgments, is_replaced):
+    driver = Driver(STUCK._replace(timeout_count=timeouts))
+    driver.tick(ticks)
+    for number in range(acknowledgments):
+        driver.link.report = tcp.Retransmission(bytes_acked=200 + number, timeout_count=0, silent_s=0.01)
+        assert not driver.goes_on_after(1)
+    assert driver.goes_on_after(1) == is_replaced
+
+
 def test_a_link_with_a_snapshot_is_kept():
     driver = Driver(BACKED_OFF)
     driver.has_snapshot = True
