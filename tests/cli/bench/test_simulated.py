@@ -213,7 +213,7 @@ def test_the_timed_writes_are_not_sent_again_in_the_heal() -> None:
 
 
 @pytest.mark.long
-def test_rumors_take_part_only_in_a_tiny_heal_as_the_guide_says() -> None:
+def test_rumors_take_part_only_in_a_tiny_heal() -> None:
     target = SimulatedTarget(9, None, 1, Tuning(mechanism=Mechanism.RUMORS, fanout=2, own_fanout=2))
     tiny, larger = (figures_of(simulate(target, ExperimentPlan(100, count, 10), 1)) for count in (50, 100))
     assert tiny["rumors_entries"] > tiny["missing_entries"] / 4
