@@ -85,7 +85,9 @@ def test_second_signal_exits_immediately() -> None:
 
 def refuses_connections(host: str, port: int) -> bool:
     try:
-        socket.create_connection((host, port), timeout=DEADLINE_S).close()
+        socket.create_connection((host, port), timeout=0.1).close()
+    except TimeoutError:  # waiting for a dropped SYN to be resent would use up the time that the stop allows
+        return False
     except ConnectionError:
         return True
     return False
