@@ -1,5 +1,7 @@
 """``ReadsReflectCopies`` exempts only what the guarantee does, and ordinary seeds give it reads to judge."""
 
+from contextlib import nullcontext
+
 import pytest
 
 from kvgossip.model.crdt.value import Value
@@ -45,6 +47,15 @@ def empty_read(*, counted, members=(1, 2, 3), holders=(1, 2)) -> QuorumRead:
 def test_read_must_reflect_a_member_that_it_counted() -> None:
     with pytest.raises(Violation, match="counts n2"):
         make_checker().on_quorum_read(empty_read(counted=(2, 3))._replace(acked=None))
+
+
+@pytest.mark.parametrize(("expires_ms", "is_expired"), [(10, True), (11, False), (0, False)])
+def test_only_an_expired_value_reflects_its_own_tombstone(expires_ms, is_expired) -> None:
+    read = empty_read(counted=(2, 3))._replace(acked=None)
+    read.before["n2"].rows[KV] = encode_entry(ENTRY.without_value())
+    read.after["n3"].rows[KV] = encode_entry(ENTRY._replace(value=Value(b"v", "", expires_ms)))
+    with nullcontext() if is_expired else pytest.raises(Violation, match="counts n2"):
+        make_checker().on_quorum_read(read)
 
 
 def test_majorities_of_the_same_members_must_overlap() -> None:
