@@ -84,22 +84,22 @@ test-sweep: setup ## 1,000 seeds that differ from day to day, or from FIRST_SEED
 	$(BIN)/kvgossip sim check --first $(FIRST_SEED) --seeds 1000 -j $(JOBS)
 
 test-faults: setup ## faults on real processes (root; strace, iptables, iproute2, faketime, redis-server)
-	$(PYTEST) -n 3 --dist loadgroup -m 'faults and not extended' -rs tests/faults
+	$(PYTEST) -n 3 --dist loadgroup -m 'faults and not extended' -ra tests/faults
 
 test-clients: setup ## with curl, requests, Node.js, nginx and a browser
-	$(PYTEST) -n 2 --dist loadfile -m 'clients and not extended' -rs tests/clients
+	$(PYTEST) -n 2 --dist loadfile -m 'clients and not extended' -ra tests/clients
 
 test-redis: setup ## the suites of Valkey, redis-py and Django, and other Redis clients (.ci/run redis installs what they need)
-	$(PYTEST) -n 3 --dist worksteal -m 'redis and not extended' -rs tests/redis_suites
+	$(PYTEST) -n 3 --dist worksteal -m 'redis and not extended' -ra tests/redis_suites
 
 test-redis-programs: setup ## all programs of the Redis guide's table (.ci/run redis-programs installs them)
-	$(PYTEST) -n 2 -m redis_programs -rs tests/redis_suites
+	$(PYTEST) -n 2 -m redis_programs -ra tests/redis_suites
 
 test-docker: setup ## the cluster in containers (root; docker, docker-compose, debootstrap)
-	PIP="$(CURDIR)/$(BIN)/python -m pip" $(PYTEST) -m docker -rs tests/docker
+	PIP="$(CURDIR)/$(BIN)/python -m pip" $(PYTEST) -m docker -ra tests/docker
 
 test-kubernetes: setup ## the procedures of docs/operations/containers.md on a real Kubernetes (.ci/run kubernetes installs it)
-	PIP="$(CURDIR)/$(BIN)/python -m pip" $(PYTEST) -m kubernetes -x -rs tests/kubernetes
+	PIP="$(CURDIR)/$(BIN)/python -m pip" $(PYTEST) -m kubernetes -x -ra tests/kubernetes
 
 test-image: setup ## the tests of the compiled libraries, in the image (needs what test-docker needs)
 	PIP="$(CURDIR)/$(BIN)/python -m pip" docker/test.sh
@@ -108,10 +108,10 @@ test-package: setup ## the package, built and installed from each of its forms
 	$(PYTEST) -m 'package and not extended' tests/packaging
 
 test-extended: setup ## the costly variants that the other suites leave out (.ci/run extended installs what they need); run them before a release
-	ALL_EXAMPLES=1 $(PYTEST) -n 2 --dist worksteal --timeout 5000 -m extended -rs
+	ALL_EXAMPLES=1 $(PYTEST) -n 2 --dist worksteal --timeout 5000 -m extended -ra
 
 test-faults-long: setup ## SIGKILL at each of 200 write system calls, 200 flipped bits, 100 real and 1,000 simulated node replacements; about 30 minutes
-	$(PYTEST) -m faults_long --timeout 0 -rs tests/faults tests/sim/test_churn.py
+	$(PYTEST) -m faults_long --timeout 0 -ra tests/faults tests/sim/test_churn.py
 
 gate: setup format lint types generated ## check formatting, lint, types, and that generated code is current
 

@@ -53,6 +53,15 @@ def test_a_failing_suite_fails_the_run_but_the_others_still_run(tmp_path: Path) 
     assert (result.returncode, calls) == (3, ["test-core --durations=25", "test-package --durations=25"])
 
 
+@pytest.mark.parametrize("suite", ["core", pytest.param("sim", marks=pytest.mark.linux)])
+def test_the_end_of_the_log_names_the_failed_tests(tmp_path: Path, suite: str) -> None:
+    before = 'echo "E   assert $1"; echo "FAILED tests/test_a.py::$1"; seq 100'
+    result, _ = run_ci(tmp_path, suite, "package", failing=f"test-{suite}", before=before)
+    end = "\n".join(result.stdout.splitlines()[-10:])
+    assert f"E   assert test-{suite}\nFAILED tests/test_a.py::test-{suite}\n" in end
+    assert "test-package" not in end
+
+
 def test_a_failing_gate_ends_the_run(tmp_path: Path) -> None:
     result, calls = run_ci(tmp_path, "gate", "core", failing="gate")
     assert (result.returncode, calls) == (3, ["gate --durations=25"])
