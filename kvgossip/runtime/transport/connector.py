@@ -232,8 +232,10 @@ class Connector:
 
     async def _open_beside(self, stuck: Link) -> Link | None:
         address = stuck.peer.address
-        is_reachable = stuck.injected_drop_s is not None or await self._opener.probe(address)
-        if not is_reachable or not self.side_dialer.handle_probe_success(stuck, self._loop.time()):
+        round_trip_s = 0.0 if stuck.injected_drop_s is not None else await self._opener.probe(address)
+        if round_trip_s is None:
+            return None
+        if not self.side_dialer.handle_probe_success(stuck, self._loop.time(), round_trip_s=round_trip_s):
             return None
         peer = self._peers.get(address)
         if peer is None or peer.link not in (stuck, None) or self.is_in_handshake(peer):

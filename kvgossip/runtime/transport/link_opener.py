@@ -110,7 +110,7 @@ class LinkOpener:
                 async with asyncio.timeout(OUTBOUND_WAIT_S):
                     await dial_done.wait()
 
-    async def probe(self, address: Address) -> bool:
+    async def probe(self, address: Address) -> float | None:
         return await self._dialer.probe(address)
 
     async def dial(self, address: Address) -> Link:

@@ -12,6 +12,9 @@ proof, so the dial checks these conditions before its handshake, and again befor
 * Several attempts in a row have failed, counting retransmission timeouts and probes. Random loss rarely
   does that. It causes *false alarms*, in which the first probe succeeds, and each of those raises the bar.
 
+A queue that fills suddenly delays probes for so long that they count as failed. The first late response
+shows that the path is congested rather than cut, so it cancels those failures and is a false alarm too.
+
 The first packet after a partition may acknowledge data from before it. TCP then takes its timeouts for
 spurious, and leaves the data that was really lost for another second or more. After a confirmed outage, a
 link that makes progress only once therefore still counts as stuck.
@@ -112,14 +115,19 @@ class SideDialer:
             if not stall.was_dialed_out_of_turn and not link.is_lost and self.may_replace(link, now_s):
                 stall.was_dialed_out_of_turn = self._dial(link, stall, now_s)
 
-    def handle_probe_success(self, link: Link, now_s: float) -> bool:
+    def handle_probe_success(self, link: Link, now_s: float, *, round_trip_s: float) -> bool:
         """Return True if the dial should go on to its handshake."""
         self._awaiting_probe = []
         stall = self._stalls.get(link)
-        if stall is None or now_s < stall.paused_until_s:
+        if stall is None:
+            return False
+        is_congested = round_trip_s >= stall.interval_s and not link.is_lost
+        if is_congested:
+            stall.failed_probe_count, stall.is_outage, stall.replaceable_from_s = 0, False, inf
+        if now_s < stall.paused_until_s:
             return False
         stall.paused_until_s = now_s + PAUSE_S
-        if self.may_replace(link, now_s):
+        if not is_congested and self.may_replace(link, now_s):
             return True
         if not stall.failed_probe_count:
             self._false_alarms_s.setdefault(link, deque(maxlen=FALSE_ALARMS_MAX)).append(now_s)

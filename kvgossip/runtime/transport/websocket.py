@@ -397,16 +397,20 @@ class PeerDialer:
             trace_configs=[redirects],
         )
 
-    async def probe(self, address: Address) -> bool:
-        """Return True if ``address`` accepts a TCP connection. Raises the errors of resolving it."""
+    async def probe(self, address: Address) -> float | None:
+        """Return the round-trip time of a TCP connect in seconds, or None if it fails.
+
+        The kernel measures the time, so it excludes loop lag. Raises the errors of resolving ``address``.
+        """
         endpoint, loop = Endpoint.parse_remote(address), asyncio.get_running_loop()
         for ip in await self._resolver.last_known(endpoint.host):
             with suppress(OSError):
                 async with asyncio.timeout(PROBE_TIMEOUT_S):
                     transport, _ = await loop.create_connection(asyncio.Protocol, ip, endpoint.port)
+                round_trip_s = tcp.read_round_trip_s(transport.get_extra_info("socket"))
                 transport.close()
-                return True
-        return False
+                return round_trip_s or 0.0
+        return None
 
     async def connect(self, address: Address) -> PeerSocket:
         """Open a WebSocket to ``address``, falling back to plaintext unless TLS is required.

@@ -51,9 +51,9 @@ class Driver:
             self.now_s += 0.1
             self.dialer.poll(self.links, self.now_s)
 
-    def goes_on_after(self, ticks):
+    def goes_on_after(self, ticks, round_trip_s=0.001):
         self.tick(ticks)
-        return self.dialer.handle_probe_success(self.link, self.now_s)
+        return self.dialer.handle_probe_success(self.link, self.now_s, round_trip_s=round_trip_s)
 
     def _dial(self, link):
         if self.has_budget:
@@ -106,6 +106,28 @@ def test_a_single_late_acknowledgment_does_not_end_an_outage(timeouts, ticks, ac
         driver.link.report = tcp.Retransmission(bytes_acked=200 + number, timeout_count=0, silent_s=0.01)
         assert not driver.goes_on_after(1)
     assert driver.goes_on_after(1) == is_replaced
+
+
+@pytest.mark.parametrize(
+    ("round_trip_s", "is_lost", "goes_on"), [(0.05, False, True), (0.4, False, False), (0.4, True, True)]
+)
+def test_probes_that_only_waited_in_a_queue_replace_no_open_link(round_trip_s, is_lost, goes_on):
+    driver = Driver(BACKED_OFF)
+    driver.tick(4)
+    driver.link.is_lost = is_lost
+    assert driver.goes_on_after(1, round_trip_s) == goes_on
+
+
+@pytest.mark.parametrize("is_probe_first", [False, True])
+def test_a_late_probe_shows_that_there_was_no_outage(is_probe_first):
+    driver = Driver()
+    driver.tick(10)
+    if is_probe_first:
+        assert not driver.goes_on_after(0, round_trip_s=0.8)
+    driver.link.report = tcp.Retransmission(bytes_acked=200, timeout_count=0, silent_s=0.01)
+    if not is_probe_first:
+        assert not driver.goes_on_after(1, round_trip_s=0.8)
+    assert not driver.goes_on_after(2)
 
 
 def test_a_link_with_a_snapshot_is_kept():
@@ -251,7 +273,7 @@ def test_side_dials_obey_the_limits_of_the_node(monkeypatch, lacks):
             first.transport._dial_scheduler._budget.take = lambda now_s: False
         else:
             monkeypatch.setattr(connector, "STARVED_S", -1)
-        probe = first.transport._connector._opener.probe = AsyncMock(return_value=False)
+        probe = first.transport._connector._opener.probe = AsyncMock(return_value=None)
         get_stuck(first, second)
         await wait_ticks(first, 3)
         probe.assert_not_called()
