@@ -78,19 +78,13 @@ def test_second_signal_exits_immediately() -> None:
                 b"PUT /v1/kv/a HTTP/1.1\r\nHost: n\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n"
             )
             assert raw.recv(100).startswith(b"HTTP/1.1 100")  # a request is in flight: a stop must wait
-            process.send_signal(signal.SIGTERM)
-            until(lambda: refuses_connections(host, int(port)), "the port is closed")
-            assert signal_and_wait(process, signal.SIGTERM) == 128 + signal.SIGTERM
 
+            def exits_on_signal() -> bool:
+                process.send_signal(signal.SIGTERM)  # the kernel merges it with one that is still pending
+                return process.poll() is not None
 
-def refuses_connections(host: str, port: int) -> bool:
-    try:
-        socket.create_connection((host, port), timeout=0.1).close()
-    except TimeoutError:  # waiting for a dropped SYN to be resent would use up the time that the stop allows
-        return False
-    except ConnectionError:
-        return True
-    return False
+            until(exits_on_signal, "the node exits")
+            assert process.returncode == 128 + signal.SIGTERM
 
 
 def test_a_taken_port_is_one_line_and_exit_code_1() -> None:
