@@ -3,7 +3,10 @@
 import pytest
 
 from kvgossip.config import Mechanism, Tuning
+from kvgossip.protocol.anti_entropy.scheduler import BUSY_RETRY_MS
 from kvgossip.sim.experiments.harness import Harness
+from kvgossip.wire.codec import decode
+from kvgossip.wire.messages import Compare, ExchangeOpen, Give
 
 SOON_MS = 70
 """Shorter than any retransmission delay."""
@@ -13,8 +16,8 @@ def lose_frames(harness: Harness) -> None:
     harness.network.intercept = lambda source, target, data: None
 
 
-def reconnect(harness: Harness) -> None:
-    harness.network.intercept = None
+def reconnect(harness: Harness, intercept=None) -> None:
+    harness.network.intercept = intercept
     for node, peer in (harness.nodes, harness.nodes[::-1]):
         harness.cluster.feed(node, lambda replica, now, to=peer.address: replica.handle_connected(to, now))
         harness.cluster.feed(node, lambda replica, now, to=peer.address: replica.handle_reconnected(to, now))
@@ -35,19 +38,41 @@ def test_both_ends_resend_their_pushes(path: str, write_count: int, duration_ms:
     assert all(harness.has_key(node, key) for node in nodes for key in keys)
 
 
-def test_an_exchange_repeats_its_opening_request() -> None:
+def request_exchange(harness: Harness) -> None:
+    initiator, responder = harness.nodes
+    scheduler = initiator.running._exchanges.scheduler
+    harness.cluster.feed(initiator, lambda _, now: scheduler.request(responder.address, now.monotonic_ms))
+    harness.write(initiator, "another input")
+
+
+@pytest.mark.parametrize(
+    ("lost", "within_ms"), [(ExchangeOpen, 2 * BUSY_RETRY_MS + SOON_MS), (Compare | Give, SOON_MS)]
+)
+def test_an_exchange_repeats_its_lost_request(lost: type, within_ms: int) -> None:
     harness = Harness(2, 1, Tuning(mechanism=Mechanism.ANTI_ENTROPY))
     writer, reader = harness.nodes
-    lose_frames(harness)
+    harness.network.intercept = lambda source, target, data: None if isinstance(decode(data), lost) else data
     key = harness.write(writer, "key")
     harness.run(10)
-    scheduler = writer.running._exchanges.scheduler
-    harness.cluster.feed(writer, lambda _, now: scheduler.request(reader.address, now.monotonic_ms))
-    harness.write(writer, "another input")
+    request_exchange(harness)
     harness.run(500)
+    assert not harness.has_key(reader, key)
     reconnect(harness)
-    harness.run_and_check(SOON_MS)
+    harness.run_and_check(within_ms)
     assert harness.has_key(reader, key)
+
+
+def test_an_unopened_exchange_lets_the_log_go_first() -> None:
+    harness = Harness(2, 1)
+    lose_frames(harness)
+    key = harness.write(harness.nodes[1], "key")
+    request_exchange(harness)
+    harness.run(500)
+    sent = []
+    reconnect(harness, lambda source, target, data: sent.append(type(decode(data))) or data)
+    harness.run_and_check(SOON_MS)
+    assert harness.has_key(harness.nodes[0], key)
+    assert ExchangeOpen not in sent
 
 
 def test_acknowledged_pushes_are_not_resent() -> None:
