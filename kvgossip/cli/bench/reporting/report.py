@@ -59,7 +59,7 @@ def report_lines(result: BenchmarkResult, width: int | None, *, is_ascii: bool) 
     yield from table_lines((title, *headings), list(_mechanism_rows(result)), width)
     yield ""
     run_label = " (median run)" if len(result.runs) > 1 else ""
-    yield from wrap(f"Differences still missing after the heal{run_label}", text_width)
+    yield from wrap(f"Remaining differences after the heal, as of the last sample{run_label}", text_width)
     yield from chart_lines(result.median_run.missing, text_width, is_ascii=is_ascii)
     if result.median_run.conflicts is not None:
         yield from _example_lines(result.median_run.conflicts, run_label, text_width)
