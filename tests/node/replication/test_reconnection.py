@@ -3,10 +3,11 @@
 import pytest
 
 from kvgossip.config import Mechanism, Tuning
+from kvgossip.protocol.anti_entropy.initiator import ExchangePhase
 from kvgossip.protocol.anti_entropy.scheduler import BUSY_RETRY_MS
 from kvgossip.sim.experiments.harness import Harness
 from kvgossip.wire.codec import decode
-from kvgossip.wire.messages import Compare, ExchangeOpen, Give
+from kvgossip.wire.messages import ClockShare, Compare, ExchangeOpen, Give
 
 SOON_MS = 70
 """Shorter than any retransmission delay."""
@@ -60,6 +61,23 @@ def test_an_exchange_repeats_its_lost_request(lost: type, within_ms: int) -> Non
     reconnect(harness)
     harness.run_and_check(within_ms)
     assert harness.has_key(reader, key)
+
+
+def test_an_exchange_resends_its_lost_clock() -> None:
+    harness = Harness(2, 1, Tuning(mechanism=Mechanism.ANTI_ENTROPY))
+    writer = harness.nodes[0]
+    harness.network.intercept = lambda source, target, data: (
+        None if isinstance(decode(data), ClockShare) else data
+    )
+    harness.write(writer, "key")
+    harness.run(10)
+    request_exchange(harness)
+    harness.run(500)
+    exchange = writer.running._exchanges.scheduler.current
+    assert not exchange.is_finished
+    reconnect(harness)
+    harness.run_and_check(SOON_MS)
+    assert exchange.phase is ExchangePhase.COMPLETE
 
 
 def test_an_unopened_exchange_lets_the_log_go_first() -> None:
