@@ -237,27 +237,32 @@ class Tuning:
     # Gossip
 
     mechanism: Mechanism = Mechanism.DEFAULT
-    """How the node replicates writes. ``default`` uses the replication log, and rumor mongering for whatever
-    that misses. ``rumors`` never uses the log. With ``anti-entropy``, the node pushes nothing, and writes
-    wait for the next anti-entropy round.
+    """How the node replicates writes. ``default``, also called ``log``, uses the replication log, and rumor
+    mongering for whatever that misses. ``rumors`` uses rumor mongering instead of the log, with the same
+    guarantees. With ``anti-entropy``, which is for experiments, the node pushes nothing, and writes wait for
+    the next anti-entropy round.
 
-    The last two are for comparing the mechanisms. Set the same value on all nodes.
+    Choose ``rumors`` to spread the work of sending a write over all nodes, at the cost of more hops,
+    duplicates and CPU time. Nodes with different mechanisms converge, so a cluster can switch in a rolling
+    restart.
     """
 
     fanout: int = 4
-    """The number of peers to which each gossip round sends an update.
+    """The number of peers to which each gossip round sends an update. With the mechanism ``rumors`` and a
+    fan-out of 2 or more, one of them is the node's successor in a ring and the others are random, so no node
+    is missed. A fan-out of 1 is purely random, and leaves some nodes to anti-entropy.
 
-    Raise it so that updates arrive sooner and miss fewer nodes, at the cost of more redundant messages.
+    Raise it so that updates arrive in fewer hops, at the cost of more redundant messages.
     """
 
     own_fanout: int = 32
     """The most peers in its zone to which a node sends a write from the replication log. A zone with more
     peers is split into groups, and a write takes two hops. A zone that is too large even for that, by default
     above 289 nodes, uses rumors, whose first round goes to this many peers. Set the same value on all nodes
-    of a zone.
+    of a zone. With the mechanism ``rumors``, it is the size of a write's first round, and ``kvgossip serve``
+    defaults it to ``fanout``, so that the writer gossips like every other node.
 
-    Raise it so that larger zones need only one hop; a node that accepts many writes then sends more. Set it
-    to 1 to use plain rumor mongering with ``fanout`` peers.
+    Raise it so that larger zones need only one hop; a node that accepts many writes then sends more.
     """
 
     rumor_k: int = 2

@@ -22,7 +22,7 @@ OPERATOR_SETTINGS = (
     *("block_cache_bytes", "read_cache_bytes", "stream_bytes_max", "staged_bytes_max", "transfer_bytes_max"),
     *("compaction_quiet_ms", "connection_idle_ms", "exchange_interval_ms", "clock_drift_ms_max"),
     *("forget_after_ms", "phi_threshold", "cross_zone_share", "repair_bytes_per_s", "script_timeout_ms"),
-    *("redis_idle_ms", "commit_timeout_ms", "catch_up_ms_max", "mechanism", "own_fanout"),
+    *("redis_idle_ms", "commit_timeout_ms", "catch_up_ms_max", "mechanism", "fanout", "own_fanout"),
 )
 """The tuning settings that the page lists, in its order. For the others, it refers to the source."""
 
@@ -131,6 +131,7 @@ def flags() -> Iterator[str]:
         help_text, _, default = str(action.help).rstrip(")").partition(" (default: ")
         if action.dest in OPERATOR_SETTINGS:
             text = f"Sets the tuning setting [`{action.dest}`](#tuning)."
+            text += " [Implies `--mechanism rumors`](#choosing-the-mechanism)." * (action.dest == "fanout")
         else:  # an invitation is used once, so it has no field in Settings
             text = texts.get(action.dest) or f"{help_text[0].upper()}{help_text[1:]}."
         value = "" if action.nargs == 0 else f" {'|'.join(action.choices or ()) or action.metavar}"

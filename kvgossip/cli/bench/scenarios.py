@@ -215,7 +215,7 @@ def _check_all_take_effect(scenarios: Sequence[Scenario]) -> None:
     is_overridden = environment.get("KVGOSSIP_TUNING_FANOUT") and not environment.get(
         "KVGOSSIP_TUNING_OWN_FANOUT"
     )
-    if is_overridden and any("fanout" not in target.tuning for target in targets):
+    if is_overridden and any(_tuning_of(each.tuning).mechanism is not Mechanism.RUMORS for each in targets):
         print_note("KVGOSSIP_TUNING_FANOUT alone does not change how a writer sends its writes; use --fanout")
     fanouts = [fanout for target in targets if isinstance(fanout := target.tuning.get("fanout"), int)]
     if fanouts:

@@ -8,7 +8,7 @@ import argparse
 from collections.abc import Callable, Iterator
 from enum import Enum
 
-from kvgossip.cli.flags.arguments import milliseconds
+from kvgossip.cli.flags.arguments import milliseconds, positive_count
 from kvgossip.cli.flags.bandwidth import bytes_per_s_or_off
 from kvgossip.cli.flags.setting import (
     CONFIG_VARIABLE,
@@ -16,6 +16,7 @@ from kvgossip.cli.flags.setting import (
     Setting,
     accept_old_flags,
 )
+from kvgossip.cli.flags.tuning import parse_mechanism
 
 CommandPath = tuple[str, ...]
 """The words that select a command, such as ``("sim", "check")``."""
@@ -28,11 +29,13 @@ _NAMESPACED_COMMANDS = ("demo", "mirror", "sim")
 """
 _TUNING_FLAGS: dict[str, tuple[str, Callable[[str], object]]] = {
     "cross_zone_share": ("--cross-zone-share", float),
+    "fanout": ("--fanout", positive_count),
     "forget_after_ms": ("--forget-after", milliseconds),
+    "mechanism": ("--mechanism", parse_mechanism),
     "phi_threshold": ("--phi-threshold", float),
     "repair_bytes_per_s": ("--repair-bandwidth", bytes_per_s_or_off),
 }
-"""The flag and parser of each commonly changed tunable. The flag's ``dest`` is the tunable's name."""
+"""The ``serve`` flag and parser of each commonly changed tunable. Its ``dest`` is the tunable's name."""
 _ACCOUNT_FLAGS = (
     "read",
     "write",
@@ -158,8 +161,9 @@ class _PrintConfig(argparse._StoreTrueAction):
 def _settings_of(command_path: CommandPath, command: argparse.ArgumentParser) -> Iterator[Setting]:
     """Derive a ``Setting`` from each flag of a command that a variable or a file may also set."""
     namespace = command_path if command_path and command_path[0] in _NAMESPACED_COMMANDS else ()
+    tunables = _TUNING_FLAGS if command_path == ("serve",) else {}
     for action in command._actions:
-        if not action.option_strings or action.dest in (*_NOT_SETTINGS, *_TUNING_FLAGS):
+        if not action.option_strings or action.dest in (*_NOT_SETTINGS, *tunables):
             continue
         parse = action.type if callable(action.type) else str
         flag = max(action.option_strings, key=len)
@@ -186,6 +190,8 @@ def _tuning_setting(name: str, default: object) -> Setting:
         is_switch=isinstance(default, bool),
         choices=tuple(str(member.value) for member in type(default)) if isinstance(default, Enum) else (),
     )
+    if name == "mechanism":  # its parser also knows the name ``log``
+        setting = setting._replace(parse=parse_mechanism, choices=())
     if name not in _TUNING_FLAGS:
         return setting
     # The flag has its own parser, because it may take a unit ("36h") where the field takes a plain number.

@@ -33,8 +33,12 @@ from kvgossip.cli.flags.setting import (
     parse_text,
     parse_toml_value,
 )
+from kvgossip.cli.flags.tuning import implied_defaults, mechanism_with_fanout, tuning_overrides
 from kvgossip.cli.terminal.exit_code import usage_error
 from kvgossip.client.nodes.credentials import TOKEN_VARIABLE
+
+_SOURCES = ("flag", "environment", "file", "default")
+"""The first word of each kind of source, in order of precedence."""
 
 
 class ResolvedSetting(NamedTuple):
@@ -42,6 +46,11 @@ class ResolvedSetting(NamedTuple):
 
     value: object
     source: str
+
+    @property
+    def rank(self) -> int:
+        """A source with a lower rank overrides one with a higher rank."""
+        return _SOURCES.index(self.source.partition(" ")[0])
 
 
 def configure(
@@ -68,10 +77,9 @@ def configure(
             setattr(arguments, setting.key, result.value)
     is_node = arguments.path == ("serve",)
     if is_node or arguments.path == ("sim", "partition"):  # these also take the protocol's tunables
-        tuning = {
-            setting: _resolve(setting, arguments, environment, file_values, file)
-            for setting in tuning_settings(arguments.profile if is_node else "lan")
-        }
+        flags = arguments if is_node else argparse.Namespace(**tuning_overrides(arguments))
+        tunables = tuning_settings(arguments.profile if is_node else "lan")
+        tuning = _resolve_tuning(tunables, flags, environment, file_values, file)
         arguments.tuning = {setting.key: result.value for setting, result in tuning.items()}
         resolved |= apply_data_dir_settings(arguments) | tuning
     return resolved
@@ -168,6 +176,47 @@ def _resolve(
                 parse_toml_value(spelling, file_values[spelling.path], location), f"file {file}"
             )
     return ResolvedSetting(setting.default, "default")
+
+
+def _resolve_tuning(
+    tunables: Collection[Setting],
+    flags: argparse.Namespace,
+    environment: Mapping[str, str],
+    file_values: Mapping[TomlPath, object],
+    file: str | None,
+) -> dict[Setting, ResolvedSetting]:
+    """Resolve the fields of ``Tuning``, including those that the mechanism and the fan-out imply.
+
+    ``--fanout``, ``KVGOSSIP_FANOUT`` and the top-level key ``fanout`` each choose the mechanism with the
+    precedence of their source. They conflict with another mechanism from the same source, and are ignored if
+    one overrides them. Raises ``CommandError``.
+    """
+
+    def resolve(setting: Setting) -> ResolvedSetting:
+        return _resolve(setting, flags, environment, file_values, file)
+
+    settings = {setting.key: setting for setting in tunables}
+    results = {name: resolve(setting) for name, setting in settings.items()}
+    mechanism = results["mechanism"]
+    top_level = settings["fanout"]._replace(path=("fanout",))
+    fanout = resolve(top_level)
+    if fanout.source != "default":
+        if fanout.rank < mechanism.rank:
+            results["mechanism"] = ResolvedSetting(mechanism_with_fanout(None), fanout.source)
+        elif fanout.rank == mechanism.rank:
+            kind, _, name = fanout.source.partition(" ")
+            fanout_name, remedy = {
+                "flag": (name, "--mechanism rumors"),
+                "environment": (name, f"{mechanism.source.partition(' ')[2]}=rumors"),
+                "file": (f"fanout in {name}", 'mechanism = "rumors"'),
+            }[kind]
+            mechanism_with_fanout(mechanism.value, fanout_name=fanout_name, remedy=remedy)
+        elif mechanism.value != "rumors":
+            results["fanout"] = resolve(settings["fanout"]._replace(alias=None))
+    for name, value in implied_defaults({name: result.value for name, result in results.items()}).items():
+        if results[name].source == "default":
+            results[name] = ResolvedSetting(value, "default with the mechanism rumors")
+    return {settings[name]: result for name, result in results.items()}
 
 
 def _read_file(arguments: argparse.Namespace, file: Path) -> dict[TomlPath, object]:

@@ -1,4 +1,8 @@
-"""The flags with which ``bench partition`` and ``sim partition`` tune their nodes."""
+"""The flags with which ``serve``, ``bench partition`` and ``sim partition`` choose how nodes replicate.
+
+``--fanout`` implies the mechanism ``rumors``, and that mechanism makes ``fanout`` the default of
+``own_fanout``. The tuning setting ``fanout`` implies nothing, because the log falls back on rumors too.
+"""
 
 import argparse
 from collections.abc import Mapping
@@ -8,30 +12,37 @@ from kvgossip.cli.flags.arguments import milliseconds, positive_count
 from kvgossip.cli.terminal.exit_code import usage_error
 
 if TYPE_CHECKING:
-    from kvgossip.config import Tuning
+    from kvgossip.config import Mechanism, Tuning
 
 INTERVAL_MS_MIN = 10
 REPORTED_TUNING = ("mechanism", "fanout", "own_fanout", "exchange_interval_ms")
 MECHANISMS = ("default", "log", "rumors", "anti-entropy")
 
 
-def add_tuning_flags(group: argparse._ArgumentGroup) -> None:
+def add_mechanism_flags(group: argparse._ActionsContainer, dest_prefix: str = "") -> None:
     group.add_argument(
         "--mechanism",
-        dest="node_mechanism",
+        dest=f"{dest_prefix}mechanism",
         metavar="NAME",
-        type=_mechanism,
+        type=parse_mechanism,
+        choices=MECHANISMS,
         help="how entries travel: 'default' or 'log' uses the replication log where it can, 'rumors' is"
-        " rumor mongering with anti-entropy, and 'anti-entropy' is Merkle tree repair alone",
+        " rumor mongering with anti-entropy, and 'anti-entropy' is Merkle tree repair alone"
+        " (default: log)",
     )
     group.add_argument(
         "--fanout",
-        dest="node_fanout",
+        dest=f"{dest_prefix}fanout",
         metavar="N",
         type=positive_count,
         help="the number of peers to which every node, including the writer, sends a rumor in each round;"
-        " implies --mechanism rumors",
+        " implies --mechanism rumors (default: 4)",
     )
+
+
+def add_tuning_flags(group: argparse._ArgumentGroup) -> None:
+    """Add the flags for the nodes that a command starts. They have no variables or file keys."""
+    add_mechanism_flags(group, dest_prefix="node_")
     group.add_argument(
         "--anti-entropy-interval",
         dest="node_exchange_interval_ms",
@@ -45,31 +56,51 @@ def tuning_overrides(flags: argparse.Namespace) -> dict[str, Any]:
     """Return the fields of ``Tuning`` that the flags set. Raises ``CommandError`` if they conflict."""
     tuning = {"mechanism": flags.node_mechanism, "exchange_interval_ms": flags.node_exchange_interval_ms}
     if flags.node_fanout is not None:
-        if flags.node_mechanism not in (None, "rumors"):
-            raise usage_error(
-                f"--fanout applies only to rumor mongering, not to the mechanism {flags.node_mechanism};"
-                " use --mechanism rumors, or omit --fanout"
-            )
-        tuning |= {"mechanism": "rumors", "fanout": flags.node_fanout, "own_fanout": flags.node_fanout}
+        mechanism = mechanism_with_fanout(flags.node_mechanism)
+        tuning |= {"mechanism": mechanism, "fanout": flags.node_fanout, "own_fanout": flags.node_fanout}
     return {name: value for name, value in tuning.items() if value is not None}
+
+
+def mechanism_with_fanout(
+    mechanism: object, *, fanout_name: str = "--fanout", remedy: str = "--mechanism rumors"
+) -> "Mechanism":
+    """Return the mechanism that a fan-out implies. Raises ``CommandError`` if ``mechanism`` is another."""
+    from kvgossip.config import Mechanism
+
+    if mechanism not in (None, Mechanism.RUMORS):
+        raise usage_error(
+            f"{fanout_name} applies only to rumor mongering, not to the mechanism {mechanism};"
+            f" use {remedy}, or omit {fanout_name}"
+        )
+    return Mechanism.RUMORS
+
+
+def implied_defaults(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the defaults that differ from those of ``Tuning`` when its fields have these values."""
+    from kvgossip.config import Mechanism, Tuning
+
+    if values.get("mechanism") != Mechanism.RUMORS:
+        return {}
+    return {"own_fanout": values.get("fanout", Tuning().fanout)}
 
 
 def checked_tuning(values: Mapping[str, Any]) -> "Tuning":
     """Build a ``Tuning``. Raises ``CommandError`` if a node would reject it."""
-    from kvgossip.config import Mechanism, Tuning
+    from kvgossip.config import Tuning
     from kvgossip.runtime.settings import Settings, SettingsError
 
-    fields: dict[str, Any] = {**values, "mechanism": Mechanism(values.get("mechanism", Mechanism.DEFAULT))}
     try:
-        return Settings(tuning=Tuning(**fields)).tuning
+        return Settings(tuning=Tuning(**{**implied_defaults(values), **values})).tuning
     except SettingsError as error:
         raise usage_error(str(error)) from None
 
 
-def _mechanism(text: str) -> str:
+def parse_mechanism(text: str) -> "Mechanism":
+    from kvgossip.config import Mechanism
+
     if text not in MECHANISMS:
         raise argparse.ArgumentTypeError(f"{text!r} is not one of {', '.join(MECHANISMS)}")
-    return "default" if text == "log" else text  # results call it by what delivers its entries
+    return Mechanism.DEFAULT if text == "log" else Mechanism(text)
 
 
 def _interval_ms(text: str) -> int:

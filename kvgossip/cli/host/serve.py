@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands, Extend, comma_separated, milliseconds, timeout_s
 from kvgossip.cli.flags.bandwidth import bytes_per_s_or_off
+from kvgossip.cli.flags.tuning import add_mechanism_flags
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 if TYPE_CHECKING:
@@ -97,6 +98,7 @@ def add_command(commands: Commands) -> None:
         default="lan",
         help="preset of intervals and timeouts, for nodes at one site or at distant sites (default: lan)",
     )
+    add_mechanism_flags(parser)
     add(
         "--cross-zone-share",
         metavar="SHARE",

@@ -18,7 +18,7 @@ from kvgossip.cli.bench.reporting.report import WIDTH_MAX
 from kvgossip.cli.bench.reporting.result import BenchmarkResult
 from kvgossip.cli.bench.scenarios import convergence_timeout_s
 from kvgossip.cli.bench.simulated.target import SimulatedTarget
-from kvgossip.cli.flags.tuning import REPORTED_TUNING, checked_tuning, tuning_overrides
+from kvgossip.cli.flags.tuning import REPORTED_TUNING, checked_tuning, implied_defaults, tuning_overrides
 from kvgossip.cli.simulator.results import dated_result, save_result
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.config import Tuning
@@ -35,7 +35,9 @@ def run(arguments: argparse.Namespace, run_count: int, differences_per_s: int) -
     if (arguments.node_fanout or 0) >= max(arguments.nodes):
         arguments.parser.error(f"--fanout {arguments.node_fanout} exceeds a node's peers; raise --nodes")
     tuning, defaults = checked_tuning(arguments.tuning | tuning_overrides(arguments)), asdict(Tuning())
-    changed = {name: value for name, value in asdict(tuning).items() if value != defaults[name]}
+    values = asdict(tuning)
+    implied = implied_defaults(values)  # always named, so that the recorded command reproduces the run
+    changed = {name: value for name, value in values.items() if value != defaults[name] or name in implied}
     scenarios = [
         Scenario(SimulatedTarget(count, None, 1, tuning), plan, {"nodes": str(count)})
         for count in arguments.nodes

@@ -185,7 +185,9 @@ def test_a_bad_tuning_variable_is_rejected_before_anything_starts(
     assert message in line
 
 
-@pytest.mark.parametrize(("flags", "is_noted"), [("--nodes 5", True), ("--fanout 2", False)])
+@pytest.mark.parametrize(
+    ("flags", "is_noted"), [("--nodes 5", True), ("--fanout 2", False), ("--mechanism rumors", False)]
+)
 def test_a_fanout_variable_without_effect_is_pointed_out(flags, is_noted, monkeypatch, capsys):
     monkeypatch.setenv("KVGOSSIP_TUNING_FANOUT", "2")
     scenarios_of(flags, monkeypatch)

@@ -1,0 +1,106 @@
+"""The mechanism and the fan-out have the same names and meanings in every source of settings."""
+
+from pathlib import Path
+
+import pytest
+
+from kvgossip.cli.flags.configuration import configure
+from kvgossip.cli.flags.tuning import checked_tuning, tuning_overrides
+from kvgossip.cli.main import build_parser, main
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.config import Mechanism, Tuning
+
+PARSER = build_parser()
+LOG, RUMORS, ANTI_ENTROPY = Mechanism
+
+
+def tuning_of(command: str, variables: str, text: str, directory: Path) -> Tuning:
+    """Resolve the tuning. The names in ``variables`` lack their common prefix."""
+    environment = dict(f"KVGOSSIP_{word}".split("=") for word in variables.split())
+    if text:
+        (directory / "node.toml").write_text(text)
+        environment["KVGOSSIP_CONFIG"] = str(directory / "node.toml")
+    arguments = PARSER.parse_args(command.split())
+    arguments.build = lambda *_: PARSER
+    configure(arguments, environment)
+    return Tuning(**arguments.tuning)
+
+
+@pytest.mark.parametrize("command", ["serve", "sim partition"])
+@pytest.mark.parametrize(
+    ("flags", "variables", "text", "expected"),
+    [
+        ("", "", "", (LOG, 4, 32)),
+        ("", "MECHANISM= FANOUT= TUNING_MECHANISM= TUNING_OWN_FANOUT=", "", (LOG, 4, 32)),
+        ("--mechanism log", "", "", (LOG, 4, 32)),
+        ("", "TUNING_MECHANISM=log", "", (LOG, 4, 32)),
+        ("--mechanism anti-entropy", "", "", (ANTI_ENTROPY, 4, 32)),
+        # With rumors, the writer is like every other node, unless own_fanout is set.
+        ("--mechanism rumors", "", "", (RUMORS, 4, 4)),
+        ("", "MECHANISM=rumors TUNING_OWN_FANOUT=", "", (RUMORS, 4, 4)),
+        ("", "TUNING_MECHANISM=rumors TUNING_FANOUT=3", "", (RUMORS, 3, 3)),
+        ("", "", "mechanism = 'rumors'", (RUMORS, 4, 4)),
+        ("", "", "[tuning]\nmechanism = 'rumors'", (RUMORS, 4, 4)),
+        ("--mechanism rumors", "TUNING_OWN_FANOUT=32", "", (RUMORS, 4, 32)),
+        ("", "FANOUT=2", "[tuning]\nown_fanout = 8", (RUMORS, 2, 8)),
+        # The fan-out implies rumors, except as a tuning setting.
+        ("--fanout 2", "", "", (RUMORS, 2, 2)),
+        ("", "FANOUT=2 MECHANISM=", "", (RUMORS, 2, 2)),
+        ("", "", "fanout = 2", (RUMORS, 2, 2)),
+        ("", "TUNING_FANOUT=3", "fanout = 2", (RUMORS, 3, 3)),
+        ("", "TUNING_FANOUT=2", "", (LOG, 2, 32)),
+        ("", "", "mechanism = 'log'\n[tuning]\nfanout = 2", (LOG, 2, 32)),
+        # The source with the higher precedence chooses the mechanism.
+        ("--fanout 2", "MECHANISM=log", "", (RUMORS, 2, 2)),
+        ("", "FANOUT=2", "mechanism = 'log'", (RUMORS, 2, 2)),
+        ("--mechanism rumors", "FANOUT=2", "", (RUMORS, 2, 2)),
+        ("--mechanism log", "FANOUT=2 MECHANISM=rumors", "", (LOG, 4, 32)),
+        ("--mechanism log", "FANOUT=2 TUNING_FANOUT=3", "", (LOG, 3, 32)),
+        ("", "MECHANISM=log", "fanout = 2", (LOG, 4, 32)),
+    ],
+)
+def test_the_sources_combine_as_the_table_says(command, flags, variables, text, expected, tmp_path) -> None:
+    tuning = tuning_of(f"{command} {flags}", variables, text, tmp_path)
+    assert tuning.mechanism is expected[0]
+    assert (tuning.fanout, tuning.own_fanout) == expected[1:]
+
+
+@pytest.mark.parametrize(
+    ("flags", "variables", "text", "message"),
+    [
+        ("--fanout 2 --mechanism log", "", "", "use --mechanism rumors, or omit --fanout"),
+        ("", "FANOUT=2 MECHANISM=log", "", "use KVGOSSIP_MECHANISM=rumors, or omit KVGOSSIP_FANOUT"),
+        ("", "FANOUT=2 TUNING_MECHANISM=anti-entropy", "", "use KVGOSSIP_TUNING_MECHANISM=rumors"),
+        ("", "", "fanout = 2\nmechanism = 'log'", "fanout in .*node.toml applies only to rumor mongering"),
+        ("", "MECHANISM=mail", "", "KVGOSSIP_MECHANISM: 'mail' is not one of default, log, rumors"),
+        ("", "FANOUT=0", "", "KVGOSSIP_FANOUT: "),
+    ],
+)
+def test_a_conflict_or_an_invalid_value_names_its_source(flags, variables, text, message, tmp_path) -> None:
+    with pytest.raises(CommandError, match=message):
+        tuning_of(f"serve {flags}", variables, text, tmp_path)
+
+
+def test_the_printed_configuration_reproduces_the_choice(capfd, tmp_path) -> None:
+    assert main(["serve", "--fanout", "2", "--print-config"]) == ExitCode.OK
+    text = capfd.readouterr().out
+    assert 'mechanism = "rumors"  # flag --fanout' in text
+    assert tuning_of("serve", "", text, tmp_path) == Tuning(mechanism=RUMORS, fanout=2, own_fanout=2)
+
+
+def test_the_benchmark_ignores_the_variables_of_serve() -> None:
+    arguments = PARSER.parse_args(["bench", "partition"])
+    arguments.build = lambda *_: PARSER
+    configure(arguments, {"KVGOSSIP_MECHANISM": "rumors", "KVGOSSIP_FANOUT": "2"})
+    assert tuning_overrides(arguments) == {}
+
+
+def test_a_simulated_writer_gossips_like_every_other_node() -> None:
+    assert checked_tuning({"mechanism": RUMORS}).own_fanout == Tuning().fanout
+    assert checked_tuning({"mechanism": RUMORS, "own_fanout": 32}).own_fanout == 32
+
+
+def test_the_fanout_of_other_commands_remains_their_own_setting(capfd, monkeypatch) -> None:
+    monkeypatch.setenv("KVGOSSIP_SIM_SPREAD_FANOUT", "3")
+    assert main(["sim", "spread", "--print-config"]) == ExitCode.OK
+    assert "# environment KVGOSSIP_SIM_SPREAD_FANOUT" in capfd.readouterr().out
