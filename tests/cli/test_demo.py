@@ -57,15 +57,22 @@ def test_demo_verifies_all_keys_and_cleans_up(tmp_path: Path) -> None:
         "n1 n2 n3 | n4 n5",
         "healed",
         "Converged",
-        "New entries: replication log",
         "has 2 siblings",
     ):
         assert text in out
+    assert "fan-out of 2" in out
+    loaded, healed, repaired = (
+        [int(count.replace(",", "")) for count in counts]
+        for counts in re.findall(r"replication log ([\d,]+), rumors ([\d,]+), anti-entropy ([\d,]+)\.", out)
+    )
+    assert loaded[0] == healed[0] == repaired[0] == 0, "nothing travels by the log"
+    assert loaded[1] > 0
+    assert healed[2] > 0
+    assert repaired[2] > repaired[1] == 0
     repair = out.partition("6. Repair")[2]
     (key_count,) = re.findall(r" 10 of its ([\d,]+) keys differ", repair)
     assert f"Read {key_count} keys from each" in repair
     assert re.search(r"node +entries +Merkle root", repair), "the column includes tombstones"
-    assert re.search(r"replication log 0, rumors 0, anti-entropy [1-9]", repair), repair
     total_kb, values_kb = (int(size.replace(",", "")) for size in re.findall(r"([\d,]+) kB", repair))
     assert total_kb > values_kb > 0
     assert 0 < float(re.search(r"([\d.]+)% of all data", repair)[1]) < 50

@@ -54,11 +54,6 @@ class DemoClient(SingleNodeClient):
     async def delete(self, key: str) -> HttpResponse:
         return await self.send(calls.delete(key).request, 204)
 
-    def restart_node(self) -> None:
-        """Crash the node with SIGKILL, and start it again. It is not ready yet."""
-        self._node.kill()
-        self._node.start()
-
     async def count_repair_bytes(self) -> int:
         """Return what the node has sent and received for anti-entropy, including chunks of large values."""
         status = await self.json("GET", "/v1/status")
@@ -77,7 +72,6 @@ class DemoClient(SingleNodeClient):
             name=self.name,
             entries=status["entries"],
             root=status["root"],
-            log_queue=status["log_queue"],
             hot_rumors=status["hot_rumors"],
             exchange_bytes=status["counters"]["exchange_bytes_sent"],
         )

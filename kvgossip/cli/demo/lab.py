@@ -1,7 +1,8 @@
 """``kvgossip demo --lab``: run twelve local nodes and open the interactive lab page.
 
-The gossip fanout is reduced to 1, including for a node's own writes. With the default settings, an update
-would reach every node too quickly to watch it spread.
+The nodes gossip with a fan-out of 1, including for their own writes. A rumor then goes to one random peer at
+a time and sometimes misses a node, so the page has residue and repairs by anti-entropy to show. With a
+fan-out of 2, rumors also follow a ring and miss no node.
 """
 
 import os
@@ -16,7 +17,7 @@ from kvgossip.cli.local_cluster import START_ATTEMPTS, ClusterError, LocalCluste
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 NODE_COUNT = 12
-TUNING = {"own_fanout": 1, "fanout": 1}
+TUNING = {"mechanism": "rumors", "fanout": 1, "own_fanout": 1}
 
 
 def run_lab() -> ExitCode:

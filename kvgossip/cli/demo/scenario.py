@@ -18,6 +18,9 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.runtime.event_loop import run
 
 NODE_COUNT = 5
+FANOUT = 2
+TUNING = {"mechanism": "rumors", "fanout": FANOUT, "own_fanout": FANOUT}
+"""Gossip, as with ``serve --fanout``. The default, the replication log, would deliver nearly every entry."""
 POLL_INTERVAL_S = 0.1
 WAIT_TIMEOUT_S = 120.0
 """The longest wait for the nodes to start, discover each other or converge."""
@@ -41,7 +44,7 @@ async def _run_demo(*, must_keep: bool) -> None:
     assert task is not None
     for signum in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         asyncio.get_running_loop().add_signal_handler(signum, task.cancel)
-    cluster = LocalCluster(NODE_COUNT, flags=("--allow-faults",))
+    cluster = LocalCluster(NODE_COUNT, flags=("--allow-faults",), tuning=TUNING)
     is_kept = False
     try:
         view = open_view()
@@ -100,6 +103,7 @@ class _Scenario:
         await _wait_until("all nodes are ready", all_ready)
         await _wait_until("every node has discovered all its peers", all_discovered)
         self._view.log(f"All {len(self._clients)} nodes are up and have discovered each other.")
+        self._view.log(f"They spread writes by gossip (rumors), with a fan-out of {FANOUT}.")
         self._view.log("The table counts entries: keys, plus the tombstones of deleted keys.")
         await self._refresh_table()
 
@@ -159,6 +163,8 @@ class _Scenario:
             raise DemoError("no message was dropped, so the partition failed")
         self._view.show(self._rows)
         self._view.log(f"The two sides have diverged. Messages dropped so far: {dropped:,}.")
+        await self._refresh_until("the rumors have ended", lambda: _have_rumors_ended(self._rows))
+        self._view.log("The rumors have ended, so anti-entropy has to find what differs.")
 
     async def _heal(self) -> None:
         self._view.begin("4. Heal the partition")
@@ -214,7 +220,7 @@ class _Scenario:
         self._view.log(f'One write replaced both with "{resolved.decode()}" on every node.')
 
     async def _miss_writes(self) -> int:
-        """Leave the last node without some writes that no log or rumor holds. Return the values' size."""
+        """Leave the last node without some writes whose rumors have ended. Return the values' size."""
         self._view.begin("6. Repair missed writes with the Merkle tree")
         *connected, isolated = self._clients
         writer, edits = connected[0], plan_edits(self._expected_state, connected[0])
@@ -227,14 +233,10 @@ class _Scenario:
             return all(row.root is not None and row.root == self._rows[0].root for row in self._rows[:-1])
 
         await self._refresh_until("the connected nodes have the edits", have_edits)
-        writer.restart_node()
-        self._view.log(f"{writer.name} is killed and restarted, which erases its replication log.")
-        await _wait_until(f"{writer.name} is ready", writer.is_ready)
         await self._refresh_until(
-            "the rumors have ended",
-            lambda: have_edits() and not any(row.hot_rumors for row in self._rows[:-1]),
+            "the rumors have ended", lambda: have_edits() and _have_rumors_ended(self._rows[:-1])
         )
-        self._view.log("The rumors have ended too, so only anti-entropy can deliver the edits.")
+        self._view.log("The rumors have ended, so only anti-entropy can deliver the edits.")
         return sum(len(edit.body or b"") for edit in edits)
 
     async def _repair(self, edited_bytes: int) -> None:
@@ -336,6 +338,10 @@ class _Scenario:
             faults = await client.json("GET", "/v1/faults")
             total += faults["frames_dropped_to"] + faults["frames_dropped_from"]
         return total
+
+
+def _have_rumors_ended(rows: Sequence[StatusRow]) -> bool:
+    return all(row.root is not None and not row.hot_rumors for row in rows)
 
 
 async def _wait_until(description: str, condition: Callable[[], Awaitable[bool]]) -> None:

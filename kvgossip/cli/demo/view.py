@@ -12,7 +12,7 @@ from rich.table import Table
 from rich.text import Text
 
 ROOT_CHARS_SHOWN = 12
-HEADER = ("node", "entries", "Merkle root", "log queue", "rumors", "anti-entropy bytes")
+HEADER = ("node", "entries", "Merkle root", "rumors", "anti-entropy bytes")
 
 CAPTION = "Nodes with the same Merkle root hold the same data."
 
@@ -24,18 +24,16 @@ class StatusRow:
     name: str
     entries: int = 0
     root: str | None = None
-    log_queue: int = 0
     hot_rumors: int = 0
     exchange_bytes: int = 0
 
     def cells(self) -> tuple[str, ...]:
         if self.root is None:
-            return (self.name, "-", "no response", "-", "-", "-")
+            return (self.name, "-", "no response", "-", "-")
         return (
             self.name,
             f"{self.entries:,}",
             self.root[:ROOT_CHARS_SHOWN],
-            f"{self.log_queue:,}",
             f"{self.hot_rumors:,}",
             f"{self.exchange_bytes:,}",
         )
@@ -64,8 +62,8 @@ class DemoView:
             return
         self._printed_rows, self._printed_at_s = list(rows), now_s
         lines = [HEADER, *(row.cells() for row in rows)]
-        for name, entries, root, queued, hot, exchanged in lines:
-            traffic = f"{queued:>9}  {hot:>6}  {exchanged:>18}"
+        for name, entries, root, hot, exchanged in lines:
+            traffic = f"{hot:>6}  {exchanged:>18}"
             print(f"{'':9}{name:<5}{entries:>7}  {root:<{ROOT_CHARS_SHOWN}}  {traffic}")
         sys.stdout.flush()
 
