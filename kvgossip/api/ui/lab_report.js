@@ -108,7 +108,8 @@ function drawLastWrite() {
   $("last-write").hidden = !hasHops;
   if (!hasHops) return;
   setText($("last-key"), `${trace.key}, written on ${escapeInvisible(trace.writer.name)}`);
-  $("default-tuning").hidden = !(trace.writer.ownFanout > 1);
+  // The hint suggests a fan-out of 2, so it is of no use to a cluster that already has one.
+  $("default-tuning").hidden = !(trace.writer.ownFanout > 2 && trace.writer.ownFanout >= memberCount() - 1);
   drawTimeline(trace.hops);
   drawMeasures(trace);
 }

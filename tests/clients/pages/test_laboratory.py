@@ -1,14 +1,14 @@
 """The lab in a browser: the tour, the graph and its replay, and the times that it reports."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 from urllib.request import Request, urlopen
 
 import pytest
 
-from kvgossip.cli.demo.lab import TUNING
+from kvgossip.cli.demo import lab, scenario
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from tests.clients.lab import TOUR, press
 from tests.clients.tab import Tab, open_tab
@@ -35,8 +35,10 @@ def tab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tab]:
 
 
 @contextmanager
-def open_lab(tab: Tab, count: int, *, width: int = 1280) -> Iterator[list[NodeProcess]]:
-    with LocalCluster(count, flags=("--allow-faults",), tuning=TUNING) as cluster:
+def open_lab(
+    tab: Tab, count: int, *, width: int = 1280, tuning: Mapping[str, object] = lab.TUNING
+) -> Iterator[list[NodeProcess]]:
+    with LocalCluster(count, flags=("--allow-faults",), tuning=tuning) as cluster:
         cluster.nodes = [ForkedNode.like(node) for node in cluster.nodes]
         cluster.start()
         cluster.wait_ready(DEADLINE_S)
@@ -95,6 +97,19 @@ def test_the_tour_ends_in_one_cluster_with_the_time_since_the_heal(tab: Tab) -> 
             "document.querySelector('.versions [aria-current]').innerText.includes('lost to a concurrent')"
         )
         assert tab.errors == []
+
+
+@pytest.mark.parametrize(
+    ("tuning", "is_direct"), [({}, True), (scenario.TUNING, False)], ids=["log", "gossip"]
+)
+def test_only_a_writer_that_sends_to_every_peer_gets_the_hint_about_the_fanout(
+    tab: Tab, tuning: Mapping[str, object], is_direct: bool
+) -> None:
+    with open_lab(tab, 4, tuning=tuning):
+        press(tab, "Write a key")
+        tab.until(f"{ARROWS} === 3")
+        assert ("sends each update to every peer itself" in tab.text()) == is_direct
+        assert tab.run("$('default-tuning').hidden") != is_direct
 
 
 def test_the_lab_works_where_history_cannot_be_switched_on(tab: Tab) -> None:
