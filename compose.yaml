@@ -1,10 +1,11 @@
 # A five-node cluster for trying kvgossip, on ports 7711 to 7715 of 127.0.0.1. Requires Compose 2.20 or later.
 #
 #   docker compose up --wait
-#   docker/up.sh 9             # any other number of nodes
+#   docker/up.sh 9                                    # any other number of nodes
+#   KVGOSSIP_MECHANISM=log docker compose up --wait   # the replication log instead of gossip
 #
-# It allows fault injection, and has no cluster secret, TLS or accounts. docker/compose.yaml on its own is the secure
-# cluster (docs/operations/containers.md).
+# It gossips with a fan-out of 2, allows fault injection, and has no cluster secret, TLS or accounts. docker/compose.yaml on
+# its own is the secure cluster, which uses the log (docs/operations/containers.md).
 
 name: kvgossip
 include:

@@ -36,7 +36,6 @@ class TrialCluster(Cluster):
             "BASE": base_image(),
             "PEER_SUBNET": f"10.{133 + pid // 250 % 40}.{pid % 250}.0/24",
             "ALLOW_FAULTS": "",
-            "KVGOSSIP_TUNING_FANOUT": "3",
         }
 
     def paste(self, commands: str) -> str:
@@ -46,6 +45,15 @@ class TrialCluster(Cluster):
         commands = re.sub(r"kvgossip(?=_clients|:latest)", self.project, commands)
         script = f'cd "$0"\ncurl() {{ command curl --fail "$@"; }}\n{commands}'
         return run("bash", "-ec", script, self._checkout, env=self.environment, timeout_s=BUILD_TIMEOUT_S)
+
+    def replication(self) -> set[tuple[object, ...]]:
+        """Return the mechanism, ``fanout`` and ``own_fanout`` of the nodes."""
+        tunings = [api.status()["tuning"] for api in self.apis().values()]
+        return {(each["mechanism"], each["fanout"], each["own_fanout"]) for each in tunings}
+
+    def delivered(self, mechanism: str) -> int:
+        """Return how many new entries a mechanism has delivered to the nodes since they started."""
+        return sum(api.status()["received"][mechanism]["entries"] for api in self.apis().values())
 
     def follow(self, commands: str, shown: str) -> None:
         """Paste a step of the README once, and require the response that it shows."""
@@ -79,6 +87,16 @@ def test_the_story_gives_the_responses_shown_from_top_to_bottom(trial: TrialClus
     trial.wait_converged()
     for api in trial.apis().values():
         assert api.get("cart", kind="mv").body == b"milk, eggs"
+
+
+def test_the_trial_cluster_gossips(trial: TrialCluster) -> None:
+    assert trial.replication() == {("rumors", 2, 2)}
+    before = trial.delivered("rumors")
+    trial.api("n1").put("rumor", "heard")
+    for api in trial.apis().values():
+        wait_value(api, "rumor", "heard")
+    assert trial.delivered("rumors") > before
+    assert trial.delivered("log") == 0
 
 
 def test_the_tour_finds_the_write_that_lost(trial: TrialCluster) -> None:
@@ -133,12 +151,6 @@ def test_the_lab_reaches_every_node_but_a_foreign_page_cannot_inject_faults(tria
         assert api.request("GET", "/v1/faults").json()["drop_to"] == []
 
 
-def test_tuning_variables_reach_the_nodes(trial: TrialCluster) -> None:
-    for api in trial.apis().values():
-        state = api.request("GET", "/v1/faults?after=0").json()
-        assert (state["fanout"], state["own_fanout"]) == (3, Tuning().own_fanout)
-
-
 @pytest.mark.parametrize(
     ("variables", "expected"),
     [
@@ -155,6 +167,15 @@ def test_faults_are_on_by_default_only_in_the_trial_cluster_on_loopback(
     config = json.loads(trial.paste(f"{variables} docker compose config --format json"))
     for name in (*NODES, "node"):
         assert config["services"][name]["environment"]["KVGOSSIP_ALLOW_FAULTS"] == expected
+
+
+def test_one_variable_switches_to_the_log_and_tuning_variables_reach_the_nodes(trial: TrialCluster) -> None:
+    """The next test's ``docker/up.sh`` switches back to gossip."""
+    (switch,) = scripts(section(PAGE, "Gossip or the replication log"))
+    trial.api("n1").put("kept", "yes")
+    trial.paste(f"export KVGOSSIP_TUNING_FANOUT=3\n{switch.replace('up --wait', 'up --wait --no-build')}")
+    assert trial.replication() == {("default", 3, Tuning().own_fanout)}
+    assert trial.api("n5").value("kept") == "yes"
 
 
 def test_one_command_resizes_the_cluster(trial: TrialCluster) -> None:
