@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.cli.bench.reporting.findings import findings_of
-from kvgossip.cli.bench.reporting.report import sweep_lines
+from kvgossip.cli.bench.reporting.findings import findings_of, gossip_advice
+from kvgossip.cli.bench.reporting.report import report_lines, sweep_lines
 from kvgossip.cli.bench.reporting.result import BenchmarkResult
 from tests.cli.bench.results import sweep
 
@@ -85,3 +85,36 @@ def test_disjoint_ranges_that_prove_nothing_ask_for_more_runs() -> None:
         "Too few runs to tell whether --nodes has an effect: converging took 2.95 times"
     )
     assert sentence.endswith("Use more --runs.")
+
+
+def healed(**entries: int) -> BenchmarkResult:
+    """A single point, in which each named mechanism delivered this many entries."""
+    (result,) = sweep({})
+    counts = {f"{name}_entries": entries.get(name, 0) for name in ("log", "rumors", "anti_entropy")}
+    outcomes = [replace(each, missing=[(0, 1), (0.6, 0)]) for each in result.outcomes]
+    return replace(result, outcomes=outcomes, runs=[run | counts for run in result.runs])
+
+
+@pytest.mark.parametrize(
+    ("target", "remedy"),
+    [
+        ({}, "run this again with --mechanism rumors."),
+        ({"is_simulated": True}, "run this again with --mechanism rumors."),
+        ({"is_local": False}, "the nodes with `serve --mechanism rumors` or KVGOSSIP_MECHANISM=rumors."),
+    ],
+)
+def test_a_heal_by_the_log_ends_with_how_to_measure_gossip(target, remedy):
+    text = " ".join(report_lines(replace(healed(log=300), **target), None, is_ascii=True))
+    assert "The replication log delivered all of the missing entries." in text
+    assert text.endswith(remedy)
+
+
+def test_a_stray_rumor_does_not_count_as_gossip() -> None:
+    assert "delivered nearly all" in gossip_advice([healed(log=300, rumors=1)])
+
+
+@pytest.mark.parametrize(
+    "points", [[{}], [{"log": 300, "anti_entropy": 100}], [{"rumors": 300}], [{"log": 300}, {"rumors": 300}]]
+)
+def test_there_is_no_advice_unless_the_log_did_the_work_at_every_point(points):
+    assert not gossip_advice([healed(**entries) for entries in points])

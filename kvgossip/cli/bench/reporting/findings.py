@@ -3,6 +3,8 @@
 Each varied parameter gets one of three verdicts: its largest effect, a bound on an effect that was not found,
 or that there were too few runs to tell. With two parameters, each is judged among the points that share a
 value of the other. ``effects`` has the statistics.
+
+A report in which gossip played no part also says how to measure it.
 """
 
 from collections.abc import Iterator, Sequence
@@ -14,6 +16,8 @@ from kvgossip.cli.bench.reporting.effects import CONFIDENCE, RUNS_MIN, Compariso
 from kvgossip.cli.bench.reporting.result import BenchmarkResult
 
 _TUNED_MECHANISMS = {"anti-entropy-interval": "anti-entropy", "fanout": "rumors"}
+_LOG_SHARE_MIN = 0.99
+"""From this share of the entries, the log has done the work. A stray rumor does not make a run gossip."""
 
 
 def findings_of(results: Sequence[BenchmarkResult]) -> list[str]:
@@ -21,6 +25,29 @@ def findings_of(results: Sequence[BenchmarkResult]) -> list[str]:
     if len(results) < 2 or not all(result.is_correct for result in results):
         return []
     return [sentence for sentence in (*_verdicts(results), _idle_sentence(results)) if sentence]
+
+
+def gossip_advice(results: Sequence[BenchmarkResult]) -> str:
+    """Say how to measure gossip if the log did the work at every point. Otherwise, return an empty string."""
+    share = min(map(_log_share, results))
+    if share < _LOG_SHARE_MIN or not all(result.is_correct for result in results):
+        return ""
+    if _idle_sentence(results):  # it has advice that fits the sweep
+        return ""
+    remedy = (
+        "run this again with --mechanism rumors"
+        if results[0].is_local
+        else "restart the nodes with `serve --mechanism rumors` or KVGOSSIP_MECHANISM=rumors"
+    )
+    return (
+        f"The replication log delivered {'all' if share == 1 else 'nearly all'} of the missing entries. To"
+        f" measure gossip and anti-entropy instead, {remedy}."
+    )
+
+
+def _log_share(result: BenchmarkResult) -> float:
+    entries = {name: sum(result.values(figure_name(name, "entries"))) for name in result.mechanisms}
+    return entries.get("log", 0) / (sum(entries.values()) or 1)
 
 
 def _verdicts(results: Sequence[BenchmarkResult]) -> Iterator[str]:

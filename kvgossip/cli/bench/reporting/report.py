@@ -19,7 +19,7 @@ from kvgossip.cli.bench.metrics import (
     phases_of,
     reliable_figures,
 )
-from kvgossip.cli.bench.reporting.findings import findings_of
+from kvgossip.cli.bench.reporting.findings import findings_of, gossip_advice
 from kvgossip.cli.bench.reporting.result import (
     SIMULATION_NOTE,
     BenchmarkResult,
@@ -177,7 +177,8 @@ def _sweep_table(
 
 
 def _closing_lines(results: Sequence[BenchmarkResult], width: int) -> Iterator[str]:
-    for paragraph in (*_notes(results), _verdict(results), *findings_of(results)):
+    paragraphs = (*_notes(results), _verdict(results), *findings_of(results), gossip_advice(results))
+    for paragraph in filter(None, paragraphs):
         yield ""
         yield from wrap(escape(paragraph), width, break_long_words=False, break_on_hyphens=False)
 
