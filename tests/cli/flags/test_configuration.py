@@ -208,7 +208,7 @@ def test_unknown_variable_is_rejected_with_a_suggestion(
     [
         ("lisen = 'x'", "lisen is not a setting: did you mean listen?"),
         ("peer-listen = 'x'", "peer-listen is not a setting: did you mean peer_listen?"),
-        ("fanout = 3", "fanout is not a setting: did you mean tuning.fanout?"),
+        ("rumor_k = 3", "rumor_k is not a setting: did you mean tuning.rumor_k?"),
         ("[tuning]\nfanuot = 3", "tuning.fanuot is not a setting: did you mean tuning.fanout?"),
         ("zzz = 3", "zzz is not a setting: see docs/reference/settings.md"),
         ("tuning = 3", "tuning is not a setting"),
