@@ -59,6 +59,13 @@ class VersionLineage(NamedTuple):
         oldest_first = (*earlier.superseded, *earlier.own_dots, *superseded)
         return VersionLineage(dots, stamp, version_vector, oldest_first[-SUPERSEDED_DOTS_MAX:])
 
+    def absorbing(self, other: "VersionLineage") -> "VersionLineage":
+        """Like ``replacing``, but ``other`` may also be this same version, with other superseded dots."""
+        if self[:3] != other[:3]:
+            return self.replacing(other)
+        oldest_first = tuple(dict.fromkeys((*other.superseded, *self.superseded)))
+        return self._replace(superseded=oldest_first[-SUPERSEDED_DOTS_MAX:])
+
 
 NO_LINEAGE = VersionLineage((), STAMP_ZERO, None, ())
 """Stands for a removed row, or a version about which nothing is known."""

@@ -14,9 +14,11 @@ from functools import partial
 from random import Random
 
 from kvgossip.config import SNAPSHOT_CANCEL_SINCE
-from kvgossip.errors import CorruptRowError
+from kvgossip.errors import CorruptRowError, EncodingError
+from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.member import AccountMode
+from kvgossip.model.version_lineage import VersionLineage, lineage_of
 from kvgossip.node.clocks.cluster_time import ClusterTime
 from kvgossip.node.clocks.wall_clock import WallClock
 from kvgossip.node.component_registry import ComponentRegistry
@@ -45,6 +47,7 @@ from kvgossip.node.replication.anti_entropy import ExchangeManager
 from kvgossip.node.replication.clock_polls import ClockPolls
 from kvgossip.node.replication.convergence_check import ConvergenceChecks
 from kvgossip.node.replication.disseminator import Disseminator
+from kvgossip.node.replication.forwarder import CommittedState
 from kvgossip.node.replication.freshness import Freshness
 from kvgossip.node.replication.merger import Merger
 from kvgossip.node.replication.read_quorum import ReadQuorum
@@ -195,6 +198,7 @@ class Components:
             self._tuning,
             self._identity.start_number,
             self.repair_limits.is_limited,
+            CommittedState(lambda: self.group_commit.committed_clock, self._read_version),
         )
         self.chunk_server = ChunkServer(
             self.store, self.group_commit.digest_of, self._tuning, self.outbox, now.monotonic_ms
@@ -531,5 +535,14 @@ class Components:
         try:
             return self.chunk_server.load(key, inline_bytes_max)
         except CorruptRowError as error:
+            self.effects.log_corrupt_row(error)
+            return None
+
+    def _read_version(self, key: Key) -> tuple[int, VersionLineage] | None:
+        try:
+            if (data := self.store.get(key)) is None:
+                return None
+            return self.group_commit.digest_of(key, data), lineage_of(decode_entry(key, data))
+        except (CorruptRowError, EncodingError) as error:
             self.effects.log_corrupt_row(error)
             return None

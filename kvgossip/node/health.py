@@ -17,7 +17,7 @@ from kvgossip.model.member import METRIC_VALUE_MAX, Load
 from kvgossip.node.interface.effects import EffectQueue, Now
 from kvgossip.node.interface.status import Stall
 from kvgossip.node.lifecycle.bootstrap import Bootstrap
-from kvgossip.node.replication.merger import LOGGED_KEY_BYTES_MAX
+from kvgossip.node.replication.entry_stager import LOGGED_KEY_BYTES_MAX
 from kvgossip.node.scrubber import Scrubber
 from kvgossip.node.write_path.admission import Admission
 from kvgossip.node.write_path.group_commit import GroupCommit

@@ -28,7 +28,7 @@ from kvgossip.sim.datatypes import (
     stale_rejoin,
 )
 from kvgossip.sim.expiry import partitions
-from kvgossip.sim.spread import single_faults
+from kvgossip.sim.spread import ring_faults, single_faults
 from kvgossip.sim.swim import bounds, experiments
 from kvgossip.sim.swim.experiments import Metrics
 from kvgossip.sim.world.checker import Violation
@@ -124,6 +124,8 @@ BOOTSTRAP_EXPERIMENTS: dict[str, Experiment] = {
 PROGRESS_EXPERIMENTS: dict[str, Experiment] = {
     **{name: partial(progress.run, name) for name in progress.ROUTES},
     **{fault.__name__: partial(single_faults.run, fault) for fault in single_faults.FAULTS},
+    **{fault.__name__: partial(single_faults.run, fault, uses_ring=True) for fault in ring_faults.FAULTS},
+    "contended_key": ring_faults.contended_key,
 }
 _ALL_EXPERIMENTS = MEMBER_EXPERIMENTS | DATATYPE_EXPERIMENTS | BOOTSTRAP_EXPERIMENTS | PROGRESS_EXPERIMENTS
 

@@ -149,7 +149,7 @@ MUTANTS: tuple[Mutant, ...] = (
     # An incoming LWW write replaces the local one if it is older, instead of newer.
     Mutant(
         "merge-keeps-the-older",
-        "node/replication/merger.py",
+        "node/replication/entry_stager.py",
         "if summary is None or remote.stamp > summary.stamp:\n",
         "if summary is None or remote.stamp < summary.stamp:\n",
         "NoUnseenLoss",

@@ -8,7 +8,7 @@ from kvgossip.model.ids import Address, Kind, make_key
 from kvgossip.sim.experiment_runner import run_experiment
 from kvgossip.sim.experiments.harness import Harness
 from kvgossip.sim.mutants import MUTANTS
-from kvgossip.sim.spread.single_faults import FAULTS
+from kvgossip.sim.spread import ring_faults, single_faults
 from kvgossip.sim.world.network import WanLink
 from kvgossip.sim.world.scheduler import MS
 from kvgossip.wire.codec import decode
@@ -27,7 +27,10 @@ def test_keys_advance_over_every_route(route: str, seed: int) -> None:
     assert outcome.metrics["versions"] >= 20
 
 
-@pytest.mark.parametrize("fault", [fault.__name__ for fault in FAULTS])
+@pytest.mark.parametrize(
+    "fault",
+    [fault.__name__ for fault in (*single_faults.FAULTS, *ring_faults.FAULTS, ring_faults.contended_key)],
+)
 def test_rumors_repair_a_single_fault(fault: str) -> None:
     for seed in sorted({0, 1, *(mutant.first_seed for mutant in MUTANTS if mutant.experiment == fault)}):
         assert run_experiment(fault, seed).violation is None, seed

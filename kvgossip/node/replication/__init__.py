@@ -14,11 +14,11 @@ A *write acknowledgment* is a member's confirmation that it has a given write on
 write, which travels by ordinary replication.
 
 In reading order: ``disseminator`` sends committed updates, normally through a ``log_queue`` into one of the
-``zone_logs``, whose peers ``zone_plan`` determines. ``merger`` receives updates, ``forwarder`` passes them
-on, and ``stale_filter`` removes stale data from them. ``anti_entropy`` runs both sides of an exchange, which
-``repair_limits`` paces, and ``exchange_merges`` stores what it delivers. ``clock_polls`` asks peers which
-writes they have. ``freshness`` uses it to track how stale the node's data may be, and ``read_quorum`` to let
-a read wait for other nodes' writes, or for the few rows that ``row_polls`` fetches. ``write_acks`` lets a
-client wait until enough replicas have its write, and ``convergence_check`` compares the Merkle roots of all
-members for an operator.
+``zone_logs``, whose peers ``zone_plan`` determines. ``merger`` receives updates, ``entry_stager`` merges
+them, ``forwarder`` passes them on, and ``stale_filter`` removes stale data from them. ``anti_entropy`` runs
+both sides of an exchange, which ``repair_limits`` paces, and ``exchange_merges`` stores what it delivers.
+``clock_polls`` asks peers which writes they have. ``freshness`` uses it to track how stale the node's data
+may be, and ``read_quorum`` to let a read wait for other nodes' writes, or for the few rows that ``row_polls``
+fetches. ``write_acks`` lets a client wait until enough replicas have its write, and ``convergence_check``
+compares the Merkle roots of all members for an operator.
 """

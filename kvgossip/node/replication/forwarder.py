@@ -7,12 +7,18 @@
 | in a replay, which only this node had missed | not passed on |
 | in a push from another zone | spread like local writes, and forwarded to the zones that the push names |
 | as rumors, or by anti-entropy | gossiped |
+
+A log takes every write to every peer, even one that has lost to a concurrent write. A rumor would end at the
+first node where it loses, and sessions and ``copies`` would wait for anti-entropy to spread its dot. In a
+ring, that node therefore gossips the winning version again, with the loser's dot as superseded.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from kvgossip.config import Tuning
+from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.version_lineage import NO_LINEAGE, SUPERSEDED_DOTS_MAX, VersionLineage
 from kvgossip.node.replication.log_queue import UnstoredEntry
@@ -27,6 +33,12 @@ from kvgossip.wire.messages import DeliveryConfirmation, RelayReport
 
 _Update = tuple[Key, int, StagedRow | None]
 """A key, the digest of its version, and the row that was committed for the key."""
+
+
+class CommittedState(NamedTuple):
+    read_clock: Callable[[], NodeClock]
+    read_version: Callable[[Key], tuple[int, VersionLineage] | None]
+    """Returns the digest and the lineage of a key's entry, or None if it is missing or unreadable."""
 
 
 @dataclass(slots=True)
@@ -46,7 +58,9 @@ class Forwarder:
         rumors: RumorMonger,
         cross_zone: ZoneSender,
         incoming_replays: IncomingReplays,
+        committed: CommittedState,
     ) -> None:
+        self._committed = committed
         self._logs = logs
         self._rumors = rumors
         self._cross_zone = cross_zone
@@ -66,6 +80,8 @@ class Forwarder:
         """Pass on the updates of ``jobs``. ``rows`` is the whole batch in which they were committed."""
         for job in jobs:
             self._handle_job(job, rows, now_ms)
+            if job.absorbed:
+                self._gossip_absorbed(job, now_ms)
         if (added := self._from_other_zones).rows or added.unstored:
             self._from_other_zones = _LogInput()
             self._logs.add(list(added.rows.values()), added.unstored, now_ms)
@@ -171,7 +187,23 @@ class Forwarder:
     def _gossip(self, source: Address | None, updates: Sequence[_Update], now_ms: int) -> None:
         """Start rumors. ``source`` is None for updates from another zone, which spread like local writes."""
         for key, digest, row in updates:
-            self._rumors.make_hot(key, digest, source, now_ms, _lineage_of(row, digest))
+            if self._rumors.uses_ring and row is not None and row.digest is not None:
+                # If the batch has changed the key again, only its last version has the whole lineage.
+                self._rumors.make_hot(key, row.digest, source, now_ms, row.lineage)
+            else:
+                self._rumors.make_hot(key, digest, source, now_ms, _lineage_of(row, digest))
+
+    def _gossip_absorbed(self, job: MergeJob, now_ms: int) -> None:
+        """Spread the new dots of the versions that changed no row, with the versions that are stored."""
+        peer = self._zones.find(job.sender)
+        source = job.sender if peer is None or peer.zone == self._zones.zone else None
+        for key, absorbed in job.absorbed:
+            if not self._committed.read_clock().covers_all((*absorbed.own_dots, *absorbed.superseded)):
+                continue  # a dot that a full clock has dropped is news each time, and would circulate
+            if (stored := self._committed.read_version(key)) is not None:
+                digest, lineage = stored[0], stored[1].absorbing(absorbed)
+                if lineage.superseded:
+                    self._rumors.make_hot(key, digest, source, now_ms, lineage)
 
     def _gossip_deferred(self, sender: Address, updates: Sequence[_Update], now_ms: int) -> None:
         """Start rumors for deferred updates whose delivery ``sender`` has not confirmed."""

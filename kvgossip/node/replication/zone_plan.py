@@ -4,7 +4,9 @@
 |---|---|
 | at most ``own_fanout`` other members | the writer's log, in one hop |
 | more, but groups keep every node within that limit | the writer's log and the relay logs, in two hops |
-| more still | rumors |
+| more still | rumors, with all live members in one ring |
+
+A node whose mechanism is ``rumors`` uses that ring in a zone of any size (``uses_ring``).
 
 Members that are down keep their place in the groups, so that neither a crash nor a partition changes them.
 They are left out only if the zone would otherwise be too large for groups.
@@ -30,6 +32,7 @@ from kvgossip.protocol.gossip.groups import (
     split_into_groups,
     successors_of,
 )
+from kvgossip.protocol.gossip.hot_rumors import uses_ring
 from kvgossip.protocol.gossip.log_sender import LogPeer
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.wire.messages import NOT_ALL_REACHABLE
@@ -60,7 +63,7 @@ class ZonePlan(NamedTuple):
 
 
 def read_zone_plan(table: MemberTable, tuning: Tuning) -> ZonePlan:
-    if not tuning.may_use_log:
+    if not tuning.may_use_log and not uses_ring(tuning):
         return ZonePlan()
     local = table.local_member
     all_live = [peer.member for peer in table.live()]
@@ -72,7 +75,9 @@ def read_zone_plan(table: MemberTable, tuning: Tuning) -> ZonePlan:
     has_groups = tuning.uses_groups and all(member.features >= GROUPS_SINCE for member in live)
 
     groups: Groups | None
-    if has_groups:
+    if uses_ring(tuning):
+        groups = None
+    elif has_groups:
         groups = split_into_groups(present.union(member.peer for member in expected), tuning.own_fanout)
         groups = groups or split_into_groups(present, tuning.own_fanout)
     elif len(all_live) == len(live) and len(by_address) <= tuning.own_fanout:
@@ -84,7 +89,7 @@ def read_zone_plan(table: MemberTable, tuning: Tuning) -> ZonePlan:
         member.peer for member in live if member.troubles and causes(member.troubles, Reaction.CANNOT_STORE)
     )
     order = successors_of(local.peer, groups or [in_ring_order(present)])
-    successors = order.among(by_address.keys() - unable_to_store) if has_groups else NO_SUCCESSORS
+    successors = order.among(by_address.keys() - unable_to_store)
     if groups is None:
         return ZonePlan(successors=successors)
 
@@ -103,7 +108,7 @@ def read_zone_plan(table: MemberTable, tuning: Tuning) -> ZonePlan:
         ],
         peer_count=len(by_address),
         unable_to_store=unable_to_store,
-        successors=successors,
+        successors=successors if has_groups else NO_SUCCESSORS,
     )
 
 

@@ -165,6 +165,8 @@ class MergeJob:
     """Keys whose merged entry differs from the sender's. After a fetch, this node pushes them back."""
     updates: list[tuple[Key, int]] = field(default_factory=list)
     """The key and digest of each entry that the merge changed."""
+    absorbed: list[tuple[Key, VersionLineage]] = field(default_factory=list)
+    """In a ring, the pushed versions that changed no row, but added dots to the node clock."""
 
     # What the merge needs while it is in progress.
     superseded: dict[int, NodeClock] = field(default_factory=dict)

@@ -25,7 +25,7 @@ have the rumor, when a newer version replaces it, or when it is the oldest of to
 
 Random contacts can miss a node, so each node also makes sure that its *successors*, the next members in a
 fixed order, have the rumor. Rumors carry unconfirmed writes, large entries, and all writes of a zone that is
-too large for two hops.
+too large for two hops. With the mechanism ``rumors``, there is no log, and the successors form one *ring*.
 
 Both send *pushes*: batches of inline entries and offers. The acknowledgment of a push has one byte per item
 (``was_new``), which is 1 if the peer lacked it. A *probe* is an empty push that tells a loss from a slow

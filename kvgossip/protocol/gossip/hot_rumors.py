@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from random import Random
 
-from kvgossip.config import RumorDirection, RumorTargets, Tuning
+from kvgossip.config import Mechanism, RumorDirection, RumorTargets, Tuning
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.version_lineage import NO_LINEAGE, VersionLineage
 from kvgossip.protocol.gossip.pushes import Coalescer
@@ -32,7 +32,7 @@ class Rumor:
     has_lost_interest: bool = False
     """True if it is sent to no more random peers, and waits only for its successors."""
     successors_until_ms: int | None = None
-    """When it stops waiting for successors that do not acknowledge it. None before its first round."""
+    """When it stops waiting for successors that do not acknowledge it. None until its first round ends."""
     pending_peers: set[Address] = field(default_factory=set)
     """The peers for which this rumor is queued or unacknowledged."""
     is_scheduled: bool = False
@@ -51,6 +51,10 @@ class Rumor:
     ``Tuning.own_fanout``.
     """
     lineage: VersionLineage = NO_LINEAGE
+
+    @property
+    def has_had_round(self) -> bool:
+        return self.successors_until_ms is not None
 
 
 class HotRumors:
@@ -122,6 +126,22 @@ class HotRumors:
             spread(rumor, now_ms)
 
 
+def uses_ring(tuning: Tuning) -> bool:
+    """Return True if rumors are the node's only way to push writes, and must therefore miss no node.
+
+    A fan-out of 1 leaves no room for a successor beside a random peer. It stays purely random, like the
+    paper's other variants, so that experiments show their residue.
+    """
+    return (
+        tuning.mechanism is Mechanism.RUMORS
+        and tuning.fanout > 1
+        and tuning.rumor_targets is RumorTargets.INFORMED
+        and tuning.rumor_direction is RumorDirection.PUSH
+        and tuning.rumor_feedback
+        and not tuning.rumor_coin
+    )
+
+
 class RumorPolicy:
     """The variants of Demers et al. 1987, sections 1.2 and 1.4, among which the settings choose.
 
@@ -140,6 +160,7 @@ class RumorPolicy:
         self.uses_direct_mail = tuning.rumor_targets is RumorTargets.MAIL
         self.uses_pull = tuning.rumor_direction is not RumorDirection.PUSH
         self.uses_push = tuning.rumor_direction is not RumorDirection.PULL
+        self.uses_ring = uses_ring(tuning)
 
     def may_send_to(self, rumor: Rumor, address: Address) -> bool:
         """Return True if the rumor may be queued for ``address``. Uniform targeting ignores ``known_by``."""
@@ -159,11 +180,17 @@ class RumorPolicy:
 
         That first round can be wider because no peer has the write yet, so no delivery is wasted. ``taken``
         is the number of successors that the round already has. They leave room for at least one random peer.
+
+        With a ring, the first rounds have normally reached every node. A later round therefore makes only as
+        many contacts as can end the rumor.
         """
         if self.uses_direct_mail:
             return list(filter(is_eligible, peers))
         tuning = self._tuning
-        count = max(tuning.fanout - taken, 1) if taken else tuning.fanout
+        if self.uses_ring and rumor.has_had_round:
+            count = max(min(tuning.fanout, tuning.rumor_k - rumor.useless_count) - taken, 0)
+        else:
+            count = max(tuning.fanout - taken, 1) if taken else tuning.fanout
         chosen = choose_at_random(self._rng, peers, count=count, is_eligible=is_eligible)
         if rumor.is_unsent_local_write and taken + len(chosen) < tuning.own_fanout:
             chosen += choose_at_random(
@@ -178,13 +205,14 @@ class RumorPolicy:
         """Count an acknowledged delivery. Return False if the rumor ends: the node "loses interest".
 
         With *feedback*, a useful delivery resets the count of useless ones. (Without the reset, a rumor would
-        stop sooner. In the paper's model with k = 2, it would miss about 6% of the nodes instead of 4%.)
-        Without feedback (*blind*), every delivery counts as useless. The *coin* variant stops with
-        probability 1/k instead of counting to k. A timeout counts as neither useful nor useless, so that a
-        partition does not end hot rumors.
+        stop sooner. In the paper's model with k = 2, it would miss about 6% of the nodes instead of 4%. A
+        ring misses none, so it does without.) Without feedback (*blind*), every delivery counts as useless.
+        The *coin* variant stops with probability 1/k instead of counting to k. A timeout counts as neither
+        useful nor useless, so that a partition does not end hot rumors.
         """
         if was_new and self._tuning.rumor_feedback:
-            rumor.useless_count = 0
+            if not self.uses_ring:
+                rumor.useless_count = 0
             return True
         if self.uses_direct_mail:
             return True  # direct mail continues until every peer has acknowledged

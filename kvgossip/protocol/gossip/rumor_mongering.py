@@ -14,6 +14,8 @@ We depart from Demers et al. in four ways:
   receivers wait a round before they forward the rumor, as a *backup*.
 * Each round first goes to the node's successors (``groups.py``) that are not known to have the rumor, and
   the rumor lasts until they have. If one does not acknowledge it within a round, the next is tried as well.
+  In a ring, the first round has only one successor, so that the rest of the fan-out is random. The second
+  follows a round later, in case the first has failed before it could pass the rumor on.
 
 Invariant: at most ``rumors_hot_max`` versions are hot. The oldest is dropped first (see ``take_dropped``).
 """
@@ -71,6 +73,10 @@ class RumorMonger:
         return sum(not rumor.known_by for rumor in self._hot.by_key.values())
 
     @property
+    def uses_ring(self) -> bool:
+        return self._policy.uses_ring
+
+    @property
     def hot_keys(self) -> Container[Key]:
         return self._hot.by_key
 
@@ -107,10 +113,12 @@ class RumorMonger:
         ``source`` is the peer that sent it, or None for a client or another zone. ``was_deferred`` means
         that it has already waited in ``deferred_rumors.py``. ``is_from_log`` means that replication logs are
         taking it to most peers.
+
+        In a ring, newly superseded dots are news too, and restart the rumor of a version that is hot.
         """
         old = self._hot.by_key.get(key)
         if old is not None:
-            if old.digest == digest:
+            if old.digest == digest and not self._has_extra_dots(lineage):
                 self._hot.by_key.move_to_end(key)  # it has arrived again, and is now the last to be evicted
                 if source is not None:
                     self.record_known_by(key, digest, source)
@@ -126,8 +134,9 @@ class RumorMonger:
         if source is not None and not self._must_forward(source, replaced=old):
             return
 
-        known_by = set() if source is None else {source}
-        rumor = Rumor(key, digest, known_by, source, is_unsent_local_write=source is None, lineage=lineage)
+        rumor = Rumor(key, digest, set(), is_unsent_local_write=source is None, lineage=lineage)
+        if source is not None and not self._has_extra_dots(lineage):
+            rumor.source, rumor.known_by = source, {source}
         self._hot.by_key[key] = rumor
         self._made_hot_count += 1
 
@@ -158,7 +167,7 @@ class RumorMonger:
     def record_known_by(self, key: Key, digest: int, peer: Address) -> None:
         """Record that ``peer`` has this version, so that it is not sent there."""
         rumor = self._hot.by_key.get(key)
-        if rumor is not None and rumor.digest == digest:
+        if rumor is not None and rumor.digest == digest and not self._has_extra_dots(rumor.lineage):
             rumor.known_by.add(peer)
             if self._policy.uses_direct_mail:
                 self._retire_finished_mail(rumor)
@@ -230,8 +239,12 @@ class RumorMonger:
         """Stop spreading an overwritten version, and return the lineage that its successor must carry."""
         del self._hot.by_key[old.key]
         if any(address not in old.known_by for address in self._targets):
-            return new_lineage.replacing(old.lineage)
+            return (new_lineage.absorbing if self.uses_ring else new_lineage.replacing)(old.lineage)
         return new_lineage
+
+    def _has_extra_dots(self, lineage: VersionLineage) -> bool:
+        """Return True if even a peer that has this version needs its rumor, to learn the superseded dots."""
+        return self._policy.uses_ring and bool(lineage.superseded)
 
     def _must_forward(self, source: Address, *, replaced: Rumor | None) -> bool:
         """Return True if this node has to spread a version that it received from ``source``."""
@@ -254,8 +267,6 @@ class RumorMonger:
         """
         if not self._policy.uses_push:
             return  # the rumor is sent only in response to a pull
-        if rumor.successors_until_ms is None:
-            rumor.successors_until_ms = now_ms + SUCCESSOR_TIMEOUTS * self._tuning.rumor_timeout_ms
         unconfirmed = self._unconfirmed_successors(rumor, now_ms)
         if (not self._targets and not rumor.pending_peers) or (rumor.has_lost_interest and not unconfirmed):
             self._hot.retire(rumor)
@@ -273,6 +284,8 @@ class RumorMonger:
             ):
                 self.delivery.enqueue(rumor, address)
         rumor.is_unsent_local_write, rumor.held_until_ms = False, None
+        if not rumor.has_had_round:
+            rumor.successors_until_ms = now_ms + SUCCESSOR_TIMEOUTS * self._tuning.rumor_timeout_ms
         # In a large cluster, most peers are still eligible, so ``any`` stops early.
         if any(map(is_eligible, self._targets)):
             self._hot.schedule_later_round(rumor, now_ms)
@@ -287,8 +300,9 @@ class RumorMonger:
         if rumor.successors_until_ms is not None and now_ms >= rumor.successors_until_ms:
             return []
         in_group, other_groups = self._successors
+        in_group_count = 1 if self._policy.uses_ring and not rumor.has_had_round else GROUP_SUCCESSORS
         unconfirmed = []
-        for peers, needed_count in ((in_group, GROUP_SUCCESSORS), (chain.from_iterable(other_groups), 1)):
+        for peers, needed_count in ((in_group, in_group_count), (chain.from_iterable(other_groups), 1)):
             for address in peers:
                 if address == rumor.source or self.delivery.is_unresponsive(address):
                     continue

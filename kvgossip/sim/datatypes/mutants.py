@@ -60,7 +60,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # An incoming LWW write replaces a local counter without a merge, and loses concurrent increments.
     Mutant(
         name="the-stamp-decides-over-numbers",
-        path="node/replication/merger.py",
+        path="node/replication/entry_stager.py",
         old="if isinstance(remote, LwwRegister) and (summary is None or summary.stamp):",
         new="if isinstance(remote, LwwRegister):",
         invariant="LateNews",

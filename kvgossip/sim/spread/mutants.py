@@ -79,8 +79,8 @@ SPREAD_MUTANTS = (
     Mutant(
         "rumor-ignores-its-group",
         _RUMORS,
-        "((in_group, GROUP_SUCCESSORS), (chain",
-        "(((), GROUP_SUCCESSORS), (chain",
+        "((in_group, in_group_count), (chain",
+        "(((), in_group_count), (chain",
         "WritesReachZone",
         "dead_writer",
         first_seed=10,
@@ -103,5 +103,42 @@ SPREAD_MUTANTS = (
         "pass",
         "WritesReachZone",
         "dead_writer",
+    ),
+    # -- the mechanism ``rumors``
+    # Rumors have no ring, and go to random peers only.
+    Mutant(
+        "rumors-without-a-ring",
+        "protocol/gossip/hot_rumors.py",
+        "        and tuning.fanout > 1\n",
+        "        and False\n",
+        "WritesReachZone",
+        "healthy_ring",
+    ),
+    # A node relies on its first successor to pass a rumor on.
+    Mutant(
+        "ring-trusts-one-successor",
+        _RUMORS,
+        "1 if self._policy.uses_ring and not rumor.has_had_round else",
+        "1 if self._policy.uses_ring else",
+        "WritesReachZone",
+        "mute_member",
+    ),
+    # The dot of a write that has lost a conflict is not passed on.
+    Mutant(
+        "losing-write-ends-its-rumor",
+        "node/replication/forwarder.py",
+        "            if job.absorbed:\n",
+        "            if False:\n",
+        "DotsReachAll",
+        "contended_key",
+    ),
+    # A peer that has a version is assumed to know every write that the version superseded.
+    Mutant(
+        "same-version-has-same-dots",
+        _RUMORS,
+        "return self._policy.uses_ring and bool(lineage.superseded)",
+        "return False",
+        "DotsReachAll",
+        "contended_key",
     ),
 )

@@ -1,14 +1,14 @@
 """Scenarios in which one fault disturbs the plan by which writes spread, and rumors must repair it.
 
 The seed determines the size of the zone, its groups, whether a second zone exists, and the victim. Apart from
-the two fan-outs, the settings are the defaults. Anti-entropy is blocked, so that it cannot hide a missed
-node.
+the mechanism and the two fan-outs, the settings are the defaults. Anti-entropy is blocked, so that it cannot
+hide a missed node.
 """
 
 from collections.abc import Callable
 from random import Random
 
-from kvgossip.config import Tuning
+from kvgossip.config import Mechanism, Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
 from kvgossip.sim.checkers.dissemination import REPAIR_US_MAX, AllHaveIt, WritesReachZone
@@ -23,6 +23,8 @@ from kvgossip.wire.codec import decode, encode
 
 SHAPES = ((4, 2), (6, 3), (9, 4), (9, 4), (12, 6), (16, 6), (12, 32))
 """The size of the zone, and ``own_fanout``. The last shape has a single group."""
+RING_SHAPES = ((5, 2), (7, 2), (9, 2), (12, 2), (12, 3), (16, 2), (16, 4))
+"""Likewise for the mechanism ``rumors``, where ``fanout`` equals ``own_fanout``."""
 FANOUTS = (Tuning().fanout, 1)
 """With 1, random contacts miss nodes even in a small zone, as the default does in a large one."""
 SECOND_ZONE_SHARE = 0.25
@@ -39,11 +41,14 @@ Filter = Callable[[Address, Address, messages.Message], bool]
 
 
 class Scenario:
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, *, uses_ring: bool = False) -> None:
         self.rng = rng = Random(f"spread {seed}")
-        size, own_fanout = rng.choice(SHAPES)
+        size, own_fanout = rng.choice(RING_SHAPES if uses_ring else SHAPES)
         zones = ["a"] * size + ["b"] * 4 if rng.random() < SECOND_ZONE_SHARE else []
-        tuning = Tuning(own_fanout=own_fanout, fanout=rng.choice(FANOUTS))
+        if uses_ring:
+            tuning = Tuning(mechanism=Mechanism.RUMORS, own_fanout=own_fanout, fanout=own_fanout)
+        else:
+            tuning = Tuning(own_fanout=own_fanout, fanout=rng.choice(FANOUTS))
         self.harness = Harness(len(zones) or size, seed, tuning, zones=zones, checkers=[AllHaveIt])
         self.cluster = self.harness.cluster
         self.checker = WritesReachZone(self.cluster)
@@ -179,8 +184,8 @@ def large_values(scenario: Scenario) -> None:
 FAULTS = (lost_frames, dead_writer, dead_relay, frozen_relay, hung_relay, stale_view, large_values)
 
 
-def run(inject: Callable[[Scenario], None], seed: int) -> Metrics:
+def run(inject: Callable[[Scenario], None], seed: int, *, uses_ring: bool = False) -> Metrics:
     """Run one seed. Raises ``Violation``."""
-    scenario = Scenario(seed)
+    scenario = Scenario(seed, uses_ring=uses_ring)
     inject(scenario)
     return scenario.run()

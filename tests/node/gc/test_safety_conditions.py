@@ -53,7 +53,7 @@ for_each_condition = pytest.mark.parametrize(
         ),
         mutant_without(
             "a rumor with a known dot is ignored",
-            "node/replication/merger.py",
+            "node/replication/entry_stager.py",
             "        if not self._group_commit.has_applied(remote.dots()):\n            return False\n",
             "        if isinstance(remote, LwwRegister):\n            return False\n",
             f"{COLLECTOR_TEST}message_delayed_past_gc_resurrects_nothing[kv]",
