@@ -20,7 +20,7 @@ from functools import partial
 from math import ceil
 from random import Random
 
-from kvgossip.config import Tuning
+from kvgossip.config import Mechanism
 from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.counter import CounterEntry
@@ -29,7 +29,6 @@ from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.status import ConvergenceReport
-from kvgossip.protocol.gossip.groups import split_into_groups
 from kvgossip.sim.case import Case, Report
 from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
 from kvgossip.sim.checkers.convergence import AvailableAlone, Convergence
@@ -72,6 +71,14 @@ from kvgossip.sim.faults.plan import (
 )
 from kvgossip.sim.history.client import WALK_INTERVAL_MS, HistoryWorkload
 from kvgossip.sim.progress import check_settled_cluster
+from kvgossip.sim.settings import (
+    RUMOR_NODE_COUNTS_MIN,
+    draw_groups,
+    draw_rumor_tuning,
+    draw_tuning,
+    mechanisms_of,
+    uses_snapshots,
+)
 from kvgossip.sim.world.checker import Checker, Violation
 from kvgossip.sim.world.cluster import Cluster, Trace
 from kvgossip.sim.world.fault import Fault, FaultCounts
@@ -111,8 +118,6 @@ CHECKERS: tuple[type[Checker], ...] = (
 
 NODE_COUNTS = (*(3,) * 25, *(4,) * 8, *(5,) * 3, 6, 7, 9, 15)
 """Mostly small clusters, which find as many bugs as large ones in a fraction of the time."""
-GROUPED_SHARE = 0.7
-"""Of the runs with a zone of more than three nodes, the fraction in which it has groups."""
 DELTA_SEEDS = (5, 9, 11, 15)
 """In the runs with these seeds, modulo 20, nodes use a delta transfer for all but the smallest repairs."""
 LOW_DELTA_DOTS_MIN = 2
@@ -182,6 +187,10 @@ class Simulation:
 
     def _set_up_nodes(self, case: Case, rng: Random) -> None:
         count = rng.choice(NODE_COUNTS)
+        self._mechanisms = (Mechanism.DEFAULT,) if case.is_pinned else mechanisms_of(case.seed)
+        if Mechanism.RUMORS in self._mechanisms:
+            count = max(count, self._rng("rumor nodes").choice(RUMOR_NODE_COUNTS_MIN))
+        self.cluster.reports_reconnections = not case.is_pinned
         self._seeds = [address_of(i) for i in range(SEED_NODE_COUNT)]
         self._tuning = draw_tuning(rng)
         if case.has_history:
@@ -272,7 +281,10 @@ class Simulation:
         seeds = tuple(other for other in self._seeds if other != address)
         zone = "" if self._layout is None else self._layout.zone_of(i, self._rng(f"zone of node {i}"))
         node_rng = self._rng(f"node {i}")
-        node = SimNode(name, address, seeds, self._tuning, self._secret, clock, disk, node_rng, zone=zone)
+        tuning = self._tuning
+        if self._mechanisms[i % len(self._mechanisms)] is Mechanism.RUMORS:
+            tuning = draw_rumor_tuning(self._rng("rumor settings"), tuning)
+        node = SimNode(name, address, seeds, tuning, self._secret, clock, disk, node_rng, zone=zone)
         node.snapshot_rows_min = 1 if uses_snapshots(self._case.seed) else 0
         if self._case.seed % 20 in DELTA_SEEDS:
             node.delta_dots_min = LOW_DELTA_DOTS_MIN
@@ -548,52 +560,6 @@ class Simulation:
             lost_count=lost_count,
             hot_version_count=self._hot_version_count,
         )
-
-
-def uses_snapshots(seed: int) -> bool:
-    """In every fourth run, an empty node asks for a snapshot however few rows its peers have."""
-    return seed % 4 == 3
-
-
-def draw_tuning(rng: Random) -> Tuning:
-    """Draw the settings, which all nodes of a run share. A quarter of the seeds use the defaults.
-
-    With at most fifty keys, only small limits exercise deep Merkle tree levels and chunked transfers.
-    """
-    if rng.random() < 0.25:
-        return Tuning()
-    return Tuning(
-        own_fanout=rng.choice((1, 32)),
-        batch_bytes_max=rng.choice((256 << 10, 1 << 10)),
-        batch_rows_max=rng.choice((512, 4)),
-        inline_bytes_max=(inline_bytes_max := rng.choice((64 << 10, 100))),
-        rumor_inline_bytes_max=min(inline_bytes_max, 4 << 10),
-        fanout=rng.choice((1, 2, 4)),
-        exchange_interval_ms=rng.choice((1_000, 5_000, 10_000)),
-        exchange_timeout_ms=rng.choice((300, 1_000)),
-        exchange_tries_max=rng.choice((2, 8)),
-        exchange_requests_max=rng.choice((1, 8)),
-        exchange_sessions_max=rng.choice((1, 32)),
-        probe_interval_ms=rng.choice((1_000, 3_000)),
-        rows_listed_max=rng.choice((1, 4, 16)),
-        rumors_hot_max=rng.choice((4, 50_000)),
-        hot_after_exchange_max=rng.choice((2, 32)),
-        expired_kept_ms=rng.choice((10_000, 30_000)),
-        frontier_interval_ms=rng.choice((6_000, 20_000, 120_000)),
-    )
-
-
-def draw_groups(rng: Random, tuning: Tuning, zone_size: int) -> Tuning:
-    """In some runs, lower ``own_fanout`` so far that the largest zone just fits into groups.
-
-    A zone of three then forms them once a node joins, and a full one falls back to rumors.
-    """
-    if rng.random() >= (GROUPED_SHARE if zone_size > 3 else GROUPED_SHARE / 4):
-        return tuning
-    members = [address_of(number) for number in range(zone_size)]
-    return replace(
-        tuning, own_fanout=next(n for n in range(2, zone_size + 2) if split_into_groups(members, n))
-    )
 
 
 def _is_garbage(entry: Entry, wall_ms: int) -> bool:

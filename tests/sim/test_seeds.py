@@ -56,7 +56,8 @@ HISTORY_WITNESS = Case(3100, has_history=True)
 ZONES_WITNESS = Case(3370)
 """A case with zones, in which the steady writes at the end must cross between them."""
 LONG = (*WITNESSES, *(Case(seed) for seed in range(12)), Case(1, has_history=True))
-"""The cases that `make test-sim` runs. The first twelve seeds include snapshot and delta transfers."""
+"""The cases that `make test-sim` runs. The first twelve seeds include snapshot and delta transfers,
+rumors and mixed mechanisms."""
 REST = (
     *(Case(seed) for seed in range(28) if Case(seed) not in LONG),
     *(Case(seed, has_history=True) for seed in (0, 2, 3, 6, 10)),

@@ -95,6 +95,8 @@ class Cluster:
         """The cluster in which each GC horizon first took effect, for the session clients."""
         self.joins_split_clusters = False
         """If True, a simulated operator runs ``join`` whenever a node logs ``cluster-differs``."""
+        self.reports_reconnections = True
+        """If False, the replicas get no ``handle_reconnected``, and rely on their retransmission timers."""
         self._by_address: dict[Address, SimNode] = {}
         self._connections = _Connections(self)
         self.requests = Requests(
@@ -446,12 +448,15 @@ class _Connections:
 
     As with TCP, both replicas get ``handle_connected`` when a connection opens. If a peer is unreachable, the
     sender gets one ``handle_send_failed``, which stands for all pending frames and closes the connection.
+    When the same two processes connect again, both also get ``handle_reconnected``.
     """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._open: dict[_Pair, tuple[int, int]] = {}
         """Maps each sorted pair of node names to their start counts when the connection opened."""
+        self._lost: dict[_Pair, tuple[int, int]] = {}
+        """Likewise for the connections that have failed, and have not been replaced."""
         self._failing: set[_Pair] = set()
         """(from, to) of links whose failure will be reported soon."""
 
@@ -465,6 +470,10 @@ class _Connections:
         self._cluster.log(receiver, f"connected with {sender.name}")
         self._cluster.feed(sender, lambda replica, now: replica.handle_connected(receiver.address, now))
         self._cluster.feed(receiver, lambda replica, now: replica.handle_connected(sender.address, now))
+        if self._lost.pop(pair, None) == start_counts and self._cluster.reports_reconnections:
+            self._cluster.log(receiver, f"reconnected with {sender.name}")
+            self._cluster.feed(sender, lambda replica, now: replica.handle_reconnected(receiver.address, now))
+            self._cluster.feed(receiver, lambda replica, now: replica.handle_reconnected(sender.address, now))
 
     def refuse(self, sender: SimNode, receiver: SimNode) -> None:
         self._fail_later(sender, receiver, REFUSED_US)
@@ -480,7 +489,9 @@ class _Connections:
 
     def _fail(self, sender: SimNode, receiver: SimNode) -> None:
         self._failing.discard((sender.name, receiver.name))
-        self._open.pop(_connection_id(sender, receiver)[0], None)
+        pair, _ = _connection_id(sender, receiver)
+        if pair in self._open:
+            self._lost[pair] = self._open.pop(pair)
         self._cluster.log(sender, f"cannot send to {receiver.name}")
         self._cluster.feed(sender, lambda replica, now: replica.handle_send_failed(receiver.address, now))
 

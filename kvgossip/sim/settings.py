@@ -1,0 +1,80 @@
+"""Draws the settings of the nodes in a run of ``sim/run.py``."""
+
+from dataclasses import replace
+from random import Random
+
+from kvgossip.config import Mechanism, Tuning
+from kvgossip.protocol.gossip.groups import split_into_groups
+from kvgossip.sim.world.node import address_of
+
+GROUPED_SHARE = 0.7
+"""Of the runs with a zone of more than three nodes, the fraction in which it has groups."""
+RUMOR_FANOUTS = (2, 2, 2, 2, 3, 1)
+RUMOR_NODE_COUNTS_MIN = (3, 4, 4, 5)
+"""Among three nodes, the writer itself reaches all others, so most runs with rumors have more."""
+
+
+def mechanisms_of(seed: int) -> tuple[Mechanism, ...]:
+    """Return the mechanisms that the nodes use in turn. A quarter of the runs use rumors, and an eighth both.
+
+    Four consecutive seeds share them, so that each also meets ``uses_snapshots``.
+    """
+    match seed // 4 % 8:
+        case 1 | 5:
+            return (Mechanism.RUMORS,)
+        case 2:
+            return (Mechanism.RUMORS, Mechanism.DEFAULT)
+        case _:
+            return (Mechanism.DEFAULT,)
+
+
+def draw_rumor_tuning(rng: Random, tuning: Tuning) -> Tuning:
+    """Return ``tuning`` as ``--mechanism rumors`` with a random ``--fanout`` would change it."""
+    fanout = rng.choice(RUMOR_FANOUTS)
+    return replace(tuning, mechanism=Mechanism.RUMORS, fanout=fanout, own_fanout=fanout)
+
+
+def uses_snapshots(seed: int) -> bool:
+    """In every fourth run, an empty node asks for a snapshot however few rows its peers have."""
+    return seed % 4 == 3
+
+
+def draw_tuning(rng: Random) -> Tuning:
+    """Draw the settings, which the nodes of a run share. A quarter of the seeds use the defaults.
+
+    With at most fifty keys, only small limits exercise deep Merkle tree levels and chunked transfers.
+    """
+    if rng.random() < 0.25:
+        return Tuning()
+    return Tuning(
+        own_fanout=rng.choice((1, 32)),
+        batch_bytes_max=rng.choice((256 << 10, 1 << 10)),
+        batch_rows_max=rng.choice((512, 4)),
+        inline_bytes_max=(inline_bytes_max := rng.choice((64 << 10, 100))),
+        rumor_inline_bytes_max=min(inline_bytes_max, 4 << 10),
+        fanout=rng.choice((1, 2, 4)),
+        exchange_interval_ms=rng.choice((1_000, 5_000, 10_000)),
+        exchange_timeout_ms=rng.choice((300, 1_000)),
+        exchange_tries_max=rng.choice((2, 8)),
+        exchange_requests_max=rng.choice((1, 8)),
+        exchange_sessions_max=rng.choice((1, 32)),
+        probe_interval_ms=rng.choice((1_000, 3_000)),
+        rows_listed_max=rng.choice((1, 4, 16)),
+        rumors_hot_max=rng.choice((4, 50_000)),
+        hot_after_exchange_max=rng.choice((2, 32)),
+        expired_kept_ms=rng.choice((10_000, 30_000)),
+        frontier_interval_ms=rng.choice((6_000, 20_000, 120_000)),
+    )
+
+
+def draw_groups(rng: Random, tuning: Tuning, zone_size: int) -> Tuning:
+    """In some runs, lower ``own_fanout`` so far that the largest zone just fits into groups.
+
+    A zone of three then forms them once a node joins, and a full one falls back to rumors.
+    """
+    if rng.random() >= (GROUPED_SHARE if zone_size > 3 else GROUPED_SHARE / 4):
+        return tuning
+    members = [address_of(number) for number in range(zone_size)]
+    return replace(
+        tuning, own_fanout=next(n for n in range(2, zone_size + 2) if split_into_groups(members, n))
+    )

@@ -1,0 +1,23 @@
+"""The simulator tells a replica about its connections as the runtime does."""
+
+import pytest
+
+from kvgossip.node.replica import Replica
+from kvgossip.sim.experiments.harness import Harness
+
+
+@pytest.mark.parametrize(("fault", "count"), [("partition", 2), ("restart", 0)])
+def test_only_the_same_two_processes_reconnect(monkeypatch, fault: str, count: int) -> None:
+    calls, original = [], Replica.handle_reconnected
+    monkeypatch.setattr(Replica, "handle_reconnected", lambda *call: (calls.append(call), original(*call)))
+    harness = Harness(2, 1)
+    first, second = harness.nodes
+    heal = harness.partition([first], [second])
+    key = harness.write(first, "key")
+    harness.run(3_000)
+    if fault == "restart":
+        harness.cluster.crash(second, is_power_loss=False)
+        harness.cluster.start(second)
+    heal()
+    assert harness.wait(lambda: harness.has_key(second, key), 20_000) is not None
+    assert len(calls) == count
