@@ -21,6 +21,7 @@ COMMANDS = {
     "history": "bench.serving.history",
     "idle": "bench.replication.idle",
     "join": "bench.replication.join",
+    "mechanisms": "bench.replication.mechanisms",
     "memory": "bench.storage.memory",
     "mirror": "bench.clients.mirror",
     "partition": "bench.replication.partition",

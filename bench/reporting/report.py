@@ -21,6 +21,7 @@ from bench.reporting.headlines import (
     render_sites,
 )
 from bench.reporting.heal import draw_heal, render_agreement, render_heal, render_short_heals
+from bench.reporting.mechanisms import render_mechanisms
 from bench.reporting.soak_table import render_soak
 from bench.reporting.visibility import render_visibility
 from bench.wide_area.tables import render_wan
@@ -31,7 +32,7 @@ from kvgossip.cli.bench.reporting.sweep_panels import Point, constants_line
 from kvgossip.cli.bench.reporting.sweep_plot import draw_sweep
 
 ROOT = Path(__file__).parents[2]
-PAGES = (ROOT / "README.md", ROOT / "docs/reference/benchmarks.md")
+PAGES = (ROOT / "README.md", ROOT / "docs/reference/benchmarks.md", ROOT / "docs/guides/convergence.md")
 
 _BLOCK = re.compile(r"(<!-- bench ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 _HEAL_TABLES = {"heal": render_heal, "heal-short": render_short_heals, "heal-agreement": render_agreement}
@@ -164,8 +165,10 @@ def _render_block(name: str, results: dict[str, Result]) -> str:
             return render_sites(results["visibility-sites"])
         case "visibility" | "visibility-sites":
             return render_visibility(results[name])
-        case "cluster" | "workloads" | "soak" | "catch-up" | "heal" if name not in results:
+        case "cluster" | "workloads" | "soak" | "catch-up" | "heal" | "mechanisms" if name not in results:
             return f"Not measured yet: run `python -m bench {name}`.\n"
+        case "mechanisms":
+            return f"{render_mechanisms(results[name])}\n{_provenance(results[name])}\n"
         case "workloads":
             return render_workloads(results[name])
         case "cluster":
