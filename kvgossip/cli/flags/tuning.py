@@ -68,8 +68,9 @@ def mechanism_with_fanout(
     from kvgossip.config import Mechanism
 
     if mechanism not in (None, Mechanism.RUMORS):
+        name = "log" if mechanism == Mechanism.DEFAULT else mechanism
         raise usage_error(
-            f"{fanout_name} applies only to rumor mongering, not to the mechanism {mechanism};"
+            f"{fanout_name} applies only to rumor mongering, not to the mechanism {name};"
             f" use {remedy}, or omit {fanout_name}"
         )
     return Mechanism.RUMORS

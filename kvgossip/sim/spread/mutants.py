@@ -113,6 +113,7 @@ SPREAD_MUTANTS = (
         "        and False\n",
         "WritesReachZone",
         "healthy_ring",
+        first_seed=2,
     ),
     # A node relies on its first successor to pass a rumor on.
     Mutant(
@@ -122,6 +123,7 @@ SPREAD_MUTANTS = (
         "1 if self._policy.uses_ring else",
         "WritesReachZone",
         "mute_member",
+        first_seed=3,
     ),
     # The dot of a write that has lost a conflict is not passed on.
     Mutant(
