@@ -169,21 +169,17 @@ class Replica(ReplicaQueries):
         self._react(now)
         return ticket
 
-    def catch_up_with(
-        self, goal: AckGoal, now: Now, *, wait_ms: int, keys: tuple[Key, ...] = (), is_optional: bool = False
-    ) -> Ticket:
+    def catch_up_with(self, goal: AckGoal, now: Now, *, wait_ms: int, keys: tuple[Key, ...] = ()) -> Ticket:
         """Wait until this node has every write that the members in ``goal`` have stored by now.
 
         ``Done`` carries a ``ReadQuorumReport`` within ``wait_ms``. With ``keys``, the writes to those rows
-        suffice. With ``is_optional`` as well, the wait is waived if the rows cannot be polled on their own.
+        suffice.
         """
         ticket = self._take_ticket()
         if not self._admission.is_started:
             self._effects.add(Done(ticket, ReadQuorumReport()))
             return ticket
-        self._components.read_quorum.begin(
-            ticket, goal, wait_ms, now.monotonic_ms, keys, is_optional=is_optional
-        )
+        self._components.read_quorum.begin(ticket, goal, wait_ms, now.monotonic_ms, keys)
         self._react(now)
         return ticket
 

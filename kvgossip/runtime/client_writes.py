@@ -156,13 +156,16 @@ class ClientWrites:
     async def catch_up_with(
         self, goal: AckGoal, *, wait_ms: int, keys: tuple[Key, ...] = (), is_optional: bool = False
     ) -> ReadQuorumReport:
-        """Wait for the writes that the members in ``goal`` have now, as in ``Replica.catch_up_with``."""
+        """Wait for the writes that the members in ``goal`` have now, as in ``Replica.catch_up_with``.
+
+        ``is_optional`` has no effect, and is accepted for callers of release 0.9.0.
+        """
 
         def begin(reply: Callable[[ReadQuorumReport], None]) -> None:
             def report(result: Result | KvGossipError) -> None:  # an error means that the node is stopping
                 reply(result if isinstance(result, ReadQuorumReport) else ReadQuorumReport())
 
-            self._require_engine().catch_up_with(goal, wait_ms, report, keys=keys, is_optional=is_optional)
+            self._require_engine().catch_up_with(goal, wait_ms, report, keys=keys)
 
         result = await await_reply(begin)
         assert isinstance(result, ReadQuorumReport)

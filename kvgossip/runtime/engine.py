@@ -243,21 +243,11 @@ class Engine:
             return
         self._register_reply(self._replica.find_copies(dot, read_now(), goal=goal, wait_ms=wait_ms), reply)
 
-    def catch_up_with(
-        self,
-        goal: AckGoal,
-        wait_ms: int,
-        reply: Reply,
-        *,
-        keys: tuple[Key, ...] = (),
-        is_optional: bool = False,
-    ) -> None:
+    def catch_up_with(self, goal: AckGoal, wait_ms: int, reply: Reply, *, keys: tuple[Key, ...] = ()) -> None:
         if self._is_closing:
             reply(_STOPPED)
             return
-        ticket = self._replica.catch_up_with(
-            goal, read_now(), wait_ms=wait_ms, keys=keys, is_optional=is_optional
-        )
+        ticket = self._replica.catch_up_with(goal, read_now(), wait_ms=wait_ms, keys=keys)
         self._register_reply(ticket, reply)
 
     def refresh(self) -> None:

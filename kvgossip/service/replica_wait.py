@@ -113,7 +113,7 @@ class ReplicaWait:
             await self._catch_up_for_write(rows_read_by(change))
         elif must_catch_up(change, self.goal):
             self._warning = _INCREMENT_WARNING if isinstance(change, Increment) else _WRITE_WARNING
-            await self._catch_up_for_write(rows_read_by(change), is_optional=True)
+            await self._catch_up_for_write(rows_read_by(change))
 
     async def prepare_writes(self, changes: Iterable[Change]) -> None:
         """``prepare_write`` for several elements of a set or map."""
@@ -142,24 +142,17 @@ class ReplicaWait:
         """Why a write's failed precondition or missing key is in doubt. Empty if it is not."""
         return f"{_REJECTION_WARNING}: {self._catch_up_failure}" if self._catch_up_failure else ""
 
-    async def _catch_up_for_write(self, keys: tuple[Key, ...], *, is_optional: bool = False) -> None:
-        plain_wait_s = self._remaining_s
+    async def _catch_up_for_write(self, keys: tuple[Key, ...]) -> None:
         if self._max_wait_s is None:
             self._remaining_s += ACK_RESERVE_S
-        wait_s = self._remaining_s - min(ACK_RESERVE_S, self._remaining_s / 3)
-        if (await self._catch_up(wait_s, keys, is_optional=is_optional)).is_waived:
-            self._remaining_s = min(self._remaining_s, plain_wait_s)
+        await self._catch_up(self._remaining_s - min(ACK_RESERVE_S, self._remaining_s / 3), keys)
 
-    async def _catch_up(
-        self, wait_s: float, keys: tuple[Key, ...], *, is_optional: bool = False
-    ) -> ReadQuorumReport:
+    async def _catch_up(self, wait_s: float, keys: tuple[Key, ...]) -> ReadQuorumReport:
         node, started_s, wait_ms = self._caller.node, monotonic(), int(wait_s * 1_000)
-        report = await node.catch_up_with(self.goal, wait_ms=wait_ms, keys=keys, is_optional=is_optional)
+        report = self.catch_up_report = await node.catch_up_with(self.goal, wait_ms=wait_ms, keys=keys)
         self._remaining_s = max(0.0, self._remaining_s - (monotonic() - started_s))
-        if not report.is_waived:
-            self.catch_up_report = report
-            if not report.is_goal_reached:
-                self._catch_up_failure = describe_failed_catch_up(node, report, self.goal, wait_ms)
+        if not report.is_goal_reached:
+            self._catch_up_failure = describe_failed_catch_up(node, report, self.goal, wait_ms)
         return report
 
     # -- dependencies

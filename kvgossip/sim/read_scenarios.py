@@ -163,6 +163,35 @@ def retried_increment(seed: int) -> None:
     scenario.require_success(partial(scenario.requests.prepare, scenario.reader, increment))
 
 
+def outdated_horizon(seed: int) -> None:
+    """A node returns after the others have collected a tombstone, and gets a conditional write at once."""
+    scenario = _Scenario(seed, Tuning(frontier_interval_ms=1_000))
+    harness, writer, reader = scenario.harness, scenario.writer, scenario.reader
+    make_operator(harness).leave(reader, lambda: None, will_return=True)
+    harness.wait(lambda: not reader.is_up, SETTLE_MS)
+    harness.write(writer, "k")
+    harness.cluster.requests.write(writer, KEY, None, None, lambda _: None)
+    harness.run(REPLICATION_MS)
+    scenario.wait_until_dropped(writer)
+    scenario.wait_until_dropped(scenario.responder)
+    scenario.write_with_backlog()
+    harness.cluster.start(reader)
+    harness.run(REPLICATION_MS)
+    reads: list[QuorumRead] = []
+    create = Write(KEY, Value(b""), condition=Condition(if_none_match=("*",)))
+    scenario.requests.prepare(reader, create, reads.append)
+    harness.run(WAIT_MS + 1)
+    if reader.running.gc_horizon.id >= writer.running.gc_horizon.id or not reads[0].report.is_behind:
+        raise Violation("Shape", f"the reader was not behind the GC horizon: {reads[0].report}")
+    scenario.lose(RumorPush)
+    for _ in range(READS_MAX):
+        scenario.requests.prepare(reader, create, reads.append)
+        harness.run(WAIT_MS + 1)
+        if reads[-1].report.is_goal_reached:
+            return
+    raise Violation("Shape", f"the node never caught up: {reads[-1].report}")
+
+
 class _Scenario:
     def __init__(self, seed: int, tuning: Tuning | None = None) -> None:
         self.harness = Harness(3, seed, tuning, checkers=[ReadsReflectCopies])
@@ -179,7 +208,7 @@ class _Scenario:
         acks: list[None] = []
         self.requests.write(self.writer, KEY, Value(b"v"), partial(acks.append, None))
         self.harness.run(REPLICATION_MS)
-        if not acks or self.harness.has_key(self.reader, KEY):
+        if not acks or self.reader.disk.store.get(KEY) is not None:
             raise Violation("Shape", "the write was not acknowledged, or has reached the reader")
 
     def write_with_backlog(self) -> None:

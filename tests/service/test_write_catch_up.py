@@ -11,6 +11,7 @@ from tests.api.server import memory_node, serving
 
 CAUGHT_UP = ReadQuorumReport(True, 3, 2, 2, 2)
 FAILED = ReadQuorumReport(False, 3, 2, 1, 1, ("b", "c"))
+BEHIND = ReadQuorumReport(False, 3, 2, 3, 1)
 IF_ABSENT, IF_PRESENT, IDEMPOTENT = {"If-None-Match": "*"}, {"If-Match": "*"}, {"Idempotency-Key": "once"}
 
 
@@ -26,7 +27,7 @@ def spy(server, monkeypatch):
     spy = SimpleNamespace(report=CAUGHT_UP, row_counts=[], waits_ms=[], dot_counts=[], now_s=0.0)
     find_copies = server.node.begin_find_copies
 
-    async def catch_up_with(goal, *, wait_ms, keys, is_optional):
+    async def catch_up_with(goal, *, wait_ms, keys):
         spy.row_counts.append(len(keys))
         spy.waits_ms.append(wait_ms)
         spy.now_s += wait_ms / 1_000
@@ -69,7 +70,7 @@ def test_a_request_catches_up_on_what_it_reads(server, spy, method, target, head
     assert spy.row_counts == row_counts
 
 
-@pytest.mark.parametrize("report", [CAUGHT_UP, FAILED, ReadQuorumReport(is_waived=True)])
+@pytest.mark.parametrize("report", [CAUGHT_UP, FAILED, BEHIND])
 def test_only_a_failure_to_catch_up_adds_a_warning(server, spy, report):
     spy.report = report
     server.call("DELETE", "/v1/kv/w")
@@ -81,7 +82,7 @@ def test_only_a_failure_to_catch_up_adds_a_warning(server, spy, report):
     ]:
         response = server.call(method, f"/v1/kv/w?copies=majority{query}", headers=headers)
         warning = response.headers.get("kv-missing", "")
-        if report is not FAILED:
+        if report is CAUGHT_UP:
             assert (response.status, warning) == (status, "")
         elif status < 400:
             assert (response.status, "may have replaced a newer value" in warning) == (202, True)

@@ -220,7 +220,7 @@ class ReadQuorumReport:
     stopped: tuple[str, ...] = ()
     """Those of ``silent`` that were shut down."""
     is_waived: bool = False
-    """True if an optional wait has ended without its goal, because its rows cannot be polled."""
+    """Always False. In release 0.9.0, a wait could be skipped."""
 
     @property
     def is_behind(self) -> bool:

@@ -3,7 +3,7 @@
 The read itself is then local. If ``copies`` is a majority for both a write and a later read, one member is in
 both majorities, so the read reflects the write. If this node is up to date, no value travels, and the cost is
 one round trip whatever is read. If it is behind, a read that names its rows fetches just those
-(``row_polls.py``), and any other read waits for gossip or anti-entropy.
+(``row_polls.py``). Any other read, or one whose row polls are inconclusive, waits for gossip or anti-entropy.
 
 The reads that have the same goal share *rounds*, each of which is a poll (``clock_polls.py``). A read never
 joins a round that has begun, because the responses may predate it. It waits for the next, which begins when
@@ -43,8 +43,6 @@ BACKLOG_MS = 5_000
 
 A backlog also lengthens the round trip, and a write has no time for three of them.
 """
-INCONCLUSIVE_MAX = 2
-"""An optional wait gives up on a peer after this many attempts. One may just have met a GC round."""
 
 
 class _Read(NamedTuple):
@@ -52,7 +50,6 @@ class _Read(NamedTuple):
     deadline_ms: int
     keys: tuple[Key, ...]
     """Empty if the read may depend on any row."""
-    is_optional: bool
 
 
 @dataclass(slots=True)
@@ -96,19 +93,18 @@ class _Round:
     def is_enough(self, peers: Collection[ReplicaId]) -> bool:
         return self.local_count + len(peers) >= self.required_count
 
-    def may_count_by_rows(self, read: _Read, replica: ReplicaId, inconclusive_max: int) -> bool:
-        row_poll = self.row_polls.get(read.keys)
-        is_inconclusive = row_poll is not None and row_poll.inconclusive.get(replica, 0) >= inconclusive_max
-        return bool(read.keys) and self.eligible[replica].features >= ROW_POLLS_SINCE and not is_inconclusive
-
     def needs_all_writes(self) -> bool:
         responders = self.responders()
         return not all(self._can_finish_by_rows(read, responders) for read in self.reads)
 
     def _can_finish_by_rows(self, read: _Read, responders: list[ReplicaId]) -> bool:
         row_poll = self.row_polls.get(read.keys)
-        rejected = () if row_poll is None else row_poll.rejected
-        pollable = {r for r in responders if r not in rejected and self.may_count_by_rows(read, r, 1)}
+        failed = () if row_poll is None else row_poll.rejected | row_poll.inconclusive
+        pollable = {
+            replica
+            for replica in responders
+            if read.keys and replica not in failed and self.eligible[replica].features >= ROW_POLLS_SINCE
+        }
         return self.is_enough(self.counted_for(read) | pollable)
 
 
@@ -165,16 +161,7 @@ class ReadQuorum:
         rounds = (round_ for queue in self._queues.values() for round_ in queue.rounds)
         return any(round_.sync_at_ms is not None and round_.needs_all_writes() for round_ in rounds)
 
-    def begin(
-        self,
-        ticket: Ticket,
-        goal: AckGoal,
-        wait_ms: int,
-        now_ms: int,
-        keys: tuple[Key, ...],
-        *,
-        is_optional: bool,
-    ) -> None:
+    def begin(self, ticket: Ticket, goal: AckGoal, wait_ms: int, now_ms: int, keys: tuple[Key, ...]) -> None:
         """``Done`` carries a ``ReadQuorumReport`` when the goal is reached, or after ``wait_ms``.
 
         An unreachable goal fails at once, as it does for a write. Call ``advance`` afterward.
@@ -182,7 +169,7 @@ class ReadQuorum:
         if isinstance(goal.count, Quorum) and not self._has_found_cluster():
             self._effects.add(Done(ticket, ReadQuorumReport()))
         else:
-            read = _Read(ticket, now_ms + wait_ms, keys, is_optional)
+            read = _Read(ticket, now_ms + wait_ms, keys)
             self._queues.setdefault(goal, _Queue()).add(read, now_ms)
 
     def advance(self, now_ms: int) -> None:
@@ -304,17 +291,7 @@ class ReadQuorum:
         return changed
 
     def _is_over(self, round_: _Round, read: _Read, now_ms: int) -> bool:
-        is_reached = round_.is_enough(round_.counted_for(read))
-        return is_reached or read.deadline_ms <= now_ms or self._is_waived(round_, read, now_ms)
-
-    def _is_waived(self, round_: _Round, read: _Read, now_ms: int) -> bool:
-        """Return True if an optional wait has enough live members, but cannot poll the rows of enough."""
-        if not read.is_optional:
-            return False
-        live = {peer.member.replica for peer in self._table.live()} & round_.eligible.keys()
-        inconclusive_max = INCONCLUSIVE_MAX if now_ms < read.deadline_ms else 1
-        pollable = {replica for replica in live if round_.may_count_by_rows(read, replica, inconclusive_max)}
-        return round_.is_enough(live) and not round_.is_enough(round_.counted_for(read) | pollable)
+        return round_.is_enough(round_.counted_for(read)) or read.deadline_ms <= now_ms
 
     def _finish(self, round_: _Round, reads: list[_Read], now_ms: int) -> None:
         if not reads:
@@ -323,8 +300,7 @@ class ReadQuorum:
         for read in reads:
             report = shared
             if not shared.is_goal_reached and read.keys:
-                is_waived = self._is_waived(round_, read, now_ms)
-                report = self._report(round_, round_.counted_for(read), is_waived=is_waived)
+                report = self._report(round_, round_.counted_for(read))
             self._effects.add(Done(read.ticket, report))
         finished = {read.ticket for read in reads}
         round_.reads = [read for read in round_.reads if read.ticket not in finished]
@@ -332,7 +308,7 @@ class ReadQuorum:
         for keys in round_.row_polls.keys() - {read.keys for read in round_.reads}:
             self._row_polls.close(round_.row_polls.pop(keys))
 
-    def _report(self, round_: _Round, synced: set[ReplicaId], *, is_waived: bool = False) -> ReadQuorumReport:
+    def _report(self, round_: _Round, synced: set[ReplicaId]) -> ReadQuorumReport:
         responders, local_count = set(round_.responders()), round_.local_count
         silent = [member for replica, member in round_.eligible.items() if replica not in responders]
         tracked = self._table.counted_members()
@@ -346,7 +322,6 @@ class ReadQuorum:
             silent=tuple(sorted(member.name for member in silent)),
             synced=(self._table.local_member.replica,) * local_count + tuple(sorted(synced)),
             stopped=tuple(sorted(member.name for member in silent if member.replica in stopped)),
-            is_waived=is_waived,
         )
 
     def _ask(self, round_: _Round, now_ms: int) -> None:

@@ -60,14 +60,10 @@ class RowPoll:
     """The peers that count."""
     rejected: set[ReplicaId] = field(default_factory=set)
     """The peers with a version that was skipped, or could not be stored."""
-    inconclusive: dict[ReplicaId, int] = field(default_factory=dict)
-    """How many attempts in a row were inconclusive, by peer."""
+    inconclusive: set[ReplicaId] = field(default_factory=set)
+    """The peers whose last attempt was inconclusive."""
     has_changed: bool = False
     """Set when an attempt ends. The user of the poll clears it."""
-
-    def record_inconclusive(self, replica: ReplicaId) -> None:
-        self.inconclusive[replica] = self.inconclusive.get(replica, 0) + 1
-        self.has_changed = True
 
 
 class RowPolls:
@@ -110,7 +106,7 @@ class RowPolls:
         if member.replica in poll.merged or member.replica in poll.merging:
             return
         if self._may_lack_deletes:
-            poll.record_inconclusive(member.replica)
+            poll.inconclusive.add(member.replica)
             return
         try:
             versions = tuple(RowVersion(key, self._rows.digest(key) or _NO_ROW) for key in poll.keys)
@@ -132,9 +128,9 @@ class RowPolls:
         if poll is None or replica is None or replica not in poll.asked - poll.merging - poll.merged:
             return
         if self._may_lack_deletes or response.gc_horizon_id != self._horizon_state.effective_id:
-            poll.record_inconclusive(replica)
+            poll.inconclusive.add(replica)
             return
-        poll.inconclusive.pop(replica, None)
+        poll.inconclusive.discard(replica)
         if not response.entries and not response.offers:
             poll.merged.add(replica)
             poll.has_changed = True

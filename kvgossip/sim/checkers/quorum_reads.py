@@ -3,7 +3,8 @@
 A read *reflects* a member's state if it lacks none of that member's writes, and shows no value that the
 member had already seen replaced or deleted. The second rule needs no tombstone, so it also holds after GC.
 
-A majority write that depends on the state of its key is judged as a read of that state.
+A majority write that depends on the state of its key is judged as a read of that state. Neither may give up
+early on a goal that the members could reach.
 """
 
 from collections.abc import Iterable
@@ -58,6 +59,8 @@ class ReadsReflectCopies(Checker):
             self._nodes_of.setdefault(state.replica, set()).add(name)
         self.counts.reads += 1
         if not read.report.is_goal_reached:
+            if read.is_early and 0 < read.report.required_count <= read.report.member_count:
+                raise self.fail(f"{read.node} stops catching up before its time limit: {read.report}")
             return
         self.counts.successes += 1
         if len(read.report.synced) < read.report.required_count:

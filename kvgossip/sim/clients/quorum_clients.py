@@ -97,7 +97,7 @@ class QuorumRequests:
         finish = self._begin_read(node, MAJORITY, (change.key, record) if record else (change.key,), on_read)
         if must_catch_up(change, MAJORITY):
             keys = rows_read_by(change)
-            self._cluster.requests.catch_up_with(node, MAJORITY, WAIT_MS, finish, keys=keys, is_optional=True)
+            self._cluster.requests.catch_up_with(node, MAJORITY, WAIT_MS, finish, keys=keys)
         else:
             finish(ReadQuorumReport(is_goal_reached=True))
 
@@ -111,13 +111,15 @@ class QuorumRequests:
         """Record the state before a read, and return the callback that has its result judged."""
         cluster = self._cluster
         began_ms, before, members = cluster.history.wall_ms(), self._stored_states(), self._members(node)
+        deadline_ms = node.now(cluster.scheduler.now_us).monotonic_ms + WAIT_MS
         acked = tuple(self._acked) if isinstance(goal.count, Quorum) and goal.zone is None else None
 
         def finish(report: ReadQuorumReport) -> None:
             cluster.log(node, f"read with copies ends: {report.is_goal_reached}")
             memberships = frozenset((members, self._members(node)))
+            is_early = node.now(cluster.scheduler.now_us).monotonic_ms < deadline_ms
             read = QuorumRead(
-                node.name, report, began_ms, before, self._stored_states(), memberships, acked, keys
+                node.name, report, began_ms, before, self._stored_states(), memberships, acked, keys, is_early
             )
             for checker in cluster.checkers:
                 checker.on_quorum_read(read)

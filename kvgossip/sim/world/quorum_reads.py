@@ -53,3 +53,5 @@ class QuorumRead(NamedTuple):
     """The writes that had been acknowledged when the read began. None unless it asked for a majority."""
     keys: tuple[Key, ...] = ()
     """The rows that are read. Empty for a listing of all keys."""
+    is_early: bool = False
+    """True if the wait has ended before its time limit."""

@@ -161,14 +161,11 @@ class Requests:
         on_report: Callable[[ReadQuorumReport], None],
         *,
         keys: tuple[Key, ...] = (),
-        is_optional: bool = False,
     ) -> None:
         """Begin the wait that precedes a read with ``copies``."""
         self._request(
             node,
-            lambda replica, now: replica.catch_up_with(
-                goal, now, wait_ms=wait_ms, keys=keys, is_optional=is_optional
-            ),
+            lambda replica, now: replica.catch_up_with(goal, now, wait_ms=wait_ms, keys=keys),
             on_report,
         )
 

@@ -34,10 +34,10 @@ def behind(body=b"new"):
     return nodes
 
 
-def read(nodes, key=KEY, drops=GOSSIP_AND_EXCHANGES, **options):
+def read(nodes, key=KEY, drops=GOSSIP_AND_EXCHANGES):
     """Return the report, and all messages that were sent for it."""
     reader, sent = nodes[0], []
-    ticket = reader.replica.catch_up_with(MAJORITY, reader.now, wait_ms=1_000, keys=(key,), **options)
+    ticket = reader.replica.catch_up_with(MAJORITY, reader.now, wait_ms=1_000, keys=(key,))
     reader.pump()
     report = run_until_done(
         nodes, reader, ticket, drops=lambda s: sent.append(codec.decode(s.data)) or drops(s)
@@ -117,8 +117,8 @@ def test_write_that_was_applied_and_is_gone_is_neither_restored_nor_counted():
     reader, writer = nodes = behind()
     reader.replica._components.group_commit.stage_dots(writer.replica.get(KEY).dots())
     reader.write(kv("commit"), b"1")
-    report, _ = read(nodes, is_optional=True)
-    assert (report.is_goal_reached, report.is_waived, reader.bodies(KEY)) == (False, False, [])
+    report, _ = read(nodes)
+    assert (report.is_goal_reached, reader.bodies(KEY)) == (False, [])
 
 
 def test_row_that_does_not_fit_on_the_disk_is_not_counted(monkeypatch):
@@ -141,18 +141,16 @@ def test_only_the_clock_counts_where_rows_prove_nothing(monkeypatch, cause):
             sender, replace(response, gc_horizon_id=1), *rest, **options
         )
     began_ms = nodes[0].now.monotonic_ms
-    assert read(nodes, is_optional=True)[0].is_waived
-    assert nodes[0].now.monotonic_ms - began_ms < 300
     report, sent = read(nodes)
-    assert (report.is_behind, report.is_waived, nodes[0].bodies(KEY)) == (True, False, [])
+    assert nodes[0].now.monotonic_ms - began_ms >= 1_000
+    assert (report.is_behind, nodes[0].bodies(KEY)) == (True, [])
     assert bool(of_type(sent, messages.RowAsk)) == (cause == "other horizon")
     assert any(read(nodes, drops=GOSSIP)[0].is_goal_reached for _ in range(5))
     assert nodes[0].bodies(kv("unrelated")) == [b"1"]
 
 
-def test_wait_for_a_silent_peer_is_not_waived():
-    report, _ = read(behind()[:1], is_optional=True)
-    assert (report.is_goal_reached, report.is_waived) == (False, False)
+def test_silent_peer_does_not_count():
+    assert not read(behind()[:1])[0].is_goal_reached
 
 
 @pytest.mark.parametrize(
