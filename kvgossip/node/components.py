@@ -150,6 +150,7 @@ class Components:
                 handle_renewed=self._handle_renewed_writer,
             ),
             tuning=self._tuning,
+            run=self._identity.start_number ^ self._identity.replica,
         )
         self.horizon_state = GcHorizonState(self.store, self.group_commit, lost_rows=lost_rows)
         self.admission = Admission(self.group_commit, self._tuning.staged_bytes_max)

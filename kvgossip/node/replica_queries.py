@@ -11,6 +11,7 @@ import kvgossip
 from kvgossip.model.aggregate import Aggregate
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.digest import format_digest
 from kvgossip.model.gc.horizon import GcHorizon
@@ -19,7 +20,7 @@ from kvgossip.model.history.policy import Policies
 from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.model.member import AccountMode, SuspensionCause
 from kvgossip.model.redis_offer import RedisOffer
-from kvgossip.model.tokens.session_token import Session
+from kvgossip.model.tokens.session_token import Session, encode_session
 from kvgossip.model.tokens.watch_token import Checkpoints, WatchToken
 from kvgossip.node.components import Components
 from kvgossip.node.gc.coordinator import GcStatus
@@ -132,6 +133,16 @@ class ReplicaQueries:
     @property
     def gc_horizon(self) -> GcHorizon:
         return self._components.horizon_state.effective
+
+    def can_serve_session(self, session: Session) -> bool:
+        """Return True if this node returns nothing older than the session's client has seen."""
+        if session.issued_at is not None and self._group_commit.positions.has_reached(session.issued_at):
+            return True
+        return session.is_satisfied_by(self._group_commit.committed_clock, self.gc_horizon)
+
+    def session_token(self, session: Session, secret: ClusterSecret) -> str:
+        """Encode a session that this node can serve."""
+        return encode_session(secret, session, self.gc_horizon, self._group_commit.positions.latest)
 
     def advance_session(self, session: Session, dots: Iterable[Dot]) -> Session:
         """Advance a client's session past a read that returned ``dots``, which is empty for a miss.

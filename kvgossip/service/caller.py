@@ -157,7 +157,10 @@ class Caller:
         client_token = self._client_token
         if client_token is not None and client_token.text and self._session is client_token.session:
             return client_token.text
-        return encode_session(self.node.secret, self._session, self.node.replica.gc_horizon)
+        node = self.node
+        if client_token is not None and not client_token.is_satisfied_by(node.replica):
+            return encode_session(node.secret, self._session, node.replica.gc_horizon)  # names no commit
+        return node.replica.session_token(self._session, node.secret)
 
     def _update_session(self) -> None:
         self._session = self.node.replica.advance_session(self._session, self._pending_dots or ())

@@ -1,5 +1,6 @@
 """Decodes and caches clients' session tokens (``model/tokens/session_token.py``)."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import reduce
 
@@ -18,6 +19,8 @@ class SessionToken:
     text: str
     """Empty for a new session, and if several tokens were joined."""
     session: Session
+    parts: Sequence[Session] = ()
+    """The sessions of several joined tokens, each of which may name the commit at which it was issued."""
     satisfied_at: NodeClock | None = None
     """The last local node clock that was found to cover the session."""
 
@@ -27,7 +30,9 @@ class SessionToken:
         Node clocks are immutable, so a successful check is not repeated while the clock is the same object.
         """
         clock = replica.clock
-        if self.satisfied_at is not clock and self.session.is_satisfied_by(clock, replica.gc_horizon):
+        if self.satisfied_at is not clock and all(
+            map(replica.can_serve_session, self.parts or (self.session,))
+        ):
             self.satisfied_at = clock
         return self.satisfied_at is clock
 
@@ -45,7 +50,9 @@ class SessionCache:
             decoded = [decode_session(self._node.secret, part) for part in parts if part not in (NEW, "")]
             if len(self._tokens) >= CACHED_TOKENS_MAX:
                 self._tokens.clear()
-            is_single = len(parts) == len(decoded) == 1
-            token = SessionToken(text if is_single else "", reduce(Session.join, decoded, Session()))
+            if len(parts) == len(decoded) == 1:
+                token = SessionToken(text, decoded[0])
+            else:
+                token = SessionToken("", reduce(Session.join, decoded, Session()), decoded)
             self._tokens[text] = token
         return token

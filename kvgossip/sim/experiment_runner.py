@@ -19,6 +19,7 @@ from kvgossip.sim import (
     read_scenarios,
     rejoin_scenarios,
     replication_scenarios,
+    session_scenarios,
 )
 from kvgossip.sim.datatypes import (
     late_updates,
@@ -86,6 +87,8 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "dependent_writes": read_scenarios.dependent_writes,
     "retried_increment": read_scenarios.retried_increment,
     "dropped_row": read_scenarios.dropped_row,
+    "outdated_horizon": read_scenarios.outdated_horizon,
+    "healing_session": session_scenarios.healing_session,
     "isolated_writer": fault_scenarios.isolated_writer,
     "cloned_node": fault_scenarios.cloned_node,
     "restored_writer": fault_scenarios.restored_writer,

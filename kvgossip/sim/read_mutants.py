@@ -1,4 +1,4 @@
-"""Mutants of reads with ``copies``. ``read_scenarios.py`` has their experiments."""
+"""Mutants of reads with ``copies``, whose experiments are in ``read_scenarios.py``, and of sessions."""
 
 from kvgossip.sim.world.mutant import Mutant
 
@@ -6,6 +6,7 @@ _POLLS = "node/replication/clock_polls.py"
 _QUORUM = "node/replication/read_quorum.py"
 _ROWS = "node/replication/row_polls.py"
 _COMMIT = "node/write_path/group_commit.py"
+_POSITIONS = "node/write_path/commit_positions.py"
 _CHECKER = "ReadsReflectCopies"
 
 READ_MUTANTS = (
@@ -81,6 +82,24 @@ READ_MUTANTS = (
         _CHECKER,
         "dropped_row",
     ),
+    # A conditional write stops waiting once its row polls are inconclusive.
+    Mutant(
+        "inconclusive-row-poll-ends-the-wait",
+        _QUORUM,
+        " or read.deadline_ms <= now_ms\n",
+        " or read.deadline_ms <= now_ms or any(p.inconclusive for p in round_.row_polls.values())\n",
+        _CHECKER,
+        "outdated_horizon",
+    ),
+    # A responder counts although its row poll was inconclusive.
+    Mutant(
+        "inconclusive-row-poll-counts",
+        _QUORUM,
+        "self.synced | row_poll.merged",
+        "self.synced | row_poll.merged | row_poll.inconclusive",
+        _CHECKER,
+        "outdated_horizon",
+    ),
     # A condition is checked against the local state.
     Mutant(
         "conditional-write-does-not-catch-up",
@@ -98,5 +117,51 @@ READ_MUTANTS = (
         "pass",
         _CHECKER,
         "retried_increment",
+    ),
+    # -- sessions, with the experiments of ``session_scenarios.py``
+    # A node judges its own tokens by its node clock, which omits writes that it has.
+    Mutant(
+        "own-token-needs-the-node-clock",
+        "node/replica_queries.py",
+        "if session.issued_at is not None and ",
+        "if False and ",
+        "OwnSessionIsServed",
+        "healing_session",
+    ),
+    # A node forgets its commits when it restarts.
+    Mutant(
+        "commits-of-earlier-runs-are-forgotten",
+        _POSITIONS,
+        "self._earlier.get(run, -1)",
+        "-1",
+        "OwnSessionIsServed",
+        "healing_session",
+    ),
+    # A node serves the tokens of other nodes as if they were its own.
+    Mutant(
+        "any-token-counts-as-own",
+        _POSITIONS,
+        "self._earlier.get(run, -1)",
+        "self._earlier.get(run, number)",
+        "MonotonicReads",
+        "healing_session",
+    ),
+    # A restored directory serves every token of the run from which it was copied.
+    Mutant(
+        "restored-copy-has-all-commits-of-its-run",
+        _POSITIONS,
+        "self._earlier.get(run, -1)",
+        "number if run in self._earlier else -1",
+        "MonotonicReads",
+        "healing_session",
+    ),
+    # A node that has lost rows still serves the tokens that it issued before.
+    Mutant(
+        "commits-survive-lost-rows",
+        _COMMIT,
+        "        self.positions.forget_earlier_runs()\n",
+        "",
+        "MonotonicReads",
+        "healing_session",
     ),
 )

@@ -27,6 +27,8 @@ SCENARIOS = [
     "cut_clock",
     "rebuilt_clock",
     "dropped_row",
+    "outdated_horizon",
+    "healing_session",
     "isolated_writer",
     "cloned_node",
     "restored_writer",

@@ -14,13 +14,18 @@ A token is limited to 2 KiB. If more than about 70 writers have written since th
 restarted more than ``INTERVALS_MAX`` times, it drops its oldest dots, for which the guarantees no longer
 hold.
 
-    body = msgpack([format, horizon ID, [writer, last, last - first, …]…])
+A node clock can omit writes that the node has. A token therefore also names the last commit of the node that
+issued it, which can then always serve it (``node/write_path/commit_positions.py``).
 
-Each pair of numbers after the writer is an inclusive interval of its dot counters, ``first`` to ``last``.
+    body = msgpack([format, horizon ID, [run], [commit number], [writer, last, last - first, …]…])
+
+Each pair of numbers after the writer is an inclusive interval of its dot counters, ``first`` to ``last``. The
+run and the commit number are optional. Release 0.9.0 reads them as two writers without any dots.
 """
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import msgpack
 
@@ -44,11 +49,18 @@ DotSpans = dict[ReplicaId, tuple[int, int]]
 """A summary of many dots: the lowest and the highest counter of each writer."""
 
 
+class CommitPosition(NamedTuple):
+    run: int
+    number: int
+
+
 @dataclass(frozen=True, slots=True)
 class Session:
     observed: NodeClock = field(default_factory=NodeClock)
     gc_horizon_id: int = NO_HORIZON
     """The ID of a GC horizon that covers the observed writes that are not listed."""
+    issued_at: CommitPosition | None = None
+    """A commit after which a node had all of the above. Only a decoded, unchanged session has it."""
 
     def with_dots(self, dots: Iterable[Dot], clock: NodeClock, gc_horizon: GcHorizon) -> "Session":
         """Return the session after a node with the given clock and GC horizon has returned ``dots``.
@@ -107,8 +119,10 @@ def widen_spans(spans: DotSpans, writer: ReplicaId, first: int, last: int) -> No
     spans[writer] = (min(low, first), max(high, last))
 
 
-def encode_session(secret: ClusterSecret, session: Session, gc_horizon: GcHorizon) -> str:
-    """Encode ``session`` relative to this node's GC horizon. The node must satisfy the session."""
+def encode_session(
+    secret: ClusterSecret, session: Session, gc_horizon: GcHorizon, position: CommitPosition | None = None
+) -> str:
+    """Encode ``session`` relative to this node's GC horizon. The node must satisfy it at ``position``."""
     within_horizon, horizon_id = gc_horizon.seen, max(gc_horizon.id, session.gc_horizon_id)
     rows = []
     for writer, intervals in session.observed.ranges.items():
@@ -119,10 +133,11 @@ def encode_session(secret: ClusterSecret, session: Session, gc_horizon: GcHorizo
                 numbers += (last, last - first)
         if numbers:
             rows.append([writer, *numbers])
-    body = msgpack.packb([SESSION_FORMAT, horizon_id, *rows])
+    head = [SESSION_FORMAT, horizon_id, *(() if position is None else ([position.run], [position.number]))]
+    body = msgpack.packb(head + rows)
     while len(body) > BODY_BYTES_MAX:
         rows.pop(0)  # the least recently observed writer
-        body = msgpack.packb([SESSION_FORMAT, horizon_id, *rows])
+        body = msgpack.packb(head + rows)
     return seal(secret, _LABEL, body)
 
 
@@ -132,11 +147,15 @@ def decode_session(secret: ClusterSecret, text: str) -> Session:
     if format_ != SESSION_FORMAT:
         raise TokenError("the session token has an unknown format version; start a new session")
     horizon_id, *rows = fields
+    position = None
+    if rows and len(rows[0]) == 1:
+        (run,), (number,), *rows = rows
+        position = CommitPosition(run, number)
     intervals: dict[ReplicaId, Intervals] = {}
     for writer, *numbers in rows:
         pairs = zip(numbers[::2], numbers[1::2], strict=True)
         intervals[ReplicaId(writer)] = tuple((last - distance, last) for last, distance in pairs)
-    return Session(NodeClock(intervals), horizon_id)
+    return Session(NodeClock(intervals), horizon_id, position)
 
 
 def _intersect(intervals: Intervals, first: int, last: int) -> list[tuple[int, int]]:

@@ -29,6 +29,7 @@ from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import ReplicaId
 from kvgossip.node.interface.results import Result, Ticket
 from kvgossip.node.write_path.clock_omissions import META_OMISSIONS, read_omissions, without_covered
+from kvgossip.node.write_path.commit_positions import CommitPositions
 from kvgossip.node.write_path.metadata import ClockRecord, FormatMarkers
 from kvgossip.node.write_path.pending_batch import MergeJob, PendingBatch, digest_and_gc_deadline
 from kvgossip.node.write_path.savepoints import Savepoints
@@ -45,9 +46,10 @@ class GroupCommit(StagingArea):
     """Adds dots and timestamps to the open batch, and moves it to ``_in_flight`` and then to the store."""
 
     def __init__(
-        self, store: Store, make_writer: Callable[[NodeClock], DotIssuer], *, tuning: Tuning
+        self, store: Store, make_writer: Callable[[NodeClock], DotIssuer], *, tuning: Tuning, run: int = 0
     ) -> None:
-        """``make_writer`` creates the dot issuer from the stored node clock."""
+        """``make_writer`` creates the dot issuer from the stored node clock. ``run`` is this start's ID."""
+        self.positions = CommitPositions(store, run)
         self._clock_record = ClockRecord(store)
         self.committed_clock = self._clock_record.clock
         self._omissions = read_omissions(store, self.committed_clock)
@@ -120,6 +122,7 @@ class GroupCommit(StagingArea):
             pending.omissions = without_covered(pending.omissions, clock)
         if pending.omissions is not self._omissions or not self._has_omissions_record:
             batch.meta[META_OMISSIONS] = encode_clock(pending.omissions)
+        self.positions.begin_commit(batch.meta)
         pending.stamp = self.hlc.last
         if pending.stamp != self.hlc.committed:
             batch.meta[META_STAMP] = pending.stamp.to_bytes(8, "big")
@@ -145,6 +148,7 @@ class GroupCommit(StagingArea):
             return pending
         self._in_flight, self._is_clock_reset = None, False
         self.committed_clock = pending.clock
+        self.positions.finish_commit()
         self._omissions, self._has_omissions_record = pending.omissions, True
         self.hlc.handle_committed(pending.stamp)
         return pending
@@ -304,6 +308,7 @@ class GroupCommit(StagingArea):
         self.committed_clock = self._open_batch.clock = NodeClock()
         self._clock_record.force_full_write()
         self._is_clock_reset = True
+        self.positions.forget_earlier_runs()
 
     # -- the Merkle tree
 

@@ -5,7 +5,7 @@ from time import monotonic
 
 from kvgossip.model.permissions import Action
 from kvgossip.model.pubsub import TopicKind
-from kvgossip.model.tokens.session_token import Session, encode_session
+from kvgossip.model.tokens.session_token import Session
 from kvgossip.resp.arguments import SYNTAX_ERROR, parse_database, parse_integer
 from kvgossip.resp.client_state import CommandMode, CommandTable, RedisClient, wrong_arity
 from kvgossip.resp.commands.info import REDIS_VERSION
@@ -160,7 +160,7 @@ async def kvgossip(client: RedisClient, subcommand: bytes, *token: bytes) -> Rep
     await Caller(node, session=resumed).wait_until_servable(DEFAULT_WAIT_S)
 
     session = node.replica.advance_session(Session(node.replica.clock), ())
-    return encode_session(node.secret, session, node.replica.gc_horizon).encode()
+    return node.replica.session_token(session, node.secret).encode()
 
 
 async def _wait_for_replicas(

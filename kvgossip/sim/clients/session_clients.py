@@ -20,7 +20,7 @@ from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.model.tokens.session_token import Session, decode_session, encode_session
+from kvgossip.model.tokens.session_token import Session, decode_session
 from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.read_path.view import View
 from kvgossip.node.replica import Replica
@@ -112,7 +112,7 @@ class SessionClients:
             return
         node, key = rng.choice(nodes), client.only_key or rng.choice(self._keys)
         session = decode_session(self._secret, client.token) if client.token else Session()
-        if not session.is_satisfied_by(node.running.clock, node.running.gc_horizon):
+        if not node.running.can_serve_session(session):
             self._handle_rejection(client, node)
             self._schedule_next(client)
             return
@@ -195,7 +195,7 @@ class SessionClients:
 
         advanced = replica.advance_session(session, dots)
         if advanced is not session or not client.token:
-            client.token = encode_session(self._secret, advanced, replica.gc_horizon)
+            client.token = replica.session_token(advanced, self._secret)
 
 
 def check_copies(cluster: Cluster, copies: WriteAckReport) -> None:
