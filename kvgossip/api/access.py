@@ -6,6 +6,7 @@ After a revocation, listings and backups end with a last part that says why. Wha
 
 import asyncio
 from functools import partial
+from time import monotonic
 
 from kvgossip.api.http.problem import Problem, ProblemError, problem_of
 from kvgossip.api.http.request import Request
@@ -28,10 +29,11 @@ async def authenticate(access: AccessControl, request: Request) -> Permit:
     if len(credentials) > 1:
         detail = "the request has several Authorization headers; send only one"
         raise ProblemError(Problem.BAD_REQUEST, detail)
-    on_revoked = partial(_on_revoked, access, request)
+    on_revoked, started_s = partial(_on_revoked, access, request), monotonic()
     permit = request.permit = await access.authenticate(
         credentials[0] if credentials else None, request.remote, on_revoked
     )
+    request.connection.origin.record_wait(monotonic() - started_s)
     return permit
 
 

@@ -40,6 +40,7 @@ from kvgossip.node.history import reader
 from kvgossip.node.interface import results
 from kvgossip.node.read_path.view import View, response_content_type
 from kvgossip.node.write_path.operations import Change, Write
+from kvgossip.runtime.writes.abandoned_writes import CoroutineOrigin
 from kvgossip.service import bulk_delete, operations, ranges, validation
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason, classify
@@ -145,11 +146,15 @@ async def _run_batch(caller: Caller, batch: ClientOperation, replicas: ReplicaWa
 
     if replicas is not None:
         await replicas.prepare_bulk()
-    pipeline, batch_results = Pipeline[Any](caller, replicas), []
+    interest: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    pipeline, batch_results = Pipeline[Any](caller, replicas, CoroutineOrigin(interest)), []
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(add_all())
-        while (completed := await pipeline.take_results()) is not None:
-            batch_results += completed
+        try:
+            while (completed := await pipeline.take_results()) is not None:
+                batch_results += completed
+        finally:
+            interest.cancel()  # abandons the writes that are still queued
     return batch_results
 
 

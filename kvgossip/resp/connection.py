@@ -13,6 +13,8 @@ replies. Input piles up in the parser meanwhile, until ``_apply_backpressure`` p
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
+from time import monotonic
 from typing import Protocol, cast
 
 from kvgossip.resp.cached_replies import REQUEST_BYTES_MAX, find_replies
@@ -53,6 +55,7 @@ class RedisConnection(asyncio.Protocol):
     3. It *lingers*: the socket stays open for a moment, so that the client can read the last replies.
 
     A client that only shuts down its sending side (``is_half_closed``) has its remaining commands run first.
+    Its writes are rejected if they have waited for long (``runtime/writes/abandoned_writes.py``).
     """
 
     def __init__(self, owner: ConnectionOwner) -> None:
@@ -72,6 +75,8 @@ class RedisConnection(asyncio.Protocol):
         """The step that the connection is waiting for, other than input."""
         self._task: asyncio.Task[None] | None = None
         """Waits for the pending step. A transaction has no task, because it uses callbacks."""
+        self._held_since_s = 0.0
+        """Since when pipelined input has been behind the pending transaction, or 0."""
 
         self._is_tracked = False
         """True while it holds much memory. It then reports its size, and must ask before it grows."""
@@ -174,6 +179,8 @@ class RedisConnection(asyncio.Protocol):
     def _advance(self) -> None:
         if self._pending_step is not None or self.writer.is_blocked or not self._accepts_commands:
             self._can_use_cache = False
+            if self._pending_step is NextStep.TRANSACTION and not self._held_since_s:
+                self._held_since_s = monotonic()
             self._apply_backpressure()
             return
         if self._failover.is_holding and self.client.sentinel.follows_master:
@@ -206,6 +213,8 @@ class RedisConnection(asyncio.Protocol):
         if self._is_tracked and not self._try_grow_input(step):
             self._wait_for(NextStep.MEMORY)
         elif not needs_input:
+            if step is NextStep.TRANSACTION:
+                self._held_since_s = monotonic()
             self._wait_for(step)
         else:
             self._can_use_cache = self.is_idle and client.accepts_cached_replies()
@@ -232,13 +241,19 @@ class RedisConnection(asyncio.Protocol):
             self._task = asyncio.create_task(self._resume_after(client.node.streams.time_slices.take))
 
     async def _resume_after(self, wait: Callable[[], Awaitable[None]]) -> None:
-        await wait()
+        with nullcontext() if self._pending_step is NextStep.YIELD else self.origin.waiting():
+            await wait()
         self._task = self._pending_step = None
         self._send_replies()
         self._advance()
 
     def _after_transaction(self, step: NextStep) -> None:
         self._pending_step = None
+        if self._held_since_s:
+            current = self._pipeline.current
+            if current is None or not current.was_interrupted:  # a large command does not wait for itself
+                self.origin.record_hold(monotonic() - self._held_since_s)
+            self._held_since_s = 0.0
         if self.client.is_disconnected:
             self._release_client()
         if step is NextStep.INPUT and not self._parser.is_empty:
@@ -253,6 +268,8 @@ class RedisConnection(asyncio.Protocol):
         self._reader.command_count = 0
         if self._replies.size_bytes:
             self.progress += 1
+            if self.origin.is_delayed and self._pipeline.current is None:
+                self.origin.handle_answered()  # before the client can react with a new command
             chunks = self._replies.take()
             if self._lingering_close is None and not self._transport.is_closing():
                 self.writer.send(chunks)

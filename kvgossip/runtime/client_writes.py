@@ -3,7 +3,7 @@
 Each ``begin_*`` method is the variant with a ``reply`` callback, which saves a future and a task per request,
 and may call it immediately. In all methods, ``context`` is the causal context from an earlier read,
 ``condition`` is an ``If-Match`` or ``If-None-Match`` precondition, and ``account`` names the author for the
-key's history. ``origin`` is the connection of a remote client (``writes/abandoned_writes.py``).
+key's history. ``origin`` is the client that may abandon the write (``writes/abandoned_writes.py``).
 """
 
 import asyncio
@@ -26,7 +26,7 @@ from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Write
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.telemetry.nx_conflicts import NxConflicts
-from kvgossip.runtime.writes.abandoned_writes import Origin
+from kvgossip.runtime.writes.abandoned_writes import WriteSource
 from kvgossip.runtime.writes.replaced_collections import ReplacedCollections
 from kvgossip.runtime.writes.write_batcher import WRITE_OVERHEAD_BYTES, QueuedWrite, Reply, TransactionBody
 
@@ -70,7 +70,7 @@ class ClientWrites:
         context: VersionVector | None = None,
         condition: Condition = NO_CONDITION,
         account: str = "",
-        origin: Origin | None = None,
+        origin: WriteSource | None = None,
     ) -> None:
         if self._is_stopping or self.is_handing_off:
             self._reject_after_handoff(reply)
@@ -95,7 +95,7 @@ class ClientWrites:
         context: VersionVector | None = None,
         condition: Condition = NO_CONDITION,
         account: str = "",
-        origin: Origin | None = None,
+        origin: WriteSource | None = None,
     ) -> None:
         if self._is_stopping or self.is_handing_off:
             self._reject_after_handoff(reply)
@@ -111,14 +111,16 @@ class ClientWrites:
         assert isinstance(result, WriteOutcomes)
         return result.per_change
 
-    def begin_writes(self, writes: Sequence[Change], reply: Reply, origin: Origin | None = None) -> None:
+    def begin_writes(self, writes: Sequence[Change], reply: Reply, origin: WriteSource | None = None) -> None:
         """``reply`` receives all outcomes, or one ``Rejected`` for the whole batch."""
         if self._is_stopping or self.is_handing_off:
             self._reject_after_handoff(reply)
         else:
             self._require_engine().write(writes, reply, origin)
 
-    def begin_transaction(self, body: TransactionBody, reply: Reply, origin: Origin | None = None) -> None:
+    def begin_transaction(
+        self, body: TransactionBody, reply: Reply, origin: WriteSource | None = None
+    ) -> None:
         """Run the function ``body``, which reads and writes local keys with no other write in between.
 
         ``reply`` is called once everything that ``body`` read and wrote is durable, or with ``Rejected``.

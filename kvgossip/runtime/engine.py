@@ -58,7 +58,7 @@ from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
 from kvgossip.runtime.telemetry.nx_conflicts import NxConflicts
 from kvgossip.runtime.telemetry.replica_reporter import ReplicaReporter
 from kvgossip.runtime.transport.transport import Transport
-from kvgossip.runtime.writes.abandoned_writes import AbandonedWrites, Origin
+from kvgossip.runtime.writes.abandoned_writes import AbandonedWrites, WriteSource
 from kvgossip.runtime.writes.write_batcher import (
     WRITE_OVERHEAD_BYTES,
     QueuedBatch,
@@ -222,14 +222,14 @@ class Engine:
         if self._batcher.enqueue(request) and not self._is_pump_scheduled:
             self._schedule_pump()
 
-    def write(self, writes: Sequence[Change], reply: Reply, origin: Origin | None = None) -> None:
+    def write(self, writes: Sequence[Change], reply: Reply, origin: WriteSource | None = None) -> None:
         count = len(writes)
         value_bytes = sum(
             len(write.value.body) for write in writes if isinstance(write, Write) and write.value is not None
         )
         self.submit(QueuedBatch(writes, count, reply, value_bytes + count * WRITE_OVERHEAD_BYTES, origin))
 
-    def transact(self, body: TransactionBody, reply: Reply, origin: Origin | None = None) -> None:
+    def transact(self, body: TransactionBody, reply: Reply, origin: WriteSource | None = None) -> None:
         """Queue a transaction, in order with other writes. It may be rejected without ``body`` having run."""
         self.submit(QueuedTransaction(body, reply, WRITE_OVERHEAD_BYTES, origin))
 

@@ -1,11 +1,13 @@
 """Changes a replicated account, and finds out which members enforce the change."""
 
+from time import monotonic
+
 from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.runtime.accounts.ledger_rows import ChangeId, id_of, write_of
 from kvgossip.runtime.clock import wait_until
 from kvgossip.runtime.health import explain_incomplete
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.writes.abandoned_writes import SETTLE_S, Origin
+from kvgossip.runtime.writes.abandoned_writes import SETTLE_S, Origin, waiting
 from kvgossip.runtime.writes.write_batcher import ABANDONED
 from kvgossip.security.auth.ledger import AccountChange, Edit, EditError, NotFoundError
 from kvgossip.service import operations
@@ -33,8 +35,9 @@ async def edit_account(
     with node.ledger_sync.open_inquiry() as inquiry:
         poll = Poll(node, edit.name, inquiry, is_revocation=edit.is_revocation)
         if edit.is_revocation:
-            await poll.catch_up(min(wait_s / 2, CATCH_UP_S_MAX))
-            await wait_until(lambda: not node.abandoned_writes.is_settling, SETTLE_S)
+            with waiting(origin):
+                await poll.catch_up(min(wait_s / 2, CATCH_UP_S_MAX))
+                await wait_until(lambda: not node.abandoned_writes.is_settling, SETTLE_S)
         await _make_change(node, edit, permit, origin, poll)
         unconfirmed = await poll.confirm(wait_s)
     conflict = find_conflict(edit, node.accounts.ledger, node.settings.node)
@@ -42,8 +45,10 @@ async def edit_account(
 
 
 async def _make_change(node: Node, edit: Edit, permit: Permit, origin: Origin | None, poll: Poll) -> None:
-    accounts = node.accounts
+    accounts, started_s = node.accounts, monotonic()
     async with accounts.edit_lock:
+        if origin is not None:
+            origin.record_wait(monotonic() - started_s)
         check_replicated(node)
         # A clone may have no secret, and must still be able to repeat the revocations that its backup lacks.
         if node.settings.secret_file is None and not edit.is_revocation:

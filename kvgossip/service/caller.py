@@ -13,7 +13,7 @@ from kvgossip.node.read_path.view import RowSource
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.runtime.health import not_ready_reason
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.writes.abandoned_writes import Origin
+from kvgossip.runtime.writes.abandoned_writes import Origin, waiting
 from kvgossip.service.access import UNRESTRICTED, Permit
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.read_recorder import ReadRecorder
@@ -59,7 +59,7 @@ class Caller:
         self.node = node
         self.permit = permit
         self.origin = origin
-        """The connection whose close, after a pause, cancels the writes that are submitted now."""
+        """The connection whose close, after a wait, cancels the writes that are submitted now."""
         self.allows_partial = False
         """True if the caller accepts results from an incomplete node."""
         self.recorder: ReadRecorder | None = None
@@ -116,9 +116,11 @@ class Caller:
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + wait_s
         if staleness_s is not None:
-            await self._wait_until_fresh(staleness_s, wait_s)
+            with waiting(self.origin):
+                await self._wait_until_fresh(staleness_s, wait_s)
         if self._client_token is not None and not self._client_token.is_satisfied_by(self.node.replica):
-            await self._wait_for_session(self._client_token, deadline_s - loop.time())
+            with waiting(self.origin):
+                await self._wait_for_session(self._client_token, deadline_s - loop.time())
         return max(0.0, deadline_s - loop.time())
 
     def check_may_continue(self) -> None:

@@ -21,6 +21,7 @@ from kvgossip.node.read_path.view import View, read_views
 from kvgossip.node.replication.row_polls import must_catch_up
 from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Write
 from kvgossip.node.write_path.transaction import Transaction
+from kvgossip.runtime.writes.abandoned_writes import CoroutineOrigin, WriteSource
 from kvgossip.service import cached_reads
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import (
@@ -124,19 +125,25 @@ def begin_delete(
     )
 
 
-def begin_writes(caller: Caller, changes: Sequence[Change], reply: OutcomesCallback) -> None:
+def begin_writes(
+    caller: Caller,
+    changes: Sequence[Change],
+    reply: OutcomesCallback,
+    coroutine: CoroutineOrigin | None = None,
+) -> None:
     """Submit changes in one commit. Each succeeds or fails independently.
 
     ``reply`` is called once all are durable or rejected. Raises ``OperationError`` without writing anything
-    if a permission is missing.
+    if a permission is missing. ``coroutine`` stands for a caller that has no connection.
     """
+    origin = caller.origin or coroutine
     changes = caller.permit.authorize(changes)
     if not can_report_absence(caller):
-        _submit_while_incomplete(caller, changes, reply)
+        _submit_while_incomplete(caller, changes, reply, origin)
     elif len(changes) == 1 and may_replace_only_value(changes[0]):  # batches have no preconditions
-        _submit_checked(caller, changes, reply)
+        _submit_checked(caller, changes, reply, origin)
     else:
-        _submit(caller, changes, reply)
+        _submit(caller, changes, reply, origin)
 
 
 async def write_each(
@@ -144,7 +151,9 @@ async def write_each(
 ) -> list[WriteOutcome]:
     """``begin_writes`` for coroutines. Prepare ``replicas`` before, and await its ``confirm`` after."""
     future: asyncio.Future[list[WriteOutcome]] = asyncio.get_running_loop().create_future()
-    begin_writes(caller, changes, partial(_resolve, future))
+    begin_writes(
+        caller, changes, partial(_resolve, future), None if caller.origin else CoroutineOrigin(future)
+    )
     outcomes = await future
     if replicas is not None:
         replicas.record_outcomes(changes, outcomes)
@@ -210,7 +219,9 @@ def rejection_error(caller: Caller, key: Key, rejection: Rejected) -> OperationE
     return OperationError(Reason(rejection.reason.value), rejection.detail, context=context)
 
 
-def _submit(caller: Caller, changes: Sequence[Change], reply: OutcomesCallback) -> None:
+def _submit(
+    caller: Caller, changes: Sequence[Change], reply: OutcomesCallback, origin: WriteSource | None
+) -> None:
     def on_result(result: Result | KvGossipError) -> None:
         results = result.per_change if isinstance(result, WriteOutcomes) else (result,) * len(changes)
         reply(
@@ -220,22 +231,26 @@ def _submit(caller: Caller, changes: Sequence[Change], reply: OutcomesCallback) 
             ]
         )
 
-    caller.node.begin_writes(changes, on_result, caller.origin)
+    caller.node.begin_writes(changes, on_result, origin)
 
 
-def _submit_while_incomplete(caller: Caller, changes: Sequence[Change], reply: OutcomesCallback) -> None:
+def _submit_while_incomplete(
+    caller: Caller, changes: Sequence[Change], reply: OutcomesCallback, origin: WriteSource | None
+) -> None:
 
     def on_outcomes(outcomes: list[WriteOutcome]) -> None:
         # On an incomplete node, "nothing to change" may only mean that the key has not been copied yet.
         reply([incomplete_error() if isinstance(outcome, NoChange) else outcome for outcome in outcomes])
 
     if any(map(depends_on_value, changes)):
-        _submit_checked(caller, changes, on_outcomes)
+        _submit_checked(caller, changes, on_outcomes, origin)
     else:
-        _submit(caller, changes, on_outcomes)
+        _submit(caller, changes, on_outcomes, origin)
 
 
-def _submit_checked(caller: Caller, changes: Sequence[Change], reply: OutcomesCallback) -> None:
+def _submit_checked(
+    caller: Caller, changes: Sequence[Change], reply: OutcomesCallback, origin: WriteSource | None
+) -> None:
     """Check each change as it is staged, because its key may expire or change while it is queued."""
     staged: list[Result | KvGossipError] = []
 
@@ -253,7 +268,7 @@ def _submit_checked(caller: Caller, changes: Sequence[Change], reply: OutcomesCa
             [_to_outcome(caller, change.key, result) for change, result in zip(changes, results, strict=True)]
         )
 
-    caller.node.begin_transaction(stage, on_commit, caller.origin)
+    caller.node.begin_transaction(stage, on_commit, origin)
 
 
 def _to_outcome(caller: Caller, key: Key, result: Result | KvGossipError) -> WriteOutcome:

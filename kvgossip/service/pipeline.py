@@ -17,6 +17,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import takewhile
+from time import monotonic
 from typing import Generic, NamedTuple, TypeVar
 
 from kvgossip.model.ids import Key, collection_of, is_element
@@ -24,6 +25,7 @@ from kvgossip.node.interface.results import NoChange, Written
 from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.read_path.view import View
 from kvgossip.node.write_path.operations import Change, Write
+from kvgossip.runtime.writes.abandoned_writes import CoroutineOrigin
 from kvgossip.runtime.writes.write_batcher import STAGING_GROUP_SIZE
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
@@ -80,8 +82,12 @@ _Committed = list[tuple[_Slot[R], Written | NoChange]]
 class Pipeline(Generic[R]):
     """One task calls ``add``, ``flush`` and ``close``, while another one calls ``take_results``."""
 
-    def __init__(self, caller: Caller, replicas: ReplicaWait | None = None) -> None:
+    def __init__(
+        self, caller: Caller, replicas: ReplicaWait | None = None, coroutine: CoroutineOrigin | None = None
+    ) -> None:
+        """``coroutine`` stands for a caller that has no connection."""
         self._caller = caller
+        self._coroutine = coroutine
         self._replicas = replicas
         self._slots: deque[_Slot[R]] = deque()
         self._slots_max = IN_FLIGHT_MAX if replicas is None else UNCONFIRMED_MAX
@@ -144,7 +150,9 @@ class Pipeline(Generic[R]):
             self._writes_in_flight.update([slot.key for slot in slots])
             try:
                 changes = [slot.change for slot in slots if slot.change is not None]
-                operations.begin_writes(self._caller, changes, partial(self._on_writes_done, slots))
+                operations.begin_writes(
+                    self._caller, changes, partial(self._on_writes_done, slots), self._coroutine
+                )
             except Exception as error:
                 self._on_writes_done(slots, [error] * len(slots))
 
@@ -174,7 +182,10 @@ class Pipeline(Generic[R]):
 
     async def _wait_for_progress(self) -> None:
         self._has_progress.clear()
+        started_s = monotonic()
         await self._has_progress.wait()
+        if self._caller.origin is not None:
+            self._caller.origin.record_hold(monotonic() - started_s)
 
     async def _read_run(self, run: list[_Slot[R]]) -> None:
         if self._replicas is not None and self._replicas.has_failed_to_catch_up:

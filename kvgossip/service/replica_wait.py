@@ -30,6 +30,7 @@ from kvgossip.node.interface.status import ReadQuorumReport, WriteAckReport
 from kvgossip.node.replication.row_polls import must_catch_up, rows_read_by
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import Change, Increment, Write
+from kvgossip.runtime.writes.abandoned_writes import waiting
 from kvgossip.service.ack_queue import REPAIR_AFTER_S, AckQueue, GroupCallback, least_replicated
 from kvgossip.service.caller import ANTI_ENTROPY_AFTER_S, DEFAULT_WAIT_S, Caller, check_ready
 from kvgossip.service.dependencies import DotRange, dependencies_of, ranges_of_dots, ranges_of_spans
@@ -149,7 +150,8 @@ class ReplicaWait:
 
     async def _catch_up(self, wait_s: float, keys: tuple[Key, ...]) -> ReadQuorumReport:
         node, started_s, wait_ms = self._caller.node, monotonic(), int(wait_s * 1_000)
-        report = self.catch_up_report = await node.catch_up_with(self.goal, wait_ms=wait_ms, keys=keys)
+        with waiting(self._caller.origin):
+            report = self.catch_up_report = await node.catch_up_with(self.goal, wait_ms=wait_ms, keys=keys)
         self._remaining_s = max(0.0, self._remaining_s - (monotonic() - started_s))
         if not report.is_goal_reached:
             self._catch_up_failure = describe_failed_catch_up(node, report, self.goal, wait_ms)

@@ -142,7 +142,7 @@ def test_abandoned_write_is_rejected_and_counted(port, name):
     sock = dial(port, request)
     during_pause(port, lambda: send_and_half_close(sock, request))
     response = read_to_end(sock)
-    assert b"the node was paused" in response
+    assert b"nothing was written" in response
     assert b"-LOADING" in response if request.startswith(b"*") else b"503" in response
     assert port.node.abandoned_writes.rejected_count - before == (3 if "pipelined" in name else 1)
     assert value(port) == b"new"
@@ -156,7 +156,7 @@ class TestBothPorts:
             until(lambda: tcp.read_quiet_s(sock) > 0.05)  # longer than the kernel's clock tick
             return sock
 
-        assert b"the node was paused" in read_to_end(during_pause(port, connect))
+        assert b"nothing was written" in read_to_end(during_pause(port, connect))
         assert value(port) == b"new"
 
     def test_reset_counts_as_a_close(self, port, name):
@@ -182,15 +182,15 @@ class TestBothPorts:
         during_pause(port, lambda: send_and_half_close(sock, request))
         until(lambda: port.http.in_loop(lambda: any(origin.is_abandoned for origin in guard._settling)))
         port.http.in_loop(guard._end_settling)
-        assert b"the node was paused" in read_to_end(sock)
+        assert b"nothing was written" in read_to_end(sock)
         assert value(port) == b"new"
 
     def test_open_connection_keeps_its_write_and_may_half_close_later(self, port, name):
         sock = dial(port, WRITES[name])
         during_pause(port, lambda: sock.sendall(WRITES[name]))
-        assert b"paused" not in sock.recv(65_536)
+        assert b"nothing was written" not in sock.recv(65_536)
         assert value(port) == b"stale"
-        assert b"paused" not in read_to_end(send_and_half_close(sock, WRITES[name]))
+        assert b"nothing was written" not in read_to_end(send_and_half_close(sock, WRITES[name]))
 
     @pytest.mark.parametrize("was_open", [False, True])
     def test_half_close_after_the_pause_changes_nothing(self, port, name, was_open):
@@ -199,7 +199,7 @@ class TestBothPorts:
         # The kernel's timestamps are coarse, and lag on a busy host, so they need a margin.
         port.node.abandoned_writes._pause_ended_s -= abandoned_writes.ACCEPT_S_MAX / 2
         sock = sock or dial(port, WRITES[name], is_accepted=False)
-        assert b"paused" not in read_to_end(send_and_half_close(sock, WRITES[name]))
+        assert b"nothing was written" not in read_to_end(send_and_half_close(sock, WRITES[name]))
         assert value(port) == b"stale"
 
     @pytest.mark.parametrize("clock", ["suspended_ms", "stepped_ms"])
@@ -207,7 +207,7 @@ class TestBothPorts:
         sock = dial(port, WRITES[name])
         port.http.in_loop(lambda: (pause(port.node, clock), port.node.pauses.observe()))
         port.http.in_loop(lambda: send_and_half_close(sock, WRITES[name]))
-        assert b"the node was paused" in read_to_end(sock)
+        assert b"nothing was written" in read_to_end(sock)
 
     def test_write_that_was_queued_before_the_pause_counts(self, port, name):
         sock, engine, guard = dial(port, WRITES[name]), port.node._engine, port.node.abandoned_writes
@@ -215,7 +215,7 @@ class TestBothPorts:
         send_and_half_close(sock, WRITES[name])
         until(lambda: engine._batcher.queue and engine._batcher.queue[0].origin._is_closed)
         during_pause(port, guard._end_settling)
-        assert b"the node was paused" in read_to_end(sock)
+        assert b"nothing was written" in read_to_end(sock)
         assert value(port) == b"new"
 
 
@@ -237,7 +237,7 @@ def test_write_whose_body_ends_during_the_pause_is_abandoned(port):
     sock = dial(port, PUT)
     sock.sendall(PUT[:-1])
     during_pause(port, lambda: send_and_half_close(sock, PUT[-1:]))
-    assert b"the node was paused" in read_to_end(sock)
+    assert b"nothing was written" in read_to_end(sock)
     assert value(port) == b"new"
 
 
@@ -250,7 +250,7 @@ def test_write_that_waits_for_its_session_through_the_pause_is_abandoned():
         sock = send_and_half_close(dial(port, request), request)
         until(lambda: any(origin._is_closed for origin in list(port.node.abandoned_writes._origins)))
         during_pause(port, lambda: port.node.faults.replace(to=[], from_=[]))
-        assert b"the node was paused" in read_to_end(sock)
+        assert b"nothing was written" in read_to_end(sock)
         assert value(port) == b"new"
 
 
@@ -272,4 +272,4 @@ def test_account_change_is_abandoned_too(tmp_path):
             return sock
 
         with server.in_loop(connect) as sock:
-            assert b"the node was paused" in read_to_end(sock)
+            assert b"nothing was written" in read_to_end(sock)

@@ -85,7 +85,7 @@ _COUNTERS = {
     "read_cache_hits": "Reads that were answered from the cache. They also count as requests.",
     "loop_stalls": "Times the event loop was blocked for more than a second.",
     "pauses": "Times the process, its host or its event loop did not run for about two seconds or more.",
-    "writes_abandoned": "Writes rejected because their client closed its connection during a pause.",
+    "writes_abandoned": "Writes rejected because their client had gone while they waited.",
     "compactions": "Successful compactions, whether automatic or started by `kvgossip compact`.",
     "compaction_freed_bytes": "Disk space freed by compactions.",
 }

@@ -67,6 +67,11 @@ class ClientConnection(BodySource, Protocol):
         """True if a response can no longer reach the client."""
         ...
 
+    @property
+    def is_canceled(self) -> bool:
+        """True if a long operation should stop without a response."""
+        ...
+
     def write(self, data: bytes) -> None:
         """Queue data for sending. Raises ``ConnectionResetError`` if the client has disconnected."""
         ...

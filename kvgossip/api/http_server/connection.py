@@ -19,8 +19,8 @@ In every state, the client must read pending output within ``WRITE_TIMEOUT_S``; 
 progress suffices. The next request does not start while the write buffer is full.
 
 A client that half-closes the connection still receives all its responses, but its writes are rejected if they
-have waited through a pause (``runtime/writes/abandoned_writes.py``). The node uses a lingering close, so that
-a request that races with the close does not cause a TCP reset.
+have waited for long (``runtime/writes/abandoned_writes.py``). The node uses a lingering close, so that a
+request that races with the close does not cause a TCP reset.
 """
 
 import asyncio
@@ -93,6 +93,10 @@ class Connection(asyncio.Protocol):
         """The client has closed its sending side."""
         self._closes_on_eof = False
         """True if a half-close by the client ends the current response instead of waiting for it."""
+        self._cancels_on_eof = False
+        """True if a half-close by the client stops the current operation at its next step."""
+        self._held_since_s = 0.0
+        """Since when pipelined input has been behind the current request, or 0."""
         self._state = IDLE
         self.free_since_s = self._loop.time()
         """Event loop time of the last response, or of the connection's creation."""
@@ -174,8 +178,11 @@ class Connection(asyncio.Protocol):
                 self._update_flow_control()
         elif state is DISCARDING_BODY:
             self._check_discarded_body()
-        elif reader.buffered_bytes > PIPELINED_BYTES_MAX:
-            self._update_flow_control()
+        else:
+            if reader.buffer and not self._held_since_s and self._state is RESPONDING:
+                self._held_since_s = self._loop.time()
+            if reader.buffered_bytes > PIPELINED_BYTES_MAX:
+                self._update_flow_control()
 
     def eof_received(self) -> bool:
         """Handle a half-close. Return True to keep the connection open for pending responses.
@@ -212,6 +219,13 @@ class Connection(asyncio.Protocol):
     @property
     def is_lost(self) -> bool:
         return self._state is CLOSING or self._state is LOST
+
+    @property
+    def is_canceled(self) -> bool:
+        """An operation that has waited for long is not canceled, so that its client learns the outcome."""
+        if self._cancels_on_eof and self._has_received_eof and not self.is_lost:
+            return not (self.origin.is_waiting or self.origin.is_abandoned)
+        return self.is_lost
 
     def write(self, data: bytes) -> None:
         """Queue data for sending. Raises ``ConnectionResetError`` if the client has disconnected."""
@@ -251,11 +265,10 @@ class Connection(asyncio.Protocol):
     def cancel_on_client_eof(self) -> None:
         """Treat a future half-close as a disconnect, so that an abandoned request stops running.
 
-        A client that has already half-closed still receives its response, as does one whose close has waited
-        through a pause, and is yet to be read.
+        A client that has already half-closed still receives its response.
         """
         self._listener.node.pauses.observe()
-        self._closes_on_eof |= not self.origin.is_abandoned
+        self._cancels_on_eof = not self._has_received_eof
 
     @property
     def watches_max(self) -> int:
@@ -350,6 +363,8 @@ class Connection(asyncio.Protocol):
             return
         if request is not None:
             self._enter(RESPONDING, inf)
+            if reader.buffer:
+                self._held_since_s = self._loop.time()
             self._dispatch(request)
         elif self._has_received_eof:
             self.begin_lingering_close()
@@ -395,6 +410,8 @@ class Connection(asyncio.Protocol):
         if self._state is not RESPONDING:
             return  # the client has disconnected
         assert self._transport is not None
+        if self.origin.is_delayed:
+            self._end_delay()
         try:
             self._transport.write(response)
         finally:
@@ -415,6 +432,8 @@ class Connection(asyncio.Protocol):
             response = await respond(self._listener, request)
             if self._listener.is_shutting_down:
                 response.force_close()
+            if self.origin.is_delayed:
+                self._end_delay()
             await response.finish(request)
             is_last = response.must_close or not request.head.keep_alive
         except ConnectionError as error:  # the client disconnected, or the response was aborted
@@ -424,10 +443,22 @@ class Connection(asyncio.Protocol):
         if not self.is_lost:
             self._on_response_sent(is_last=is_last, request=request)
 
+    def _end_delay(self) -> None:
+        """End the origin's delay unless more input has shared it.
+
+        This precedes the response, to which the client may react at once with a request that has not waited.
+        """
+        if not self.is_lost and not self._has_pending_input:
+            self.origin.end_delay()
+
     def _on_response_sent(self, *, is_last: bool, request: Request | None = None) -> None:
         """Leave the responding state. Pass ``request`` if its body may still be arriving."""
-        self._is_new = self._closes_on_eof = False
+        self._is_new = self._closes_on_eof = self._cancels_on_eof = False
         self.free_since_s = now_s = self._loop.time()
+        if self._held_since_s:
+            if self._reader.buffer:
+                self.origin.record_hold(now_s - self._held_since_s)
+            self._held_since_s = 0.0
         if is_last or self._listener.is_shutting_down:
             self.begin_lingering_close()
         elif request is not None and self._reader.is_in_body:
@@ -442,12 +473,12 @@ class Connection(asyncio.Protocol):
         if self._has_received_eof or self._reader.has_failed:
             self.begin_lingering_close()
         elif not self._reader.is_in_body:
+            if self.origin.is_delayed:
+                self._end_delay()
             self._await_request(self.free_since_s)
 
     def _await_request(self, since_s: float) -> None:
         self._enter(IDLE, since_s + self.idle_timeout_s)
-        if self.origin.is_delayed:
-            self.origin.handle_answered()
         if self._reader.buffer or self._has_received_eof:
             self._loop.call_soon(self._start_next_request)  # deferred for fairness to other clients
         elif not self._is_reading:

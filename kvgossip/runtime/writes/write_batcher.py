@@ -10,13 +10,17 @@ runs one *slice* of its work per loop iteration. It is *suspended* between slice
 it ends (``node/write_dispatch.py``).
 
 Staging gives a write its timestamp, so this is where abandoned writes are rejected (``abandoned_writes.py``).
+A request is *held* if a round of staging leaves it in the queue. Only such a request has its stay timed.
 """
 
+import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import takewhile
+from math import inf
 
 from msgspec import Struct
 
@@ -27,7 +31,8 @@ from kvgossip.node.replica import Replica
 from kvgossip.node.write_path.operations import Change, Write
 from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.runtime.clock import read_now
-from kvgossip.runtime.writes.abandoned_writes import AbandonedWrites, Origin
+from kvgossip.runtime.pause_detector import Pause
+from kvgossip.runtime.writes.abandoned_writes import BACKLOG_AFTER_S, AbandonedWrites, WriteSource
 
 STAGED_WRITES_MAX = 256
 """The limit on client writes that are staged but not yet durable, typically half in flight and half in the
@@ -43,7 +48,8 @@ WRITE_OVERHEAD_BYTES = 512
 """The approximate memory use of a queued write, excluding its value."""
 ABANDONED = Rejected(
     RejectReason.OVERLOADED,
-    "the node was paused, and the client has closed the connection, so the write was not executed: try again",
+    "the write had to wait, and the client has closed the connection, so nothing was written: try again, and"
+    " keep the connection open in both directions",
 )
 _COMMIT_OUTCOME_INDEX = 0
 """``Replica.end_transaction`` reports the outcome of the commit first, and then those of the writes."""
@@ -61,7 +67,8 @@ class QueuedWrite(Struct):
     write: Write
     reply: Reply
     size_bytes: int
-    origin: Origin | None = None
+    origin: WriteSource | None = None
+    held_since_s: float = 0.0
 
 
 class QueuedBatch(Struct):
@@ -71,7 +78,8 @@ class QueuedBatch(Struct):
     count: int
     reply: Reply
     size_bytes: int
-    origin: Origin | None = None
+    origin: WriteSource | None = None
+    held_since_s: float = 0.0
 
 
 class QueuedTransaction(Struct):
@@ -80,7 +88,8 @@ class QueuedTransaction(Struct):
     body: TransactionBody
     reply: Reply
     size_bytes: int
-    origin: Origin | None = None
+    origin: WriteSource | None = None
+    held_since_s: float = 0.0
 
 
 QueuedRequest = QueuedWrite | QueuedBatch | QueuedTransaction
@@ -131,6 +140,8 @@ class WriteBatcher:
         """Writes that are staged but not answered yet, including those of the commit in flight."""
         self.uncommitted_count = 0
         """Those staged writes that wait for the next commit, because they came after the last one began."""
+        self._backlog_timer: asyncio.TimerHandle | None = None
+        self._pauses.on_pause(self._handle_pause)
 
     def enqueue(self, request: QueuedRequest) -> bool:
         """Queue a request. If the queue is full, reject it through its ``reply`` and return False."""
@@ -144,7 +155,12 @@ class WriteBatcher:
         return True
 
     def stage_queued(self) -> None:
-        deadline_s = time.monotonic() + STAGING_BUDGET_S
+        started_s = time.monotonic()
+        self._stage_until(started_s + STAGING_BUDGET_S)
+        if self.queue:
+            self._hold_queued(started_s)
+
+    def _stage_until(self, deadline_s: float) -> None:
         if self._suspended is not None:
             self._resume_transaction(self._suspended)
             return
@@ -152,7 +168,7 @@ class WriteBatcher:
             now = self._pauses.observe()  # a pause after this line cannot make a timestamp later
             if self._abandoned.is_settling:
                 return
-            if self._pauses.count and _is_abandoned(self.queue[0]):
+            if _is_abandoned(self.queue[0]):
                 self._reject_abandoned()
             elif isinstance(self.queue[0], QueuedTransaction):
                 group = _TransactionGroup(self._replica.begin_transaction(now))
@@ -204,6 +220,32 @@ class WriteBatcher:
         values = (change.value for change in batch if isinstance(change, Write))
         return not any(value.body for value in values if value is not None)
 
+    def _hold_queued(self, since_s: float) -> None:
+        for request in reversed(self.queue):
+            if request.held_since_s:
+                break
+            request.held_since_s = since_s
+        if self._backlog_timer is None:
+            self._backlog_timer = asyncio.get_running_loop().call_later(
+                BACKLOG_AFTER_S, self._receive_backlogs
+            )
+
+    def _receive_backlogs(self) -> None:
+        """Let the closes arrive that may be stuck behind the input of long-held requests."""
+        self._backlog_timer, now_s = None, time.monotonic()
+        due_s = now_s - BACKLOG_AFTER_S
+        due = takewhile(lambda request: (request.held_since_s or inf) <= due_s, self.queue)
+        for origin in {request.origin for request in due}:
+            if origin is not None:
+                origin.receive_backlog()
+        if self.queue:
+            self._hold_queued(now_s)
+
+    def _handle_pause(self, pause: Pause) -> None:
+        """Make all queued requests overdue, including those whose connections are already lost."""
+        for request in self.queue:
+            request.held_since_s = -inf
+
     def _reject_abandoned(self) -> None:
         request = self.queue.popleft()
         self._queued_bytes -= request.size_bytes
@@ -219,10 +261,10 @@ class WriteBatcher:
         requests: list[QueuedWrite | QueuedBatch] = []
         # A batch is never split, so the last request of a group may exceed this limit.
         count_max = min(STAGING_GROUP_SIZE, STAGED_WRITES_MAX - self.unanswered_count)
-        was_paused = self._pauses.count
         while self.queue and len(writes) < count_max:
             request = self.queue[0]
-            if was_paused and requests and _is_abandoned(request):
+            origin = request.origin  # the first conditions spare most writes a call
+            if origin and (origin.is_delayed or request.held_since_s) and requests and _is_abandoned(request):
                 break
             if isinstance(request, QueuedWrite):
                 writes.append(request.write)
@@ -295,7 +337,7 @@ class WriteBatcher:
             request = self.queue[0]
             if not isinstance(request, QueuedTransaction):
                 return
-            if self._pauses.count and group.replies and _is_abandoned(request):
+            if group.replies and _is_abandoned(request):
                 return
             self.queue.popleft()
             self._queued_bytes -= request.size_bytes
@@ -340,4 +382,7 @@ class WriteBatcher:
 
 
 def _is_abandoned(request: QueuedRequest) -> bool:
-    return request.origin is not None and not request.origin.may_stage()
+    origin, since_s = request.origin, request.held_since_s
+    if origin is None or not (since_s or origin.is_delayed):
+        return False
+    return not origin.may_stage(time.monotonic() - since_s if since_s else 0.0)

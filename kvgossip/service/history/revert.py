@@ -47,6 +47,7 @@ from kvgossip.model.permissions import Action
 from kvgossip.node.history.history_rows import as_register
 from kvgossip.node.read_path.range_delete import BYTES_PER_COMMIT
 from kvgossip.node.read_path.scan import STEP_BYTES, STEP_ROWS, Scan
+from kvgossip.runtime.writes.abandoned_writes import waiting
 from kvgossip.service import ranges
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete
@@ -83,7 +84,8 @@ async def revert_key(caller: Caller, key: Key, to: str, *, ttl: str | None, is_d
     )
     if result.to_ms is not None and ttl is not None:
         raise OperationError(Reason.BAD_PARAMETER, "ttl applies only when a version is restored, not a time")
-    result.unsynchronized = await synchronize(caller)
+    with waiting(caller.origin):
+        result.unsynchronized = await synchronize(caller)
     history = await read_history(caller, key)
     if history.current.entry is None and not history.versions:
         raise OperationError(Reason.UNKNOWN_VERSION, "this key has no version, so there is nothing to revert")
@@ -113,7 +115,8 @@ async def revert_prefix(
     result = RevertResult(to_ms)
     position = decode_cursor(cursor, reverse=False) if cursor else None
     if position is None:  # the first page carries the warnings for the entire revert
-        result.unsynchronized = await synchronize(caller)
+        with waiting(caller.origin):
+            result.unsynchronized = await synchronize(caller)
         _check_history_was_on(caller, prefix, to_ms)
         result.is_beyond_retention = _is_beyond_retention(caller, prefix, to_ms)
         result.is_partly_covered = not caller.node.replica.history_policies.covers_all(prefix)
