@@ -298,6 +298,12 @@ SILENCE_TIMEOUT_S = 3.0
 """How long the peer may be silent after a send before the link is aborted."""
 ACKED_GRACE_S = 4.0
 """Extends both timeouts while TCP has acknowledged all sent data."""
+KEPT_GRACE_S = 5.0
+"""Extends the silence timeout of a link that must be kept.
+
+On a LAN, TCP retransmits about 1.5, 3.2 and 6.5 s into an outage, so the usual timeout would abort the link
+after an outage of 1.5 s. The extended one outlasts all three.
+"""
 
 
 class KeepaliveAction(Enum):
@@ -327,6 +333,8 @@ class Keepalive:
       detection of a frozen peer, or of a dead peer behind a proxy that still sends TCP acknowledgments.
     * If only replies were sent (``REPLY_BYTES_MAX``), the TCP acknowledgment stops the timer, because the
       peer has just shown that it is alive.
+
+    A snapshot cannot resume on a new connection, so a link that carries one waits longer (``set_must_keep``).
     """
 
     def __init__(self, sock: PeerSocket, peer: Address, faults: Faults | None) -> None:
@@ -337,6 +345,7 @@ class Keepalive:
         """None while the timer is stopped."""
         self._has_pinged = False
         self._has_only_replied = False
+        self._must_keep = False
         self._sent_data = _SentData.UNCHECKED
         self._last_progress: tcp.Progress | None = None
 
@@ -349,6 +358,14 @@ class Keepalive:
     def has_unacked_data(self) -> bool:
         """True if the peer is silent, and TCP had not acknowledged all data at the last check."""
         return self.is_awaiting_response and self._sent_data is _SentData.UNACKED
+
+    def set_must_keep(self, must_keep: bool) -> None:
+        """Extend the silence timeout and the kernel's own timeout, or restore them."""
+        if must_keep != self._must_keep:
+            self._must_keep = must_keep
+            extra_ms = round(1_000 * KEPT_GRACE_S) if must_keep else 0
+            sock = self._sock.get_extra_info("socket")
+            tcp.set_option(sock, "TCP_USER_TIMEOUT", tcp.USER_TIMEOUT_MS + extra_ms)
 
     def discount_stall(self, stall_s: float) -> None:
         """Exclude a local event loop stall from the time for which the peer has been silent."""
@@ -391,7 +408,7 @@ class Keepalive:
             return KeepaliveAction.NONE
         silence_s = now_s - self._silent_since_s
         grace_s = ACKED_GRACE_S if is_all_acked else 0.0
-        if silence_s >= SILENCE_TIMEOUT_S + grace_s:
+        if silence_s >= SILENCE_TIMEOUT_S + (KEPT_GRACE_S if self._must_keep else grace_s):
             return KeepaliveAction.ABORT
         if silence_s >= PING_AFTER_S + grace_s and not self._has_pinged:
             self._has_pinged = True

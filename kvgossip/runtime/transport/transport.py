@@ -50,6 +50,7 @@ class Transport:
         self._loop = asyncio.get_running_loop()
         self._peers = PeerTable(hello.address, on_added=self._tick_soon)
         self._log = ConnectionLog(handlers.handle_event, secret, tls)
+        self._must_keep_link = config.must_keep_link
         self._dropped = DroppedFrames(handlers.handle_send_failed)
         self._connector = Connector(
             hello, config, handlers, self._peers, self._dropped, self._log, on_link_closed=self._tick_soon
@@ -227,6 +228,7 @@ class Transport:
     def _check_peer(self, peer: PeerState, now_s: float, stall_s: float) -> None:
         if peer.link is not None:
             peer.link.keepalive.discount_stall(max(stall_s, 0))
+            peer.link.keepalive.set_must_keep(self._must_keep_link(peer.address))
             action = peer.link.poll_keepalive(now_s)
             if action is not KeepaliveAction.ABORT and peer.link.is_idle(now_s):
                 self._connector.close_in_background(peer.link)

@@ -124,6 +124,36 @@ def test_frozen_peer_is_detected_despite_tcp_acks_and_reconnects_when_resumed(
     run(main())
 
 
+@pytest.mark.linux
+@pytest.mark.parametrize("ending", ["longer silence", "end of the snapshot"])
+def test_link_with_a_snapshot_outlasts_the_silence_timeout(
+    monkeypatch: pytest.MonkeyPatch, ending: str
+) -> None:
+    monkeypatch.setattr(link_module, "SILENCE_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr(link_module, "KEPT_GRACE_S", 2 * NEVER_S)
+    monkeypatch.setattr(tcp, "read_progress", lambda sock: tcp.Progress(0, 0, has_unacked_data=True))
+
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        first.send(second)
+        await until_async(lambda: len(second.frames) == 1)
+        peer, now_s = first.transport._peers.get(second.address), asyncio.get_running_loop().time()
+        link, options = peer.link, {}
+        monkeypatch.setattr(tcp, "set_option", lambda sock, name, value: options.update({name: value}))
+        first.transport._must_keep_link = lambda address: True
+        first.transport._check_peer(peer, now_s + 2 * NEVER_S, 0.0)
+        assert not link.is_lost
+        assert options["TCP_USER_TIMEOUT"] == tcp.USER_TIMEOUT_MS + 2_000 * NEVER_S
+        if ending == "longer silence":
+            first.transport._check_peer(peer, now_s + 4 * NEVER_S, 0.0)
+        else:
+            first.transport._must_keep_link = lambda address: False
+            first.transport._check_peer(peer, now_s + 2 * NEVER_S, 0.0)
+            assert options["TCP_USER_TIMEOUT"] == tcp.USER_TIMEOUT_MS
+        assert link.is_lost
+
+    run_with_two(main)
+
+
 def test_local_stall_does_not_abort_links() -> None:
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second)

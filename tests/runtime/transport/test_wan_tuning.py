@@ -24,9 +24,8 @@ LAN = PathSample(round_trip_s=0.0005, min_round_trip_s=0.0001, bytes_acked=0, ha
         (LAN, False),
         (LAN._replace(round_trip_s=0.044), False),
         (LAN._replace(round_trip_s=0.015, min_round_trip_s=0.015), True),
-        (LAN._replace(round_trip_s=0.150), True),
     ],
-    ids=["LAN", "delayed acknowledgments", "long from the start", "long since recently"],
+    ids=["LAN", "delayed acknowledgments", "long from the start"],
 )
 def test_a_long_round_trip_makes_a_path_slow(sample: PathSample, is_slow: bool) -> None:
     assert SlowPathDetector().observe(sample, 0.0) == is_slow
@@ -50,7 +49,7 @@ def test_a_backlog_that_the_network_drains_slowly_makes_a_path_slow(
 
 def test_a_path_stays_slow_for_a_while_after_the_last_evidence() -> None:
     detector = SlowPathDetector()
-    detector.observe(LAN._replace(round_trip_s=0.2), 0.0)
+    detector.observe(LAN._replace(round_trip_s=0.2, min_round_trip_s=0.2), 0.0)
     assert detector.observe(LAN, SLOW_HOLD_S - 1)
     assert not detector.observe(LAN, SLOW_HOLD_S)
 
@@ -90,7 +89,7 @@ def test_open_link_adapts_when_its_path_changes(
 
             nonlocal path
             assert await state_after_a_frame() == (False, "cubic", "")
-            path = LAN._replace(round_trip_s=0.150)
+            path = LAN._replace(round_trip_s=0.150, min_round_trip_s=0.150)
             assert await state_after_a_frame() == (True, algorithm, error)
             path, loop = LAN, asyncio.get_running_loop()
             hold_ends_s = loop.time() + tuning.SLOW_HOLD_S  # uvloop's clock advances in milliseconds
@@ -123,3 +122,71 @@ def test_the_member_table_shows_how_a_link_has_adapted() -> None:
     assert link_state({"is_linked": True}) == "open"  # as release 0.3.0 reports it
     adapted = {"link_compression": "deflate", "link_congestion_control": "cubic", "link_bbr_refused": "no"}
     assert link_state({"is_linked": True, **adapted}) == "open, compressed, cubic, BBR refused"
+
+
+@pytest.mark.parametrize(
+    ("intervals", "is_slow"),
+    [
+        ("Fs.sF", False),
+        ("Fs.....sF", False),
+        ("." * 60 + "sF", False),
+        ("Fs" + "." * 30, False),
+        ("Fs...s......ssF", False),
+        ("s..s..s..s..sF", False),
+        ("Fs..s" * 20, False),
+        ("s....ssss", True),
+        ("s.." * 10, True),
+    ],
+    ids=[
+        "shortest cut",
+        "cut in the middle",
+        "long cut at the start",
+        "cut at the end",
+        "one late acknowledgment",
+        "cuts in quick succession",
+        "many cuts",
+        "slow after a cut",
+        "policer",
+    ],
+)
+def test_an_outage_is_not_low_bandwidth(intervals: str, is_slow: bool) -> None:
+    """Each character is 0.1 s of a backlog that drains fast (``F``), slowly (``s``) or not at all."""
+    detector, acked = SlowPathDetector(), 0
+    results = [detector.observe(LAN._replace(has_unsent=True), 0.0)]
+    for count, interval in enumerate(intervals, 1):
+        acked += {"F": 10_000_000, "s": 100_000, ".": 0}[interval]
+        sample = LAN._replace(bytes_acked=acked, has_unsent=True, sending_s=count / 10)
+        results.append(detector.observe(sample, count / 10))
+    assert any(results) == is_slow
+
+
+@pytest.mark.parametrize(
+    ("round_trips_s", "is_slow"),
+    [
+        ([0.001, 0.6] + [0.001] * 30, False),
+        ([0.001, 5.0] + [0.001] * 30, False),
+        ([0.040, 1.0] + [0.040] * 30, False),
+        ([0.001, 0.001, 1.4] * 10, False),
+        ([1.0] + [0.001] * 30, False),
+        ([0.001] + [0.150] * 6, True),
+        ([0.001, 0.7, 0.37], True),
+        ([0.001, 3.0, 0.001] + [0.1] * 3, True),
+    ],
+    ids=[
+        "cut",
+        "long cut",
+        "cut amid delayed acknowledgments",
+        "many cuts",
+        "cut during the handshake",
+        "new route",
+        "burst in a queue",
+        "slow after a cut",
+    ],
+)
+def test_an_outage_is_not_a_long_round_trip(round_trips_s: list[float], is_slow: bool) -> None:
+    """The average follows RFC 6298, and is sampled several times after each measurement."""
+    detector, smoothed_s, results = SlowPathDetector(), round_trips_s[0], []
+    for now_s, round_trip_s in enumerate(round_trips_s):
+        smoothed_s += (round_trip_s - smoothed_s) / 8
+        results += [detector.observe(LAN._replace(round_trip_s=smoothed_s), now_s) for _ in range(4)]
+    assert any(results) == is_slow

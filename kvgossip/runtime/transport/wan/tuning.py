@@ -4,6 +4,9 @@ A path is *slow* if it has a long round trip or little bandwidth. The kernel's s
 sampled while frames are sent, so an idle link costs nothing, and a link that becomes slow long after it
 opened adapts within a few round trips. Each end decides for the direction in which it sends.
 
+A brief outage is not slowness, although it imitates both signs: a backlog stops draining, and the
+acknowledgment that ends it may be measured as one very long round trip.
+
 BBR is used because loss-based algorithms such as CUBIC treat every lost packet as congestion, and so
 underuse a high-latency link (Cardwell et al., "BBR: Congestion-Based Congestion Control", 2016).
 """
@@ -167,14 +170,26 @@ LONG_SMOOTHED_ROUND_TRIP_S = 0.060
 
 It is higher because it includes delayed acknowledgments, which take 40 ms even on a LAN.
 """
+LONG_ROUND_TRIP_SAMPLES = 2
+"""The consecutive samples that must show new long round trips, so that an outage does not count.
+
+With more, the first burst of a snapshot may be over before it has revealed a slow link.
+"""
 LOW_BANDWIDTH_BYTES_PER_S = 12_500_000
 """100 Mbit/s. Above that, compression takes about as long as the transmission that it saves."""
 LOW_BANDWIDTH_INTERVALS = 3
 """The consecutive bandwidth-limited intervals required, so that a burst on a LAN does not count."""
+LOW_BANDWIDTH_STALLS = 8
+"""A backlog that stalls and resumes this often, and never drains fast in between, also shows low bandwidth.
+
+A policer drops what exceeds its rate instead of queuing it, so TCP alternates between bursts and timeouts.
+"""
 SLOW_HOLD_S = 60.0
 """How long a path counts as slow after the last slow sample. Bandwidth is measurable only under load."""
 _BUSY_SHARE_MIN = 0.8
 """The share of an interval for which TCP must have been sending, unhindered by the receiver's window."""
+_SMOOTHING_GAIN = 1 / 8
+"""The weight of a new measurement in the smoothed round-trip time (RFC 6298)."""
 
 
 class SlowPathDetector:
@@ -182,24 +197,51 @@ class SlowPathDetector:
 
     A path has little bandwidth if it drains a backlog slowly although the receiver has room for more. A
     receiver that is merely busy closes its window instead, which the kernel accounts for separately.
+
+    An interval in which nothing is acknowledged is a *stall*. It says nothing about the bandwidth, and
+    neither does the interval in which the data resumes. A path that is so slow that its acknowledgments
+    are further apart than an interval has a long round trip.
     """
 
     def __init__(self) -> None:
         self._last: tuple[PathSample, float] | None = None
         self._limited_count = 0
+        self._long_round_trip_count = 0
+        self._stall_count = 0
+        self._is_stalled = False
         self._slow_until_s = -inf
 
     def observe(self, sample: PathSample, now_s: float) -> bool:
         """Record a sample, and return True if the path counts as slow."""
-        self._limited_count = self._limited_count + 1 if self._was_bandwidth_limited(sample, now_s) else 0
+        self._count_round_trip(sample.round_trip_s)
+        self._count_interval(sample, now_s)
         self._last = sample, now_s
         if (
             sample.min_round_trip_s >= LONG_ROUND_TRIP_S
-            or sample.round_trip_s >= LONG_SMOOTHED_ROUND_TRIP_S
+            or self._long_round_trip_count >= LONG_ROUND_TRIP_SAMPLES
             or self._limited_count >= LOW_BANDWIDTH_INTERVALS
+            or self._stall_count >= LOW_BANDWIDTH_STALLS
         ):
             self._slow_until_s = now_s + SLOW_HOLD_S
         return now_s < self._slow_until_s
+
+    def _count_round_trip(self, smoothed_s: float) -> None:
+        """Judge by how the average has moved, because one outlier keeps it high for many measurements."""
+        last_s = 0.0 if self._last is None else self._last[0].round_trip_s
+        if smoothed_s != last_s:  # otherwise, nothing has been measured since
+            measured_s = last_s + (smoothed_s - last_s) / _SMOOTHING_GAIN
+            is_long = min(smoothed_s, measured_s) >= LONG_SMOOTHED_ROUND_TRIP_S
+            self._long_round_trip_count = self._long_round_trip_count + 1 if is_long else 0
+
+    def _count_interval(self, sample: PathSample, now_s: float) -> None:
+        if self._last is None or not self._was_bandwidth_limited(sample, now_s):
+            self._limited_count, self._stall_count, self._is_stalled = 0, 0, False
+        elif sample.bytes_acked == self._last[0].bytes_acked:
+            self._limited_count, self._is_stalled = 0, True
+        elif self._is_stalled:
+            self._stall_count, self._is_stalled = self._stall_count + 1, False
+        else:
+            self._limited_count += 1
 
     def _was_bandwidth_limited(self, sample: PathSample, now_s: float) -> bool:
         """Return True if the network was the bottleneck for the entire interval since the last sample.
