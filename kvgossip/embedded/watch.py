@@ -18,6 +18,7 @@ from kvgossip.errors import KvGossipError
 from kvgossip.model.ids import Kind
 from kvgossip.runtime.clock import wait_until
 from kvgossip.runtime.node import Node
+from kvgossip.runtime.streams.watch_health import event_fields
 from kvgossip.service.caller import Caller
 from kvgossip.service.watch import Watcher, keys_target
 
@@ -49,7 +50,7 @@ class InProcessWatchPool(AsyncConnectionPool):
             yield {}
             while watcher.end_reason is None:
                 for name, token_after, view, *_, health, _ in await watcher.next_events_or_heartbeat():
-                    event: Event = {"event": name, "token": token_after or "", "health": health}
+                    event: Event = {"event": name, "token": token_after or "", **event_fields(health)}
                     if view is not None:
                         event |= {
                             "key": key_or_element_name(view),

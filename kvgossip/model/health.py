@@ -38,7 +38,7 @@ class HealthProblem(StrEnum):
     CATCHING_UP = "catching-up"
     """The node has restarted, and has not caught up since."""
     ISOLATED = "isolated"
-    """The node has other members, but none of them is live."""
+    """The node has other members, but none of them is live, or none has sent a frame for a few seconds."""
     NO_MAJORITY = "no-majority"
     """At least half of the members are stopped or unreachable."""
     MERGE_REFUSED = "merge-refused"
@@ -72,6 +72,12 @@ class Reaction(Flag):
     DECLINES_SENTINEL = auto()
     MOVES_FOLLOWERS = auto()
     """Watches report it, so that clients with another node move there. Nor can a peer catch up from here."""
+    REPORTS_CUT_OFF = auto()
+    """Watches and ``/readyz`` report that the node is cut off from the majority, so that clients can move.
+
+    It is not ``MOVES_FOLLOWERS``, because a partition can last for days, and clients up to release 0.9.0 stop
+    reading their watch while they search for another node. Peers must also still catch up from here.
+    """
     FAILS_STATUS = auto()
     FAILS_LOCAL_STATUS = auto()
     """``status --local`` fails, which may make a supervisor restart the node."""
@@ -115,8 +121,8 @@ REACTIONS: Mapping[str, Reaction] = {
     HealthProblem.NOT_JOINED: Reaction.FAILS_STATUS,
     HealthProblem.MERGE_REFUSED: Reaction.FAILS_STATUS,
     HealthProblem.FAULT_RULES: Reaction.WARNS,
-    HealthProblem.ISOLATED: Reaction.WARNS,
-    HealthProblem.NO_MAJORITY: Reaction.WARNS,
+    HealthProblem.ISOLATED: Reaction.REPORTS_CUT_OFF,
+    HealthProblem.NO_MAJORITY: Reaction.REPORTS_CUT_OFF,
     HealthProblem.REPLICATION_STALLED: Reaction.FAILS_STATUS,
     HealthProblem.ACTIVITY_FAILING: Reaction.WARNS,
     HealthProblem.LOOP_STALLED: Reaction.GOSSIPED,
@@ -194,6 +200,10 @@ class Verdict:
     @property
     def problems(self) -> tuple[HealthProblem, ...]:
         return tuple(finding.problem for finding in self.findings)
+
+    def names(self, reaction: Reaction) -> tuple[str, ...]:
+        """Return the names of all problems that cause ``reaction``."""
+        return tuple(finding.problem.value for finding in self.findings if reaction & finding.reactions)
 
     def find(self, reaction: Reaction) -> Finding | None:
         """Return the first problem that causes ``reaction``, or None if there is none."""

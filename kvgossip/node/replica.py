@@ -513,6 +513,11 @@ class Replica(ReplicaQueries):
             self._components.health.handle_vitals(vitals, now)
             self._react(now)
 
+    def ping_if_silent(self, now: Now) -> None:
+        """Prompt silent peers to respond, so that ``hears_no_peer`` is reliable. Call it every second."""
+        if self._admission.is_started and self._peers.membership.ping_if_silent(now.monotonic_ms):
+            self._react(now)
+
     def sample_lag(self, now: Now) -> None:
         """Take the sample that ``lag`` needs once a second. It has no effects and moves no deadline."""
         self._components.lag.sample(now)

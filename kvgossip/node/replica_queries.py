@@ -371,6 +371,10 @@ class ReplicaQueries:
         table = self._peers.membership.table
         return not table.has_live and bool(table.expected_members())
 
+    def hears_no_peer(self, now: Now) -> bool:
+        """True if all peers have been silent for a few seconds, which is long before they count as down."""
+        return self._peers.membership.hears_no_peer(now.monotonic_ms)
+
     @property
     def has_live_majority(self) -> bool:
         """True if enough members are live for a request with ``copies=majority``."""

@@ -369,6 +369,9 @@ class Engine:
     def handle_vitals(self, vitals: Vitals) -> None:
         self._feed(self._replica.handle_vitals, vitals, read_now())
 
+    def ping_if_silent(self) -> None:
+        self._feed(self._replica.ping_if_silent, read_now())
+
     def _handle_timer(self) -> None:
         self._feed(self._replica.handle_timer, self._pauses.observe())
 

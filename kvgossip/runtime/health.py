@@ -106,8 +106,12 @@ def _find_peer_problems(node: Node) -> Iterator[Finding]:
         yield _finding(HealthProblem.NO_MAJORITY, NO_MAJORITY_SYMPTOM if is_own_fault else None)
     if has_fault_rules:
         yield _finding(HealthProblem.FAULT_RULES)
-    if replica.is_isolated:
+    if replica.hears_no_peer(node.now()):
         yield _finding(HealthProblem.ISOLATED)
+    elif replica.is_isolated:
+        # Every node starts like this, until its first peer responds.
+        waived = Reaction.REPORTS_CUT_OFF if _is_starting(node) else Reaction.WARNS
+        yield _finding(HealthProblem.ISOLATED)._replace(waived=waived)
     if replica.stalls:
         yield _finding(HealthProblem.REPLICATION_STALLED)
 

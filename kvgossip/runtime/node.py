@@ -590,6 +590,7 @@ class Node(ClientWrites):
 
     def _on_heartbeat(self) -> None:
         self.pauses.observe()
+        self._require_engine().ping_if_silent()
         if self.activities.check_descriptors():
             self.activities.report_success(Activity.ACCEPTING)
 

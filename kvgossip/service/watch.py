@@ -21,7 +21,6 @@ from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
 from kvgossip.model.gc.horizon import NO_HORIZON, horizon_number
-from kvgossip.model.health import Reaction
 from kvgossip.model.ids import Key, Kind, ReplicaId, element_bounds, is_element, kind_of
 from kvgossip.model.permissions import Action
 from kvgossip.model.tokens.watch_token import decode_token, read_base_id
@@ -34,7 +33,7 @@ from kvgossip.node.watches.target import WatchTarget
 from kvgossip.runtime.health import assess
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.streams.member_feed import EndReason
-from kvgossip.runtime.streams.watch_health import Problems
+from kvgossip.runtime.streams.watch_health import REPORTED, Problems
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.completeness import can_report_absence, check_complete
 from kvgossip.service.errors import OperationError, Reason
@@ -280,8 +279,7 @@ class Watcher:
 
 
 def _find_problems(node: Node) -> Problems:
-    findings = assess(node).findings
-    return tuple(each.problem.value for each in findings if Reaction.MOVES_FOLLOWERS & each.reactions)
+    return assess(node).names(REPORTED)
 
 
 # -- from changed rows to events

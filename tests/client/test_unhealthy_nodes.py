@@ -80,7 +80,7 @@ def test_a_stream_reports_each_change_of_health(server, findings):
     "finding",
     [Finding(HealthProblem.ISOLATED, ""), Finding(HealthProblem.DISK_FULL, "", Reaction.MOVES_FOLLOWERS)],
 )
-def test_a_problem_that_only_warns_is_not_reported(server, findings, finding):
+def test_only_a_problem_that_moves_released_clients_is_in_the_health_header(server, findings, finding):
     findings[server] = finding
     assert server.get("/v1/kv?watch&wait=0").headers["kv-health"] == "ok"
 

@@ -68,6 +68,7 @@ EXPOSED_HEADERS = (
     "Kv-Clock-Correction",
     "Kv-Cluster-Id",
     "Kv-Health",
+    "Kv-Cut-Off",
     "Retry-After",
     "Allow",
     "Accept-Encoding",

@@ -6,7 +6,7 @@ probe so that their clients move on. Clients that stay must still learn what the
 responses carry warnings, too. Clients parse the warnings, so their wording is fixed.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from kvgossip.api.http.problem import (
     Problem,
@@ -35,6 +35,22 @@ async def livez(node: Node, request: Request) -> BufferedResponse:
 async def readyz(node: Node, request: Request) -> BufferedResponse:
     """Return 200 if the node is ready, with a line for each warning that an operator should see."""
     verdict = assess(node)
+    headers = cut_off_headers(verdict.names(Reaction.REPORTS_CUT_OFF))
+    try:
+        response = _report_readiness(node, verdict)
+    except ProblemError as error:
+        error.headers = {**error.headers, **headers}
+        raise
+    response.add_headers(headers)
+    return response
+
+
+def cut_off_headers(problems: Sequence[str]) -> dict[str, str]:
+    """Return the header that only a node that is cut off from the majority sends."""
+    return {"Kv-Cut-Off": ", ".join(problems)} if problems else {}
+
+
+def _report_readiness(node: Node, verdict: Verdict) -> BufferedResponse:
     match verdict.find(Reaction.FAILS_READINESS):
         case None:
             return _ok("".join(f"{warning}\n" for warning in _warnings(node, verdict)))

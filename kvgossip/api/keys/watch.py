@@ -23,6 +23,7 @@ Each event has a resume token. A client reconnects to any node with its last tok
 
 The header ``Kv-Health`` is ``ok``, or names the node's problems for which a client should use another node.
 While there are any, ``present``, ``mark`` and ``reset`` list them as ``health``. A change causes a ``mark``.
+``Kv-Cut-Off`` and ``cut_off`` do the same for a node that is cut off from the majority.
 
 A change is encoded once for the watchers of a target, and all watchers of a large value send the same buffer.
 So that they cannot starve other requests, all watches share one slice of event loop time and one memory
@@ -38,6 +39,7 @@ from functools import partial
 from json.encoder import encode_basestring_ascii
 from typing import NamedTuple
 
+from kvgossip.api.http.health import cut_off_headers
 from kvgossip.api.http.problem import Problem, ProblemError, problem_of
 from kvgossip.api.http.query import Query, read_flag, read_seconds
 from kvgossip.api.http.request import Request
@@ -64,6 +66,7 @@ from kvgossip.model.ids import COLLECTIONS, Key, Kind, is_element, kind_of, make
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.streams.member_feed import EndReason
+from kvgossip.runtime.streams.watch_health import event_fields
 from kvgossip.service import watch
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError
@@ -113,8 +116,10 @@ class _EventSource:
         self.format = "keys" if keys_only else "values"
 
     def node_headers(self) -> dict[str, str]:
-        health = ", ".join(self.watcher.read_health()) or "ok"
-        return {"Kv-Cluster-Id": self.node.cluster_id, "Kv-Health": health}
+        fields = event_fields(self.watcher.read_health())
+        health = ", ".join(fields.get("health", ["ok"]))
+        cut_off = cut_off_headers(fields.get("cut_off", ()))
+        return {"Kv-Cluster-Id": self.node.cluster_id, "Kv-Health": health, **cut_off}
 
     async def next(self, timeout_s: float) -> list[_EncodedEvent] | None:
         events = await self.watcher.next_events(timeout_s)
@@ -151,7 +156,9 @@ class _EventSource:
         if view is None:
             if event.reason:
                 fields["reason"] = event.reason
-            return fields | {"health": [*event.health]} if event.health else fields
+            for field, problems in event_fields(event.health).items():
+                fields[field] = [*problems]
+            return fields
         if view.value is not None and not self._keys_only:
             fields |= describe_with_values(self.node.secret, view)
         else:

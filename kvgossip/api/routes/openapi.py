@@ -25,6 +25,7 @@ _COMMON_HEADERS = (
     "Kv-Clock-Correction",
     "Kv-Cluster-Id",
     "Kv-Health",
+    "Kv-Cut-Off",
     "Vary",
     "Access-Control-Allow-Origin",
     "Access-Control-Expose-Headers",

@@ -60,6 +60,7 @@ HEADERS: Mapping[str, Json] = {
     "Kv-Clock-Correction": _header("The correction in milliseconds, if this node's clock is wrong"),
     "Kv-Cluster-Id": _header("The ID of the cluster that a watch follows", "^[0-9a-f]*$"),
     "Kv-Health": _header("In a watch, `ok` or the problems for which a client should use another node"),
+    "Kv-Cut-Off": _header("In a watch and from `/readyz`, present if the node is cut off from the majority"),
     "X-Content-Type-Options": _header("Prevents browsers from guessing the content type", "^nosniff$"),
     "Content-Security-Policy": _header(
         "Prevents browsers from running scripts in a stored value", "^(sandbox|default-src 'none'; .+)$"

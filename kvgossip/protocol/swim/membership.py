@@ -32,6 +32,13 @@ NOTIFY_INTERVAL_MS = 200
 RECONNECT_FANOUT = 3
 """The number of seeds and missing members contacted per round by a node without live peers."""
 
+SILENCE_MS_MIN = 3_500
+"""The shortest silence of all peers that counts. It outlasts a few TCP retransmissions, or a brief pause."""
+SILENCE_PROBES = 3.5
+"""The same in probe intervals. Even an idle node normally gets an ack or a nack in each."""
+SILENCE_PING_PROBES = 1.5
+"""The silence, in probe intervals, after which ``ping_if_silent`` pings ``probe_helpers`` members."""
+
 
 class Membership:
     """The facade of the SWIM protocol. All times come from the monotonic clock."""
@@ -52,7 +59,9 @@ class Membership:
         self._seeds: Sequence[Address] = ()
         self.former_address: Address | None = None
         """The address that this node advertised in its previous run."""
-        self._next_reconnect_ms = self._next_seed_ms = now_ms
+        self._next_reconnect_ms = self._next_seed_ms = self._next_ping_ms = now_ms
+        self._silent_since_ms = now_ms
+        """When the last frame from any member arrived, plus the local stalls since."""
         self.table = MemberTable(local_member, stored_rows, tuning=tuning, disseminate=self._disseminate)
         self.replaced = ReplacedMembers(self.table, tuning)
         self.health = LocalHealth(tuning)
@@ -87,10 +96,34 @@ class Membership:
         peer = self.table.peers.get(replica)
         return 0.0 if peer is None else peer.phi.phi(now_ms, self._tuning)
 
+    def hears_no_peer(self, now_ms: int) -> bool:
+        """Return True if there are other members, and all have been silent for longer than probing explains.
+
+        This only informs clients, and changes no member's state. A false alarm is therefore cheap, and it
+        need not wait for suspicions, which take longer when no peer confirms them.
+        """
+        limit_ms = max(SILENCE_MS_MIN, SILENCE_PROBES * self._tuning.probe_interval_ms)
+        return self._silent_ms(now_ms) >= limit_ms and bool(self.table.expected_members())
+
     # -- inputs: this node
 
     def set_seeds(self, seeds: Sequence[Address]) -> None:
         self._seeds = tuple(seeds)
+
+    def ping_if_silent(self, now_ms: int) -> bool:
+        """Ping a few members if all are silent, and return True if so. Call this at least once a second.
+
+        After a stall or a partition, Lifeguard stretches the probe interval, and healthy peers could be
+        silent for too long for ``hears_no_peer``. These pings are not probes, so they raise no suspicion.
+        """
+        interval_ms = self._tuning.probe_interval_ms
+        if self._silent_ms(now_ms) < SILENCE_PING_PROBES * interval_ms or now_ms < self._next_ping_ms:
+            return False
+        self._next_ping_ms = now_ms + interval_ms // 2
+        live = list(self.table.live())
+        for peer in self._rng.sample(live, min(len(live), self._tuning.probe_helpers)):
+            self.failure_detector.ping_now(peer)
+        return bool(live)
 
     def leave(self) -> None:
         """Announce that this node is leaving, directly to all live peers and by gossip."""
@@ -154,6 +187,7 @@ class Membership:
         if peer is None:
             return
         self.table.record_heard(peer, now_ms)
+        self._silent_since_ms = now_ms
         self.replaced.discard_evidence(replica)
         peer.phi.record_frame(now_ms, self._tuning)
         self.failure_detector.handle_peer_activity(replica)
@@ -205,6 +239,7 @@ class Membership:
         # A stall raises Lifeguard's local health multiplier twice as much as a failed probe does.
         self.health.record_failure(points=2)
         self.failure_detector.handle_local_stall()
+        self._silent_since_ms += stall_ms
         for suspicion in self.table.suspects.values():
             suspicion.discount_stall(stall_ms)
         for peer in self.table.peers.values():
@@ -272,6 +307,10 @@ class Membership:
         return self._rng.sample(others, min(len(others), count))
 
     # -- internals
+
+    def _silent_ms(self, now_ms: int) -> int:
+        # Frames may be waiting unread behind a stall that has not been discounted yet.
+        return min(now_ms, self._next_reconnect_ms + STALL_MS) - self._silent_since_ms
 
     def _disseminate(self, update: messages.Record | messages.Claim) -> None:
         """Queue a change of the table for gossip. If it is a suspicion, consider probing the suspect."""
