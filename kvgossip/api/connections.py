@@ -3,11 +3,15 @@
 Clients keep pooled connections that they may never use again. At the limit, the connection that has been idle
 longest is therefore evicted. A new client is rejected only if all connections were used very recently.
 
+A long poller keeps its place among the watches between its polls, even if it sends other requests there.
+Otherwise one change would turn all pollers into ordinary connections at once, and lock out other clients.
+
 A connection *lingers* when the node has finished with it but waits for the client to close first, so that a
 TCP reset cannot destroy the last response (``runtime/listeners/lingering_close.py``).
 """
 
 import asyncio
+from collections import OrderedDict
 from contextlib import suppress
 from operator import attrgetter
 
@@ -19,25 +23,23 @@ from kvgossip.api.http.response import enforced_idle_timeout_s
 from kvgossip.api.http_server.connection import Connection
 from kvgossip.api.http_server.head_cache import HeadCache
 from kvgossip.api.router import Router
-from kvgossip.runtime.listeners.listener import (
-    CONNECTIONS_MAX,
-    RECLAIM_AFTER_S,
-    SHUTDOWN_LINGER_S,
-    watches_max,
-)
+from kvgossip.runtime.listeners.connection_limits import EvictionOrder
+from kvgossip.runtime.listeners.listener import RECLAIM_AFTER_S, SHUTDOWN_LINGER_S
 from kvgossip.runtime.node import Node
 from kvgossip.service.errors import OperationError
 from kvgossip.service.service import Service
 
 LINGERING_MAX = 100
 """Beyond this many lingering connections, further ones are closed at once."""
+NEXT_POLL_S = 10.0
+"""How long after a long poll its connection counts as a watch, unless a new watch needs its place."""
 _POLL_S = 0.01
 
 
 class Connections:
     """The asyncio protocol factory and connection registry of one listener.
 
-    ``count`` excludes lingering connections and watch streams, which have separate limits.
+    ``count`` excludes lingering connections, watch streams and long pollers, which have separate limits.
     """
 
     def __init__(self, node: Node) -> None:
@@ -48,13 +50,17 @@ class Connections:
         self.idle_timeout_s = enforced_idle_timeout_s(node.settings.tuning.connection_idle_ms)
         self.fast_path = FastPath(service, idle_timeout_s=self.idle_timeout_s)
         self.is_shutting_down = False
-        self.watches_max = watches_max()
+        self.limits = node.connection_limits
+        self.watches_max = self.limits.watches_max
         self.opened: set[Connection] = set()
         self._watching: set[Connection] = set()
         """The subset of ``_active`` that is streaming a watch."""
+        self._between_polls: OrderedDict[Connection, float] = OrderedDict()
+        """The subset of ``_active`` whose watch has ended, with the time of that, oldest first."""
         self._active: set[Connection] = set()
         """The connections that the node has not started to close, whether idle or busy."""
         self._lingering: set[Connection] = set()
+        self._eviction_order = EvictionOrder[Connection](lambda: self._active, attrgetter("free_since_s"))
         self._access = service.access
         self._login_checks: set[asyncio.Task[None]] = set()
         node.accounts.on_required(self._require_accounts)
@@ -65,38 +71,55 @@ class Connections:
 
     @property
     def count(self) -> int:
-        return len(self._active) - len(self._watching)
+        return len(self._active) - self.watch_count
+
+    @property
+    def watch_count(self) -> int:
+        return len(self._watching) + len(self._between_polls)
 
     def on_watch_started(self, conn: Connection) -> bool:
         """Count a connection as a watch stream. Return False if the watch limit is reached."""
         if len(self._watching) >= self.watches_max:
             return False
+        self._between_polls.pop(conn, None)
         self._watching.add(conn)
+        if self.watch_count > self.watches_max:
+            self._between_polls.popitem(last=False)  # the two swap places
         return True
 
     def on_watch_ended(self, conn: Connection) -> None:
-        self._watching.discard(conn)
+        if conn in self._watching:
+            self._watching.remove(conn)
+            self._between_polls[conn] = asyncio.get_running_loop().time()
 
     def on_opened(self, conn: Connection) -> bool:
         """Register a connection. Return False if it exceeds the limit and none can be evicted."""
         self.opened.add(conn)
+        self._release_former_poller()
+        if not self.limits.make_room(self):
+            return False
         self._active.add(conn)
-        return self.count <= CONNECTIONS_MAX or self._evict_idle()
+        return True
+
+    def evict_idle(self) -> bool:
+        return self._eviction_order.evict(
+            lambda conn: conn not in self._between_polls and conn.close_if_idle(),
+            now_s=asyncio.get_running_loop().time(),
+            idle_s_min=RECLAIM_AFTER_S,
+        )
 
     def on_closing(self, conn: Connection) -> bool:
         """Record that the node is closing a connection. Return True if it may wait for the client's close."""
         may_linger = len(self._lingering) < LINGERING_MAX
         if may_linger:
             self._lingering.add(conn)
-        self._active.discard(conn)
-        self._watching.discard(conn)
+        self._deactivate(conn)
         return may_linger
 
     def on_closed(self, conn: Connection) -> None:
         self.opened.discard(conn)
         self._lingering.discard(conn)
-        self._active.discard(conn)
-        self._watching.discard(conn)
+        self._deactivate(conn)
 
     def begin_shutdown(self) -> None:
         """Send ``Connection: close`` with all further responses."""
@@ -148,12 +171,21 @@ class Connections:
                 return
         conn.abort()
 
-    def _evict_idle(self) -> bool:
-        """Close the connection that has been idle longest. Return False if all were used very recently."""
-        cutoff_s = asyncio.get_running_loop().time() - RECLAIM_AFTER_S
-        for conn in sorted(self._active, key=attrgetter("free_since_s")):
-            if conn.free_since_s > cutoff_s:
-                return False
-            if conn.close_if_idle():
-                return True
-        return False
+    def _deactivate(self, conn: Connection) -> None:
+        self._active.discard(conn)
+        self._watching.discard(conn)
+        self._between_polls.pop(conn, None)
+        self._eviction_order.discard(conn)
+
+    def _release_former_poller(self) -> None:
+        """Count a connection that has stopped polling as an ordinary one, or close it if there is no room."""
+        if not self._between_polls:
+            return
+        conn, ended_s = next(iter(self._between_polls.items()))
+        now_s = asyncio.get_running_loop().time()
+        if now_s - ended_s < NEXT_POLL_S:
+            return
+        is_crowded = not self.limits.may_keep(self, extra_count=len(self._between_polls))
+        del self._between_polls[conn]
+        if is_crowded and now_s - conn.free_since_s >= RECLAIM_AFTER_S:
+            conn.close_if_idle()

@@ -42,6 +42,8 @@ class ConnectionOwner(Protocol):
 
     def admit(self, connection: "RedisConnection") -> bool: ...
 
+    def wake(self, connection: "RedisConnection") -> None: ...
+
     def record_buffered_bytes(self, connection: "RedisConnection", size: int) -> None: ...
 
     def on_closed(self, connection: "RedisConnection") -> None: ...
@@ -63,6 +65,8 @@ class RedisConnection(asyncio.Protocol):
         """Grows when the client completes a command or reads replies. The server polls it for timeouts."""
         self.received_bytes = 0
         """Excludes the requests that were served from the read cache."""
+        self.is_dormant = False
+        """True while the server does not poll it, and must be told of any activity."""
         self.writer = SocketWriter(on_stalled=self._apply_backpressure, on_unblocked=self._on_unblocked)
         self._owner = owner
         self._failover = owner.server.failover
@@ -102,6 +106,8 @@ class RedisConnection(asyncio.Protocol):
             self.close_gracefully("ERR max number of clients reached")
 
     def data_received(self, data: bytes) -> None:
+        if self.is_dormant:
+            self._owner.wake(self)
         if self.client.sentinel.follows_discovery and self._accepts_commands:
             self._failover.check_input(self.client, data)
         if self._failover.is_holding:
@@ -129,6 +135,7 @@ class RedisConnection(asyncio.Protocol):
         return True
 
     def pause_writing(self) -> None:
+        self._owner.wake(self)
         self.writer.on_socket_full()
 
     def resume_writing(self) -> None:

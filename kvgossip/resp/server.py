@@ -1,13 +1,16 @@
 """The Redis listener of a node, which enforces connection limits, memory limits and timeouts.
 
 Connections have no timeout timers of their own. A periodic *sweep* compares each connection's counters with
-those of the previous sweep.
+those of the previous sweep. An idle connection is *dormant* between occasional checks: the sweep skips it
+until it receives data or its writer blocks, so thousands of idle clients cost next to nothing.
 """
 
 import asyncio
 import socket
+from collections import OrderedDict
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain
 from math import inf
 from time import monotonic
 
@@ -18,15 +21,14 @@ from kvgossip.resp.connection import RedisConnection
 from kvgossip.resp.memory_budget import MemoryBudget
 from kvgossip.resp.replies import encode_error
 from kvgossip.runtime.addresses.endpoint import Endpoint
+from kvgossip.runtime.listeners.connection_limits import EvictionOrder
 from kvgossip.runtime.listeners.lingering_close import UNREAD_TIMEOUT_S
 from kvgossip.runtime.listeners.listener import (
-    CONNECTIONS_MAX,
     HEAD_TIMEOUT_S,
     RECLAIM_AFTER_S,
     SHUTDOWN_LINGER_S,
     ClientListener,
     listen,
-    watches_max,
 )
 from kvgossip.runtime.memory_limit import release_free_memory
 from kvgossip.runtime.node import Node
@@ -39,6 +41,7 @@ COMMAND_TIMEOUT_S = 60.0
 LINGERING_MAX = 100
 """How many closing connections may linger, so that their clients can still read the last reply."""
 SWEEP_INTERVAL_S = 1.0
+DORMANT_S_MAX = 30.0
 KEEPALIVE_OPTIONS = {"TCP_KEEPIDLE": 60, "TCP_KEEPALIVE": 60, "TCP_KEEPINTVL": 20, "TCP_KEEPCNT": 6}
 """Detect a vanished client within three minutes. ``TCP_KEEPALIVE`` is macOS's name for ``TCP_KEEPIDLE``."""
 _POLL_S = 0.01
@@ -78,14 +81,27 @@ class RedisConnections:
     """The protocol factory of the Redis listener, which tracks all its connections."""
 
     def __init__(self, node: Node, listener: Endpoint) -> None:
+        self.limits = node.connection_limits
         self.server = ServerState(
-            Service(node), Broker(node), COMMANDS, watches_max(), node.settings.zone.encode(), listener
+            Service(node),
+            Broker(node),
+            COMMANDS,
+            self.limits.watches_max,
+            node.settings.zone.encode(),
+            listener,
         )
         self.server.failover.start()
         self._counts = node.measures.redis_connections
         self._idle_timeout_s = node.settings.tuning.redis_idle_ms / 1_000 or inf
         self._login_timeout_s = node.settings.tuning.connection_idle_ms / 1_000
         self._activity: dict[RedisConnection, _Activity] = {}
+        self._awake: dict[RedisConnection, _Activity] = {}
+        """The subset of ``_activity`` that the sweep visits."""
+        self._dormant: OrderedDict[RedisConnection, float] = OrderedDict()
+        """The others, with the time of their last visit, oldest first."""
+        self._eviction_order = EvictionOrder[RedisConnection](
+            lambda: self._activity, lambda connection: connection.client.active_s
+        )
         self._rejected: set[RedisConnection] = set()
         self.memory = MemoryBudget[RedisConnection](min(node.streams.bytes_max, BUFFERED_BYTES_MAX))
         self._timer: asyncio.TimerHandle | None = None
@@ -97,28 +113,43 @@ class RedisConnections:
 
     @property
     def count(self) -> int:
-        """The connections that count toward ``CONNECTIONS_MAX``. Subscribers have a limit of their own."""
+        """The connections that count toward the limit. Subscribers have a limit of their own."""
         return len(self.server.clients) - self.server.subscriber_count
+
+    @property
+    def watch_count(self) -> int:
+        return self.server.subscriber_count
 
     def admit(self, connection: RedisConnection) -> bool:
         """Accept a connection. Return False if the limit is reached and no idle connection can be evicted."""
         # Connections that are still tracked but are no longer clients are lingering.
         lingering_count = len(self._activity) + len(self._rejected) - len(self.server.clients)
         if lingering_count >= LINGERING_MAX:
-            tracked = (*self._rejected, *self._activity)
+            tracked = chain(self._rejected, self._activity)
             lingering = next(candidate for candidate in tracked if candidate.client.is_disconnected)
             lingering.abort()
-        if self.count >= CONNECTIONS_MAX and not self._evict_idle():
+        if not self.limits.make_room(self):
             self._counts["rejected"] += 1
             self._rejected.add(connection)
             return False
         self._counts["accepted"] += 1
         self._activity[connection] = _Activity(last_input_s=monotonic(), command_start_s=monotonic())
+        self._awake[connection] = self._activity[connection]
         self.server.clients[connection.client] = None
         self.server.failover.admit(connection.client)
         if self._timer is None:
             self._schedule_sweep()
         return True
+
+    def evict_idle(self) -> bool:
+        return self._eviction_order.evict(self._close_if_idle, now_s=monotonic(), idle_s_min=RECLAIM_AFTER_S)
+
+    def wake(self, connection: RedisConnection) -> None:
+        """Include a connection in the sweeps again, if it is dormant."""
+        if self._dormant.pop(connection, None) is not None:
+            connection.is_dormant = False
+            activity = self._awake[connection] = self._activity[connection]
+            activity.last_input_s = activity.command_start_s = monotonic()
 
     def record_buffered_bytes(self, connection: RedisConnection, size: int) -> None:
         """Record a size in the budget, and close the largest connection if the budget is then exceeded."""
@@ -133,6 +164,9 @@ class RedisConnections:
 
     def on_closed(self, connection: RedisConnection) -> None:
         self._rejected.discard(connection)
+        self._awake.pop(connection, None)
+        self._dormant.pop(connection, None)
+        self._eviction_order.discard(connection)
         self.memory.remove(connection)
         if self._activity.pop(connection, None) is not None:
             self._counts["closed"] += 1
@@ -162,6 +196,7 @@ class RedisConnections:
 
     def _require_accounts(self) -> None:
         for connection in list(self._activity):
+            self.wake(connection)
             connection.require_account()
 
     def _close_for_memory(self, connection: RedisConnection, cause: str) -> None:
@@ -174,19 +209,13 @@ class RedisConnections:
                 f" for commands and replies, and {cause}"
             )
 
-    def _evict_idle(self) -> bool:
-        cutoff_s = monotonic() - RECLAIM_AFTER_S
-        idle = [
-            candidate
-            for candidate, activity in self._activity.items()
-            if candidate.client.active_s <= cutoff_s
-            and candidate.progress == activity.progress
-            and candidate.is_idle
-            if not candidate.client.is_disconnected and not candidate.client.subscription_count
-        ]
-        if idle:
-            min(idle, key=lambda candidate: candidate.client.active_s).close_gracefully()
-        return bool(idle)
+    def _close_if_idle(self, connection: RedisConnection) -> bool:
+        client = connection.client
+        is_unused = connection.progress == self._activity[connection].progress and connection.is_idle
+        if not is_unused or client.is_disconnected or client.subscription_count:
+            return False
+        connection.close_gracefully()
+        return True
 
     def _schedule_sweep(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(
@@ -202,21 +231,35 @@ class RedisConnections:
                 self._schedule_sweep()
 
     def _close_overdue(self, now_s: float) -> None:
-        for connection, activity in list(self._activity.items()):
-            if not connection.is_lingering:
-                activity.update(connection, now_s)
-                self._check_timeouts(connection, activity, now_s)
+        dormant_s = min(DORMANT_S_MAX, self._idle_timeout_s / 4, self._login_timeout_s / 4)
+        while self._dormant and now_s - next(iter(self._dormant.values())) >= dormant_s:
+            self.wake(next(iter(self._dormant)))
+        for connection, activity in list(self._awake.items()):
+            if connection.is_lingering:
+                continue
+            activity.update(connection, now_s)
+            self._check_timeouts(connection, activity, now_s)
+            is_quiet = connection.is_idle and connection.client.active_s < now_s
+            if is_quiet and now_s + dormant_s < self._idle_deadline_s(connection):
+                connection.is_dormant = True
+                self._dormant[connection] = now_s
+                del self._awake[connection]
         # A connection that keeps the overdraft too long is closed, unless it is waiting for the node.
         overdue = self.memory.find_overdue()
         if overdue is not None and not overdue.is_busy:
             self._close_for_memory(overdue, "this one kept the others waiting; send large commands promptly")
 
+    def _idle_deadline_s(self, connection: RedisConnection) -> float:
+        client = connection.client
+        if client.subscription_count:
+            return inf
+        is_anonymous = client.needs_auth and client.unchecked_login is None
+        return client.active_s + (self._login_timeout_s if is_anonymous else self._idle_timeout_s)
+
     def _check_timeouts(self, connection: RedisConnection, activity: _Activity, now_s: float) -> None:
         client = connection.client
         if connection.is_idle:
-            is_anonymous = client.needs_auth and client.unchecked_login is None
-            timeout_s = self._login_timeout_s if is_anonymous else self._idle_timeout_s
-            if now_s - client.active_s >= timeout_s and not client.subscription_count:
+            if now_s >= self._idle_deadline_s(connection):
                 connection.close_gracefully()
         elif connection.writer.is_blocked:
             if now_s - max(client.active_s, connection.writer.last_blocked_s) >= UNREAD_TIMEOUT_S:

@@ -37,6 +37,7 @@ from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.runtime.disk.file_monitor import monitor_files
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.graceful_leave import leave_cluster, node_left_event
+from kvgossip.runtime.listeners.connection_limits import ConnectionLimits, read_file_limit
 from kvgossip.runtime.listeners.port_mover import MoveListener, PortMover
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
 from kvgossip.runtime.pause_detector import PauseDetector
@@ -150,7 +151,11 @@ class Node(ClientWrites):
         self._on_commit = on_commit
         self.measures = RuntimeMetrics()
         self.member_feed = MemberFeed(self._log.write)
-        sizes = choose_sizes(settings.tuning, read_memory_limit())
+        memory_bytes = read_memory_limit()
+        sizes = choose_sizes(settings.tuning, memory_bytes)
+        self.connection_limits = ConnectionLimits(
+            files_max=read_file_limit(), memory_bytes=memory_bytes, is_tls=self.client_tls is not None
+        )
         self.streams = StreamBudget(sizes.stream_bytes_max)
         self.read_cache = ReadCache(sizes.read_cache_bytes)
         self.pauses = PauseDetector()

@@ -26,6 +26,7 @@ from kvgossip.store.memory import MemoryStore
 from tests.api.fake_authenticator import TrustingAuthenticator, authorization_for
 from tests.api.replicating_server import ADMIN, replicating_server
 from tests.api.server import HttpResult, RunningServer
+from tests.runtime.listeners.limits import limit_connections
 
 StatusAndProblem = tuple[int, str]
 """The problem name is empty for a response that is not an error."""
@@ -136,7 +137,7 @@ def unreadable(error: type[CorruptRowError]) -> Trigger:
 
 
 def trigger_too_many_connections(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
-    patch.setattr("kvgossip.api.connections.CONNECTIONS_MAX", 0)
+    limit_connections(patch, 0)
     return send(b"")(server, patch)
 
 

@@ -9,7 +9,7 @@ import pytest
 from kvgossip import config
 from kvgossip.api.http import body
 from kvgossip.api.http_server import connection, head_parser
-from kvgossip.runtime.listeners import listener
+from kvgossip.runtime.listeners import connection_limits
 from kvgossip.service import validation as idempotency
 from tests.api.server import memory_node, serving
 from tests.docs.console import output_matches
@@ -33,10 +33,13 @@ LIMITS = {
     "time to send the headers": f"{connection.HEAD_TIMEOUT_S:.0f} s",
     "pause while sending the body": f"{body.BODY_TIMEOUT_S:.0f} s",
     "average upload rate": f"at least {body.BODY_BYTES_PER_S_MIN >> 10} KiB/s",
-    "open connections": f"{connection.CONNECTIONS_MAX:,}",
+    "open connections": (
+        "[as many as the host allows](../operations/running.md#connections),"
+        f" but at least {connection_limits.CONNECTIONS_MIN:,}"
+    ),
     "open watches": (
-        f"the process's open file limit minus {listener.RESERVED_FILES:,},"
-        f" but at least {listener.WATCHES_MIN}"
+        f"the process's open file limit minus {connection_limits.RESERVED_FILES:,},"
+        f" but at least {connection_limits.WATCHES_MIN}"
     ),
     "idle time of a connection": f"{config.Tuning().connection_idle_ms // 1_000} s",
     "writes queued for the disk": f"{config.Tuning().staged_bytes_max >> 20} MiB",

@@ -15,6 +15,7 @@ from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.security.auth import authenticator
 from tests.docs.markdown import read, section
 from tests.resp.port import Error, encode, redis_port
+from tests.runtime.listeners.limits import limit_connections
 from tests.security.accounts import password, token, write_accounts
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import until
@@ -201,7 +202,7 @@ def test_the_connection_that_holds_the_most_memory_is_closed(port, monkeypatch):
 
 
 def test_connections_are_limited_and_an_idle_one_makes_room(port, monkeypatch):
-    monkeypatch.setattr(server, "CONNECTIONS_MAX", 1)
+    limit_connections(monkeypatch, 1)
     monkeypatch.setattr(server, "RECLAIM_AFTER_S", 1e9)
     monkeypatch.setattr(server, "SWEEP_INTERVAL_S", 0.02)
     subscriber = port.connect()
@@ -226,6 +227,19 @@ def test_idle_connections_and_unfinished_commands_time_out_but_subscribers_do_no
         port.listener._connections._idle_timeout_s = 0.05
         assert idle.is_closed()
         assert subscriber("ping") == [b"pong", b""]
+
+
+def test_the_sweep_skips_idle_connections_until_they_send_something(port, monkeypatch):
+    monkeypatch.setattr(server, "SWEEP_INTERVAL_S", 0.02)
+    monkeypatch.setattr(server, "DORMANT_S_MAX", 1e6)
+    monkeypatch.setattr(server, "HEAD_TIMEOUT_S", 0.05)
+    connections = port.listener._connections
+    connections._login_timeout_s = 1e9
+    client = port.connect()
+    assert b"maxclients:%d\r\n" % port.node.connection_limits.connections_max in client("info clients")
+    until(lambda: not connections._awake, "the connection is dormant")
+    client.sock.sendall(b"*2\r\n$3\r\nget")
+    assert "did not arrive in time" in client.read()
 
 
 def test_a_stopping_node_replies_loading_and_closes_its_connections(port):

@@ -2,7 +2,7 @@
 
 A request normally takes the connection from IDLE to RESPONDING and back::
 
-    IDLE             Waiting for a request, until the idle timeout or eviction at CONNECTIONS_MAX.
+    IDLE             Waiting for a request, until the idle timeout or eviction at the connection limit.
     READING_HEADERS  Part of a request has arrived. Its headers are due 12 s after its first byte or the
                      previous response. The target, each header, and their total size and number are limited.
     RESPONDING       Handling a request. Its body has a deadline (``api/http/body.py``), and the client has
@@ -36,7 +36,7 @@ from kvgossip.api.http_server.head_cache import VERSION_PREFIX
 from kvgossip.api.http_server.interfaces import Listener, encode_rejection, respond
 from kvgossip.api.http_server.request_reader import RequestReader
 from kvgossip.runtime.listeners.lingering_close import LingeringClose, has_unread
-from kvgossip.runtime.listeners.listener import CONNECTIONS_MAX, HEAD_TIMEOUT_S, LINGER_S
+from kvgossip.runtime.listeners.listener import HEAD_TIMEOUT_S, LINGER_S
 from kvgossip.runtime.transport import tcp
 
 WRITE_TIMEOUT_S = 60.0
@@ -130,7 +130,7 @@ class Connection(asyncio.Protocol):
             self._reject(
                 ProblemError(
                     Problem.TOO_MANY_CONNECTIONS,
-                    f"the limit of {CONNECTIONS_MAX} connections has been reached; close some, or try"
+                    f"the limit of {self._listener.count} connections has been reached; close some, or try"
                     " another node",
                 )
             )

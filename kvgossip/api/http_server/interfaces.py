@@ -66,6 +66,9 @@ class Listener(Protocol[C]):
     watches_max: int
 
     @property
+    def count(self) -> int: ...
+
+    @property
     def fast_path(self) -> FastPathHandler: ...
 
     @property

@@ -26,8 +26,10 @@ if TYPE_CHECKING:
     from kvgossip.runtime.settings import Settings
 
 SECRET_POLL_INTERVAL_S = 1.0
-OPEN_FILES_MAX = 16_384
+OPEN_FILES_MIN, OPEN_FILES_MAX = 16_384, 65_536
 """Connections and RocksDB's files together need more than the usual soft limit of 1,024."""
+MEMORY_BYTES_PER_FILE = 32 << 10
+"""Only the file limit bounds the number of watches, so a node with little memory asks for fewer files."""
 OPEN_FILES_STEP = 1_024
 """How much less to request each time the system refuses a limit on open files."""
 
@@ -457,14 +459,18 @@ async def _wait_for_stop_or_secret(stop_requested: "asyncio.Event", settings: "S
 
 
 def _raise_file_limit() -> None:
-    """Raise the soft limit on open files as far as the system allows, up to ``OPEN_FILES_MAX``.
+    """Raise the soft limit on open files as far as the system allows, up to what the memory can serve.
 
     macOS may refuse a value below the hard limit, and a sandbox may refuse any change.
     """
     import resource
 
+    from kvgossip.runtime.memory_limit import read_memory_limit
+
+    affordable = (read_memory_limit() or 0) // MEMORY_BYTES_PER_FILE
+    wanted = min(max(affordable - affordable % OPEN_FILES_STEP, OPEN_FILES_MIN), OPEN_FILES_MAX)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    target = OPEN_FILES_MAX if hard == resource.RLIM_INFINITY else min(OPEN_FILES_MAX, hard)
+    target = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
     while soft != resource.RLIM_INFINITY and soft < target:
         with suppress(ValueError, OSError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))

@@ -13,7 +13,6 @@ from kvgossip.model.pubsub import TopicKind
 from kvgossip.resp.client_state import CommandMode, CommandTable, RedisClient
 from kvgossip.resp.replies import Reply, verbatim
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.listeners.listener import CONNECTIONS_MAX
 from kvgossip.runtime.telemetry.resource_usage import resident_bytes
 from kvgossip.service.completeness import can_report_absence
 from kvgossip.service.keyspace.keyspace import Steps
@@ -117,7 +116,7 @@ def _server(client: RedisClient) -> Fields:
 def _clients(client: RedisClient) -> Fields:
     return {
         "connected_clients": len(client.server.clients),
-        "maxclients": CONNECTIONS_MAX,
+        "maxclients": client.node.connection_limits.connections_max,
         "blocked_clients": client.server.blocked_count,
         "pubsub_clients": client.server.subscriber_count,
     }

@@ -16,6 +16,7 @@ Source: RFC 9112, sections 9.6 and 9.8.
 """
 
 import asyncio
+import select
 from selectors import EVENT_READ, DefaultSelector
 
 from kvgossip.runtime.transport import tcp
@@ -98,6 +99,10 @@ def has_unread(transport: asyncio.Transport) -> bool:
     sock = transport.get_extra_info("socket")
     if sock is None or sock.fileno() < 0:
         return False
+    if hasattr(select, "poll"):  # much cheaper than a selector, and a pause checks every connection
+        poller = select.poll()
+        poller.register(sock.fileno(), select.POLLIN)
+        return bool(poller.poll(0))
     with DefaultSelector() as selector:
         selector.register(sock.fileno(), EVENT_READ)
         return bool(selector.select(0))

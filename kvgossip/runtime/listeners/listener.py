@@ -7,13 +7,12 @@ from contextlib import suppress
 from typing import Protocol
 
 from kvgossip.runtime.listeners.accept_drain import drain_accept_queue
+from kvgossip.runtime.listeners.connection_limits import HANDSHAKES_MIN, ConnectionLimits, Port
 from kvgossip.runtime.listeners.lingering_close import UNREAD_TIMEOUT_S
 from kvgossip.runtime.transport.websocket import BACKLOG
 from kvgossip.security.tls.acceptor import TlsAcceptor
 from kvgossip.security.tls.contexts import PortTls
 
-CONNECTIONS_MAX = 1_000
-"""The connection limit per port, excluding watch connections."""
 RECLAIM_AFTER_S = 1.0
 """How long a connection must be idle before it can be evicted to admit a new one."""
 HEAD_TIMEOUT_S = 12.0
@@ -24,21 +23,14 @@ SHUTDOWN_LINGER_S = 0.2
 """The linger time during shutdown: just long enough for a request in transit to arrive."""
 SHUTDOWN_TIMEOUT_S = 3.0
 """The time that requests in flight have left when the listener closes."""
-RESERVED_FILES = 2 * CONNECTIONS_MAX
-"""File descriptors that watches must leave for other connections, the database and peers."""
-WATCHES_MIN = 64
-"""The number of watch connections that is allowed however low the file descriptor limit is."""
-FILES_UNLIMITED = 1 << 16
-"""The file descriptor limit to assume if the process has none."""
 
 
-class ConnectionManager(Protocol):
+class ConnectionManager(Port, Protocol):
     """Tracks the connections of one port, and acts as its asyncio protocol factory."""
 
-    def __call__(self) -> asyncio.Protocol: ...
+    limits: ConnectionLimits
 
-    @property
-    def count(self) -> int: ...
+    def __call__(self) -> asyncio.Protocol: ...
 
     def begin_shutdown(self) -> None: ...
 
@@ -62,6 +54,7 @@ class ClientListener:
         self._listen_socket = listen_socket
         self._acceptor = acceptor
         self._connections = connections
+        connections.limits.add_port(connections, self._count_handshakes)
 
     @property
     def connection_count(self) -> int:
@@ -95,6 +88,10 @@ class ClientListener:
                 await self._serve_accepted(accepted)
                 await self._connections.close_when_idle()
         self._connections.abort()
+        self._connections.limits.remove_port(self._connections)
+
+    def _count_handshakes(self) -> int:
+        return self._acceptor.pending_count if isinstance(self._acceptor, TlsAcceptor) else 0
 
     async def _serve_accepted(self, accepted: list[socket.socket]) -> None:
         if isinstance(self._acceptor, TlsAcceptor):
@@ -124,20 +121,10 @@ async def listen(
             connections,
             context=lambda: tls.server_context,
             plaintext_rejection=tls_required_response if tls.is_required else None,
-            pending_max=CONNECTIONS_MAX,
+            pending_max=HANDSHAKES_MIN,
+            has_room=connections.limits.has_room,
             handshake_timeout_s=HEAD_TIMEOUT_S,
             shutdown_timeout_s=LINGER_S + 2 * UNREAD_TIMEOUT_S,
         )
 
     return ClientListener(listen_socket, await accept_on(listen_socket), connections, accept_on)
-
-
-def watches_max() -> int:
-    """Return the limit on watch connections per port, derived from the file descriptor limit."""
-    import resource  # not available on Windows
-
-    soft_limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return max(
-        WATCHES_MIN,
-        (FILES_UNLIMITED if soft_limit == resource.RLIM_INFINITY else soft_limit) - RESERVED_FILES,
-    )

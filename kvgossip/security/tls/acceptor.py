@@ -55,11 +55,13 @@ class TlsAcceptor:
         context: Callable[[], ssl.SSLContext],
         plaintext_rejection: bytes | None = None,
         pending_max: int,
+        has_room: Callable[[], bool] = lambda: False,
         handshake_timeout_s: float,
         shutdown_timeout_s: float,
     ) -> None:
         """Plaintext clients receive ``plaintext_rejection``, or are served normally if it is None.
 
+        More than ``pending_max`` connections may be pending while ``has_room`` returns True.
         ``handshake_timeout_s`` applies to the first byte, and again to the TLS handshake.
         ``shutdown_timeout_s`` bounds the graceful close of a TLS connection.
         """
@@ -68,6 +70,7 @@ class TlsAcceptor:
         self._context = context
         self._plaintext_rejection = plaintext_rejection
         self._pending_max = pending_max
+        self._has_room = has_room
         self._handshake_timeout_s = handshake_timeout_s
         self._shutdown_timeout_s = shutdown_timeout_s
         self._loop = asyncio.get_running_loop()
@@ -81,6 +84,10 @@ class TlsAcceptor:
         """The number of connections whose setup failed or was canceled."""
         listen_socket.setblocking(False)
         self._loop.add_reader(listen_socket, self._accept)
+
+    @property
+    def pending_count(self) -> int:
+        return len(self._pending)
 
     def close(self) -> None:
         """Stop accepting. Pending connections continue their setup."""
@@ -104,7 +111,7 @@ class TlsAcceptor:
         task = self._loop.create_task(self._set_up(sock))
         self._pending[task] = sock
         task.add_done_callback(self._on_setup_done)
-        if len(self._pending) > self._pending_max:
+        if len(self._pending) > self._pending_max and not self._has_room():
             next(oldest for oldest in self._pending if not oldest.cancelling()).cancel()
 
     def _accept(self) -> None:

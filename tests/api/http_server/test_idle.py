@@ -16,6 +16,7 @@ from kvgossip.config import VALUE_BYTES_MAX, Tuning
 from kvgossip.runtime.event_loop import _loop_factory
 from tests.api.http_server.shutdown import begin_blocked_shutdown
 from tests.api.server import RunningServer, memory_node, read_to_end, serving
+from tests.runtime.listeners.limits import limit_connections
 from tests.waiting import DEADLINE_S, until
 
 GET = b"GET /v1/kv/missing HTTP/1.1\r\nHost: n\r\n\r\n"
@@ -136,7 +137,7 @@ def test_request_racing_with_close_causes_no_reset(server: RunningServer) -> Non
 
 
 def test_longest_idle_connection_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connections, "CONNECTIONS_MAX", 3)
+    limit_connections(monkeypatch, 3)
     monkeypatch.setattr(connections, "RECLAIM_AFTER_S", 0.0)
     with serving(memory_node()) as server, dial(server) as busy, dial(server) as old, dial(server) as young:
         busy.sendall(PUT % b"a" + b"o")

@@ -8,6 +8,7 @@ import pytest
 from kvgossip.api.http.body import BODY_TIMEOUT_S
 from kvgossip.api.http_server import connection, head_parser
 from tests.api.server import RunningServer, memory_node, read_to_end, serving
+from tests.runtime.listeners.limits import limit_connections
 from tests.waiting import DEADLINE_S, until
 
 
@@ -111,7 +112,7 @@ def test_tunnels_and_upgrades_are_not_opened(server: RunningServer) -> None:
 
 
 def test_connections_over_the_limit_are_503(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvgossip.api.connections.CONNECTIONS_MAX", 3)
+    limit_connections(monkeypatch, 3)
     with serving(memory_node()) as server:
         sockets = [socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) for _ in range(3)]
         for sock in sockets:  # a response proves that the connection is counted

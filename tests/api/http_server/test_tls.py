@@ -14,12 +14,14 @@ import uvloop
 from kvgossip.api.http_server import connection
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.runtime.listeners import lingering_close
+from kvgossip.runtime.listeners.connection_limits import ConnectionLimits
 from kvgossip.runtime.listeners.lingering_close import LingeringClose
 from kvgossip.runtime.transport.tcp import Progress
 from kvgossip.security.tls import contexts
 from tests.api.fast_path_fuzzing import FakeTransport
 from tests.api.http_server.shutdown import begin_blocked_shutdown
 from tests.api.server import RunningServer, memory_node, read_to_end, serving
+from tests.runtime.listeners.limits import limit_connections
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import DEADLINE_S, until
 
@@ -208,7 +210,7 @@ def test_a_client_that_does_not_read_loses_the_connection(
 def test_connections_over_the_limit_are_503(
     directory: Path, context: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvgossip.api.connections.CONNECTIONS_MAX", 2)
+    limit_connections(monkeypatch, 2)
     with serving(memory_node(tls_cert=directory / "node.pem")) as server:
         sockets = [dial(server, context) for _ in range(2)]
         assert all(round_trip(sock, LIVEZ).startswith(b"HTTP/1.1 200 ") for sock in sockets)
@@ -216,6 +218,22 @@ def test_connections_over_the_limit_are_503(
             assert read_to_end(third).startswith(b"HTTP/1.1 503 ")
         for sock in sockets:
             sock.close()
+
+
+def test_more_clients_than_the_minimum_may_wait_for_a_handshake(
+    directory: Path, context: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvgossip.runtime.listeners.listener.HANDSHAKES_MIN", 1)
+    monkeypatch.setattr("kvgossip.runtime.listeners.listener.HEAD_TIMEOUT_S", 2 * DEADLINE_S)
+    monkeypatch.setattr(ConnectionLimits, "has_room", lambda _: True)
+    with (
+        serving(memory_node(tls_cert=directory / "node.pem")) as server,
+        socket.create_connection(("127.0.0.1", server.port), DEADLINE_S) as waiting,
+        dial(server, context) as later,
+    ):
+        assert round_trip(later, LIVEZ).startswith(b"HTTP/1.1 200 ")
+        with context.wrap_socket(waiting, server_hostname="localhost") as earlier:
+            assert round_trip(earlier, LIVEZ).startswith(b"HTTP/1.1 200 ")
 
 
 def test_idle_connection_is_closed_cleanly(directory: Path, context: ssl.SSLContext) -> None:
