@@ -624,7 +624,7 @@ class Tuning:
     """
 
     stream_bytes_max: int = 0
-    """The memory budget for unsent data across all watches and other streaming responses. 0 means an eighth
+    """The memory budget for queues and unsent data of all watches and streaming responses. 0 means an eighth
     of the memory limit, between 8 and 256 MiB. Redis clients share a second
     budget of this size, up to 128 MiB, and pub/sub has a third.
 

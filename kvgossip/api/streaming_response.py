@@ -122,12 +122,16 @@ class StreamingResponse(Response):
         """
         if self._has_ended:
             return
-        if 0 < sum(map(len, buffers)) <= UNCOUNTED_BYTES_MAX:
+        size = sum(map(len, buffers))
+        if 0 < size <= UNCOUNTED_BYTES_MAX:
             self._write_chunk(buffers)
             await self._request.connection.drain()
             return
         budget = self._node.streams
-        with budget.reserve(buffers, self._request.connection.abort) as reservation:
+        copied_bytes = self.copy_count * min(size, chunk_bytes)
+        with budget.reserve(
+            buffers, self._request.connection.abort, copied_bytes=copied_bytes
+        ) as reservation:
             for index, chunk in enumerate(_rechunk(buffers, chunk_bytes)):
                 if index:
                     # Yields to other requests if the streams have used up their share of the loop.
@@ -137,6 +141,11 @@ class StreamingResponse(Response):
                 reservation.blocked_since_s = monotonic()
                 await self._request.connection.drain()
                 reservation.blocked_since_s = inf
+
+    @property
+    def copy_count(self) -> int:
+        """How many chunks the connection holds if its client stalls. TLS buffers a second one."""
+        return 2 if self._request.connection.is_tls else 1
 
     @property
     def is_drained(self) -> bool:

@@ -60,6 +60,7 @@ class CommitHandler:
         self._components.element_indexes.handle_committed(batch.changes)
         self._announcer.announce(pending, now)
         self.respond(pending, now.monotonic_ms)
+        self._components.watches.committed_at = now
         self._components.registry.handle_committed(pending)
         return pending
 

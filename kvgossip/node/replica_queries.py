@@ -29,6 +29,7 @@ from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.node.interface.status import Lag, MemberStatus, ReplicaStatus, Stall
 from kvgossip.node.lifecycle.bootstrap import BootstrapPhase
 from kvgossip.node.membership.member_views import member_statuses, sample_member_status
+from kvgossip.node.watches.queues import QueueBudget
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.committed_rows import RowError
 from kvgossip.node.write_path.deletions import DeleteObserver
@@ -167,6 +168,11 @@ class ReplicaQueries:
     def current_watch_position(self, target: WatchTarget, now: Now) -> WatchToken:
         """Return a watch token that skips the current state and yields only future changes."""
         return self._components.watches.current_token(target, now)
+
+    @property
+    def watch_queue_budget(self) -> QueueBudget:
+        """The memory of the watches' queues. The runtime may set its limit."""
+        return self._components.watches.queue_budget
 
     @property
     def checkpoints(self) -> Checkpoints:

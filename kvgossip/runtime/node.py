@@ -509,6 +509,7 @@ class Node(ClientWrites):
         )
         self.pubsub = self._network.pubsub
         self.key_feed = WatchFeed(engine)
+        self.streams.include_queues(self.replica.watch_queue_budget)
         self.ledger_sync = LedgerSync(self.accounts, self.replica, engine)
         return engine
 

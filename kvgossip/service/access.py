@@ -1,6 +1,7 @@
 """Authentication and authorization, including revocation during a running request.
 
 When the accounts change, the requests that have lost their credential or a permission in use are notified.
+A request gains no permissions while it runs, unless it asks for them, as a watch of a prefix does.
 On a node without accounts, every request gets ``UNRESTRICTED``.
 """
 
@@ -30,6 +31,8 @@ class Permit:
         "_account",
         "_in_use",
         "_is_exempt",
+        "_latest",
+        "_on_changed",
         "_on_revoked",
         "_revoked",
         "is_restricted",
@@ -40,6 +43,9 @@ class Permit:
         self._account = account
         self.is_restricted = account is not None
         self.permissions = ALL_PERMISSIONS if account is None else account.permissions
+        self._latest = self.permissions
+        """The account's permissions after the last change of the accounts."""
+        self._on_changed: Callable[[], object] | None = None
         self._on_revoked: Callable[[], None] | None = None
         self._in_use: set[Permission] = set()
         self._is_exempt = False
@@ -117,12 +123,22 @@ class Permit:
         Where a granted prefix and the requested one overlap, the longer one (their ``max``) is the
         intersection: a grant of ``app/`` and a request for ``a`` give ``app/``.
         """
-        allowed = self.permissions.stored_prefixes(Action.READ)
-        return [
-            max(prefix, granted)
-            for granted in allowed
-            if granted.startswith(prefix) or prefix.startswith(granted)
-        ]
+        return _readable_prefixes(self.permissions, prefix)
+
+    def try_extend_range(self, prefix: bytes) -> bool:
+        """Adopt the account's current permissions if they cover more keys under ``prefix``, and say so."""
+        if self._latest is self.permissions or self.is_revoked:
+            return False
+        if all(map(self.permissions.may_read, _readable_prefixes(self._latest, prefix))):
+            return False
+        self.permissions = self._latest
+        self.require_range((Action.READ,), prefix)
+        return True
+
+    def on_changed(self, callback: Callable[[], object] | None) -> None:
+        """Register a callback for every change of the accounts that does not revoke this permit."""
+        if self.is_restricted:
+            self._on_changed = callback
 
     def on_revoked(self, callback: Callable[[], None]) -> None:
         """Register a callback that wakes a waiting request when a permission in use is revoked."""
@@ -145,6 +161,7 @@ class Permit:
         lost = {permission for permission in held if not authenticator.is_allowed(account, permission)}
         if lost:  # the request may check further permissions later
             self.permissions = Permissions(held - lost)
+        self._latest = authenticator.permissions_of(account) or self.permissions
         if self._is_exempt:
             return None
         if not authenticator.is_valid(account):
@@ -152,6 +169,8 @@ class Permit:
         elif lost & self._in_use:
             self._revoked = (Reason.MISSING_RIGHT, str(min(lost & self._in_use)))
         else:
+            if self._on_changed is not None:
+                self._on_changed()
             return None
         if self._on_revoked is not None:
             self._on_revoked()
@@ -230,6 +249,14 @@ class AccessControl:
             assert self._node.guard is not None
             if (error := permit.revalidate(self._node.guard)) is not None:
                 on_revoked(permit, error)
+
+
+def _readable_prefixes(permissions: Permissions, prefix: bytes) -> list[bytes]:
+    return [
+        max(prefix, granted)
+        for granted in permissions.stored_prefixes(Action.READ)
+        if granted.startswith(prefix) or prefix.startswith(granted)
+    ]
 
 
 def _permission_error(permission: Permission) -> OperationError:

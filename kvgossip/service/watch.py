@@ -7,6 +7,9 @@ Watches that share a read also share its events. They have the same target, whic
 their accounts may read. If their positions are equal too, they share the whole step, which a stream can
 send without waking its task.
 
+If an account is granted more of a watched prefix, the watch starts over with the larger target. A token names
+its target, so the same happens to a client that was disconnected at the time.
+
 A watch also reports the node's health problems that make followers move to another node.
 """
 
@@ -27,7 +30,7 @@ from kvgossip.model.tokens.watch_token import decode_token, read_base_id
 from kvgossip.node.read_path.view import View, read_collection_expiry, view_of
 from kvgossip.node.watches.delivery import WatchStep
 from kvgossip.node.watches.expiry import expiries
-from kvgossip.node.watches.resume import RESET_TOKEN_UNKNOWN
+from kvgossip.node.watches.resume import RESET_MORE_READABLE, RESET_TOKEN_UNKNOWN
 from kvgossip.node.watches.shared_reads import KeyUpdate
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.runtime.health import assess
@@ -90,6 +93,7 @@ class StepWriter(Protocol):
 
 
 def keys_target(caller: Caller, kinds: Iterable[Kind], prefix: bytes) -> WatchTarget:
+    caller.permit.try_extend_range(prefix)  # the accounts may have changed since the request arrived
     readable = caller.permit.readable_prefixes(prefix)
     return WatchTarget(
         tuple(Key(bytes([kind]) + readable_prefix) for kind in kinds for readable_prefix in readable)
@@ -146,6 +150,8 @@ class Watcher:
         self._phase = _Phase.SKIPPING_EXISTING if only_new and not has_client_state else _Phase.CATCHING_UP
         self.is_caught_up = False
         """True if the client had caught up with this node after the last step."""
+        self.has_advanced = False
+        """True once ``token`` covers some of the delivered keys. It covers none of an unfinished round."""
         if token:
             # This gives None if the token refers to a saved clock that this node does not have.
             position = decode_token(node.secret, token, node.replica.find_saved_clock)
@@ -185,7 +191,15 @@ class Watcher:
         """While ``next_events_or_heartbeat`` waits, let shared steps bypass it."""
         self._subscription.shortcut = partial(self._try_send_shared, writer)
 
+    def follow_grants(self, prefix: bytes) -> None:
+        """Extend a ``keys_target`` whenever the account is granted more keys under its ``prefix``."""
+        # The accounts may change while the replica is at work, when no watch can be started.
+        loop = self._subscription.loop
+        self._caller.permit.on_changed(partial(loop.call_soon, self._extend_target, prefix))
+
     def close(self) -> None:
+        self._caller.permit.on_changed(None)
+        self.end(EndReason.GONE)
         self._caller.node.key_feed.unsubscribe(self._subscription)
 
     async def next_events(self, timeout_s: float) -> list[WatchEvent] | None:
@@ -238,6 +252,13 @@ class Watcher:
         self._subscription.is_heartbeat_due = False
         return WatchEvent("mark", self.token, health=self.read_health())
 
+    def _extend_target(self, prefix: bytes) -> None:
+        if self.end_reason is None and self._caller.permit.try_extend_range(prefix):
+            kinds = dict.fromkeys(map(kind_of, self._target.prefixes))
+            self._target = self._target._replace(prefixes=keys_target(self._caller, kinds, prefix).prefixes)
+            self.is_caught_up = False
+            self._subscription.restart(self._target, RESET_MORE_READABLE)
+
     def _try_send_shared(self, writer: StepWriter) -> bool:
         watch = self._subscription.watch
         read = watch.peek_shared()
@@ -272,6 +293,7 @@ class Watcher:
         if self._phase is not _Phase.SKIPPING_EXISTING:
             events += _change_events(self._caller, self._target, step, tokens, self.token)
         self.is_caught_up = step.is_caught_up
+        self.has_advanced |= step.is_caught_up or step.can_resume_mid_step
         if step.is_caught_up and self._phase is not _Phase.LIVE:
             self._phase = _Phase.LIVE
             events.append(WatchEvent("present", self.token, health=self.read_health()))
@@ -298,7 +320,7 @@ class _SharedEvents:
 def _change_events(
     caller: Caller, target: WatchTarget, step: WatchStep, tokens: list[str], final_token: str
 ) -> list[WatchEvent]:
-    wall_ms, read = caller.wall_ms(), step.read
+    wall_ms, read = step.wall_ms, step.read
     unshared = (
         _event_of(caller, target, change, token, wall_ms)
         for change, token in zip(step.changes, tokens, strict=True)

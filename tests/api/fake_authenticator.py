@@ -88,6 +88,10 @@ class TrustingAuthenticator(Authenticator):
     def is_allowed(self, account: Account, permission: Permission) -> bool:
         return permission not in self.revoked and account.permissions.allows(permission)
 
+    def permissions_of(self, account: Account) -> Permissions:
+        current = self.known.get(account.credential_hash, account)
+        return Permissions(each for each in current.permissions if each not in self.revoked)
+
     def is_valid(self, account: Account) -> bool:
         return True
 

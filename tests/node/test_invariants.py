@@ -207,9 +207,10 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
         [(0, UNSEEN), (1, NodeClock())]
     ),
     "watch with pending changes was not woken": lambda c: set_fields(only_watch(c), _is_idle=True),
-    "watch has queued keys outside its target": lambda c: set_fields(
-        only_watch(c)._delivery, _next_round={kv("b"): ChangeReason.CHANGED}
+    "watch has queued keys outside its target": lambda c: only_watch(c).queue.add_private(
+        {kv("b"): ChangeReason.CHANGED}
     ),
+    "memory of the queues is miscounted": lambda c: set_fields(c.watches.queue_budget, log_bytes=1),
     "watch is missing from the index": lambda c: c.watches._index._by_key.clear(),
     "prefix lengths do not match the watches": lambda c: c.watches._index._prefix_lengths.update([5]),
     "waiting watch is not tracked": lambda c: set_fields(only_watch(c), _state=Resetting("a reason")),

@@ -44,6 +44,7 @@ def sharing_nothing(node):
 
 class RecordedStream(bytearray):
     is_drained = True
+    copy_count = 1
     write_now = bytearray.extend
 
     async def write_buffers(self, buffers, _chunk_bytes):
@@ -81,8 +82,6 @@ class Client:
             _StreamWriter(source, RecordedStream(), is_json_lines=self.is_json_lines)
             for source in self.sources
         ]
-        single = self.sources[1].watcher._subscription.watch
-        single.notify_all = lambda changes: [single.notify(*change) for change in changes.items()]
 
     def close(self):
         while self.sources:
@@ -226,10 +225,11 @@ def test_shared_watches_equal_single_ones(seed, clock):
     asyncio.run(compare(seed, clock))
 
 
-def find_for_any_queue(shared_reads, target, queue):
+def find_for_any_queue(shared_reads, target, round_, offset):
     """A mutant that ignores why the keys were queued."""
-    read = shared_reads._reads.get((target, next(iter(queue)), len(queue)))
-    return read if read and all(key in queue for key, _ in read.taken) else None
+    keys = round_.keys[offset:]
+    read = shared_reads._reads.get((target, keys[0], len(keys)))
+    return read if read and all(key in keys for key, _ in read.taken) else None
 
 
 @pytest.mark.long

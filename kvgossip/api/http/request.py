@@ -77,6 +77,9 @@ class ClientConnection(BodySource, Protocol):
         ...
 
     @property
+    def is_tls(self) -> bool: ...
+
+    @property
     def has_unsent(self) -> bool: ...
 
     async def drain(self) -> None:

@@ -37,6 +37,7 @@ from kvgossip.api.http_server.interfaces import Listener, encode_rejection, resp
 from kvgossip.api.http_server.request_reader import RequestReader
 from kvgossip.runtime.listeners.lingering_close import LingeringClose, has_unread
 from kvgossip.runtime.listeners.listener import HEAD_TIMEOUT_S, LINGER_S
+from kvgossip.runtime.streams.write_buffers import buffer_one_write
 from kvgossip.runtime.transport import tcp
 
 WRITE_TIMEOUT_S = 60.0
@@ -322,6 +323,10 @@ class Connection(asyncio.Protocol):
         return True
 
     @property
+    def is_tls(self) -> bool:
+        return self._transport is not None and not self._transport.can_write_eof()
+
+    @property
     def has_unsent(self) -> bool:
         """True if part of a response is still in the write buffer."""
         if self._transport is None:
@@ -560,7 +565,6 @@ class Connection(asyncio.Protocol):
 # -- protection from slow readers
 
 
-BUFFERED_BYTES_MAX = 4 << 10
 KERNEL_UNSENT_BYTES_MAX = 16 << 10
 
 
@@ -570,7 +574,7 @@ def _limit_send_buffers(transport: asyncio.Transport) -> None:
     The kernel would otherwise buffer megabytes for a client that does not read, and cgroup v2 counts them
     against the memory limit. Data in flight is not limited, so neither is the throughput.
     """
-    transport.set_write_buffer_limits(high=BUFFERED_BYTES_MAX)
+    buffer_one_write(transport)
     tcp.set_option(transport.get_extra_info("socket"), "TCP_NOTSENT_LOWAT", KERNEL_UNSENT_BYTES_MAX)
 
 

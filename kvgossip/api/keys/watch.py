@@ -14,7 +14,7 @@ response is one JSON document, for clients that cannot read streams. The events 
 * ``refresh``: in a prefix watch, a set or map has a new TTL, which may have hidden or revived elements.
 * ``present``: the client has caught up with this node. ``mark`` is the heartbeat of an idle watch, which
   confirms that the client is still caught up.
-* ``reset``: the client must discard its state, for the reason given.
+* ``reset``: the client must discard its state, for the reason given. One is that it may now read more keys.
 * ``end``: the node is stopping or has become incomplete, or the read permission was revoked.
 
 Each event has a resume token. A client reconnects to any node with its last token, as ``token`` or
@@ -76,13 +76,15 @@ PARAMETERS = ("watch", "wait", "token", "only-new", "keys")
 """The parameters of a single-key watch. A range watch also accepts ``prefix`` and ``touches``."""
 WAIT_S_MAX = 300
 PAGE_BYTES_MAX = 4 << 20
-"""A long-poll response ends once it reaches this size."""
+"""A long-poll response ends once it reaches this size, and its token has advanced."""
 BUFFERED_PAGE_BYTES_MAX = 64 << 10
-"""A larger long-poll response is streamed."""
+"""A larger long-poll response is streamed, as is a smaller one if there are many watches."""
 SHARED_BYTES_MIN = 4 << 10
 """A smaller event is cheaper to copy than to track as a shared buffer."""
 CHUNK_BYTES = 16 << 10
 """The maximum number of bytes that a watch copies to its connection at a time."""
+CHUNK_BYTES_MIN = 2 << 10
+"""With many watches, chunks shrink down to this size."""
 _EVENT_PREFIX = b'{"event": "'
 _PAGE_HEADERS = {"Content-Type": "application/json", "Cache-Control": "no-store"}
 
@@ -120,6 +122,18 @@ class _EventSource:
         health = ", ".join(fields.get("health", ["ok"]))
         cut_off = cut_off_headers(fields.get("cut_off", ()))
         return {"Kv-Cluster-Id": self.node.cluster_id, "Kv-Health": health, **cut_off}
+
+    def buffer_bytes(self, bytes_max: int, copy_count: int = 1) -> int:
+        """Return how much this watch may pass to its connection at a time, given how many there are."""
+        share = self.node.streams.connection_share(copy_count * self.node.key_feed.count)
+        return min(max(share, CHUNK_BYTES_MIN), bytes_max)
+
+    def join_small(self, buffers: list[bytes]) -> list[bytes]:
+        """Join buffers unless one is worth sharing, because each takes more memory than its length."""
+        if max(map(len, buffers)) >= SHARED_BYTES_MIN:
+            return buffers
+        joined = b"".join(buffers)
+        return [self.node.streams.deduplicate(joined) if len(joined) > UNCOUNTED_BYTES_MAX else joined]
 
     async def next(self, timeout_s: float) -> list[_EncodedEvent] | None:
         events = await self.watcher.next_events(timeout_s)
@@ -204,6 +218,8 @@ async def handle_watch(caller: Caller, request: Request, key: Key, query: Query,
     connection = request.connection
     with sse_retry_on_503(request):
         watcher = _open_watcher(caller, request, _read_target(caller, key, query, is_prefix), query)
+    if is_prefix:
+        watcher.follow_grants(name_of(key))
     try:
         with sse_retry_on_503(request):
             if not connection.begin_watch(partial(watcher.end, EndReason.GONE)):
@@ -290,7 +306,9 @@ async def _long_poll(request: Request, source: _EventSource, wait_s: float, *, o
     page = _LongPollResponse(source, request)
     # A first request must not wait: the current state is its update, even if that state is empty.
     has_updates = not (watcher.token or watcher.only_new)
-    while page.size < PAGE_BYTES_MAX and not (has_updates and watcher.is_caught_up):
+    while not (has_updates and watcher.is_caught_up):
+        if page.size >= PAGE_BYTES_MAX and watcher.has_advanced:
+            break  # with its old token, the client would get the same page forever
         remaining_s = 0.0 if has_updates else deadline_s - asyncio.get_running_loop().time()
         try:
             events = await source.next(max(remaining_s, 0.0))
@@ -301,10 +319,10 @@ async def _long_poll(request: Request, source: _EventSource, wait_s: float, *, o
             break
         if events is None:
             break
+        is_reset = bool(events) and events[0].name == b"reset"
         await page.add(events)
-        if only_new and events and events[0].name == b"reset":
+        if only_new and is_reset:
             break  # this client may not want the full state; if it does, it continues with the token
-        events.clear()
         has_updates = has_updates or bool(page.size)
     return await page.finish({"token": watcher.heartbeat().token, "present": watcher.is_caught_up})
 
@@ -330,13 +348,16 @@ class _LongPollResponse:
                 fields, suffix = event.as_json()
                 self._buffers += (b", " if self.size else b"", fields, suffix)
                 self.size += len(fields) + len(suffix)
-        if self.size > BUFFERED_PAGE_BYTES_MAX:
+        is_large = self._stream is not None or self.size > self._source.buffer_bytes(BUFFERED_PAGE_BYTES_MAX)
+        events.clear()  # a blocked response must hold only the buffers that the budget counts
+        if is_large and self._buffers:
             if self._stream is None:
                 self._stream = StreamingResponse(self._source.node, self._request, 200, self._headers())
                 self._buffers.insert(0, b'{"events": [')
                 await self._stream.prepare()
-            await self._stream.write_buffers(self._buffers, CHUNK_BYTES)
-            self._buffers = []
+            buffers, self._buffers = self._source.join_small(self._buffers), []
+            chunk_bytes = self._source.buffer_bytes(CHUNK_BYTES, self._stream.copy_count)
+            await self._stream.write_buffers(buffers, chunk_bytes)
 
     async def finish(self, summary: dict[str, Json]) -> Response:
         fields = json.dumps(summary).removeprefix("{").removesuffix("}").encode()
@@ -370,12 +391,13 @@ class _StreamWriter:
 
     async def send(self, events: list[_EncodedEvent]) -> None:
         buffers = self._frame(events)
-        if len(events) > 1 and max(map(len, buffers)) < SHARED_BYTES_MIN:
-            buffers = [b"".join(buffers)]
+        if len(events) > 1:
+            buffers = self._source.join_small(buffers)
         if events:
             self._last_id = events[-1].token or ""
         events.clear()  # a blocked stream must hold only the buffers that the budget counts
-        await self._stream.write_buffers(buffers, CHUNK_BYTES)
+        chunk_bytes = self._source.buffer_bytes(CHUNK_BYTES, self._stream.copy_count)
+        await self._stream.write_buffers(buffers, chunk_bytes)
 
     def prepare(self, step: SharedStep) -> bytes | None:
         if not step.events:

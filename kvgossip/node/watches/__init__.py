@@ -17,6 +17,6 @@ row, it gets a *reset* instead: it discards its state and receives all keys agai
 In reading order: ``registry`` routes changes to the watches, ``cursor`` is the state machine of one watch,
 ``delivery`` builds its steps, and ``resume`` works out what a returning client has missed. They read the node
 through ``source``, and learn of writes from ``changes`` and of expiries from ``expiry``.
-``shared_reads`` lets the watches of one target read a row once. ``api/keys/watch.py`` streams the steps over
-HTTP.
+The watches of one target share their ``queues`` of changed keys, and ``shared_reads`` lets them read a row
+once. ``api/keys/watch.py`` streams the steps over HTTP.
 """

@@ -1,6 +1,6 @@
 """The state machine of one watch.
 
-The node calls ``notify_all`` with changed keys, and the connection calls ``take`` for the next step::
+The node calls ``notify`` with changed keys, and the connection calls ``take`` for the next step::
 
     from        to          when
     (start)     Streaming   the client has no state
@@ -9,18 +9,18 @@ The node calls ``notify_all`` with changed keys, and the connection calls ``take
     Resuming    Streaming   this node has all writes that the client has seen
     Resuming    Resetting   it does not get them in time, or has garbage-collected what the client missed
     Resetting   Streaming   this node has a full copy of the data, so the reset is sent
-    Streaming   Resuming    the client is so slow that its queue overflows
+    Streaming   Resuming    the client is so slow that its queue overflows, or memory runs short
     Streaming   Resetting   expired elements of the watched set or map have become live again
 """
 
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from kvgossip.model.ids import Key
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.watches.changes import PENDING_KEYS_MAX, ChangeReason
 from kvgossip.node.watches.delivery import ClientPosition, Delivery, WatchStep
+from kvgossip.node.watches.queues import ChangeLog, Segment, WatchQueue
 from kvgossip.node.watches.resume import (
     RESET_EXPIRY_UNDONE,
     RESET_OTHER_TARGET,
@@ -65,26 +65,31 @@ class Watch:
         self,
         source: WatchSource,
         target: WatchTarget,
+        log: ChangeLog,
         on_update: Callable[[], None],
         *,
+        on_behind: Callable[["Watch"], None],
         token: WatchToken | None,
         reset_reason: str = "",
         now: Now,
     ) -> None:
         """Start a watch, or resume from ``token``, which any node may have issued.
 
-        ``reset_reason`` says why the token that the client presented was unusable.
+        ``reset_reason`` says why the token that the client presented was unusable. ``on_behind`` is
+        called when the watch has dropped its queue, after which it may have to wait for this node.
         """
         self.target = target
         if token is not None and token.scope != target.scope:
             token, reset_reason = None, RESET_OTHER_TARGET
         self._source = source
         self._on_update = on_update
+        self._on_behind = on_behind
         self._is_idle = False
         self._state: Resuming | Resetting | Streaming = Streaming() if token is None else Resuming(token)
         self._catch_up_deadline_ms = now.monotonic_ms + CATCH_UP_MS_MAX
         self._position = ClientPosition(source, target)
-        self._delivery = Delivery(source, target, self._position)
+        self.queue = WatchQueue(log)
+        self._delivery = Delivery(source, target, self._position, self.queue)
         if token is None:
             self._restart(reset_reason)
 
@@ -95,22 +100,24 @@ class Watch:
         """True while the watch waits for this node to catch up with the client, or to get a full copy."""
         return not isinstance(self._state, Streaming)
 
-    def notify_all(self, changes: dict[Key, ChangeReason]) -> None:
-        if isinstance(self._state, Resuming):
-            return
-        if self._delivery.try_add_all(changes, PENDING_KEYS_MAX):
-            self.wake()
-        else:
-            for key, reason in changes.items():
-                self.notify(key, reason)
-
-    def notify(self, key: Key, reason: ChangeReason) -> None:
-        if isinstance(self._state, Resuming) or self._delivery.will_scan(key):
-            return  # the key will be read anyway
-        queued_count = self._delivery.add_to_next_round(key, reason)
-        if queued_count > PENDING_KEYS_MAX:
-            self._handle_overflow()
+    def notify(self, newest: Segment) -> None:
+        """Queue the changes that were just appended to the target's log."""
+        if isinstance(self._state, Resuming) or not self._delivery.add_to_next_round(newest):
+            return  # the keys will be read anyway
+        if self.queue.waiting_count_min > PENDING_KEYS_MAX:
+            self.drop_queue()
         self.wake()
+
+    def drop_queue(self) -> None:
+        """Stop queuing for a slow client, and proceed as if it had reconnected with its last token."""
+        if isinstance(self._state, Resetting):
+            self._restart(self._state.reason)
+        elif self._position.last_token is None:
+            self._restart(reset_reason="")
+        else:
+            self._state = Resuming(self._position.last_token)
+            self.queue.clear()
+            self._on_behind(self)
 
     def wake(self) -> None:
         if self._is_idle:
@@ -131,7 +138,7 @@ class Watch:
 
     def peek_shared(self) -> QueueRead | None:
         """Return another watch's read of all the keys that this one has yet to deliver, if there is one."""
-        return self._delivery.peek_shared() if isinstance(self._state, Streaming) else None
+        return self._delivery.peek_shared(PENDING_KEYS_MAX) if isinstance(self._state, Streaming) else None
 
     def try_adopt(self, step: WatchStep, read: QueueRead, wall_ms: int) -> bool:
         """Count another watch's ``step`` as taken and become idle, if ``take`` would return an equal one.
@@ -159,7 +166,7 @@ class Watch:
         if self._is_idle and self._delivery.has_more:
             is_blocked = self.is_behind or self._source.has_unnotified_rows
             assert is_blocked, "a watch with pending changes was not woken"
-        self._delivery.check_queues(keys_max=PENDING_KEYS_MAX + 1)
+        assert all(map(self.target.matches, self.queue.keys())), "a watch has queued keys outside its target"
 
     # -- transitions
 
@@ -171,6 +178,9 @@ class Watch:
             self._check_collection_expiry(wall_ms)
         if isinstance(self._state, Resetting):
             return self._try_reset(self._state.reason, wall_ms)
+        if not self._delivery.try_start_due_round(PENDING_KEYS_MAX):
+            self.drop_queue()
+            return self._next_step(now)
         return self._delivery.next_step(wall_ms)
 
     def _try_resume(self, token: WatchToken, now: Now) -> bool:
@@ -208,14 +218,7 @@ class Watch:
             self._restart(RESET_EXPIRY_UNDONE)  # only a new scan finds the revived elements
         elif change is CutoffChange.EXPIRY_REVEALED and client_has_elements:
             # Some of them expired under a TTL of which the client never heard. One event covers them all.
-            self._delivery.add_to_this_round(collection, ChangeReason.EXPIRED)
-
-    def _handle_overflow(self) -> None:
-        """Stop queuing for a slow client, and proceed as if it had reconnected with its last token."""
-        if self._position.last_token is None:
-            self._restart(reset_reason="")
-        else:
-            self._state = Resuming(self._position.last_token)
+            self.queue.add_to_round(collection, ChangeReason.EXPIRED)
 
     def _restart(self, reset_reason: str) -> None:
         """Scan the target from the beginning. A nonempty ``reset_reason`` is sent to the client."""

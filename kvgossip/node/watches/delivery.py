@@ -20,7 +20,6 @@ may have missed.
 from collections.abc import Callable
 from dataclasses import replace
 from enum import Enum, auto
-from itertools import islice
 from typing import NamedTuple
 
 from kvgossip.errors import CorruptRowError, EncodingError
@@ -35,6 +34,7 @@ from kvgossip.model.tokens.watch_token import Checkpoints, WatchToken, encode_to
 from kvgossip.node.read_path.scan import stored_bytes
 from kvgossip.node.watches.changes import ChangeReason
 from kvgossip.node.watches.expiry import expiries
+from kvgossip.node.watches.queues import Round, Segment, WatchQueue
 from kvgossip.node.watches.resume import ResumePoint, find_missed_keys
 from kvgossip.node.watches.shared_reads import KeyUpdate, QueueRead
 from kvgossip.node.watches.source import WatchSource
@@ -67,6 +67,8 @@ class WatchStep(NamedTuple):
     """True if the changes are in key order, so that ``token`` is valid up to each change's key."""
     read: QueueRead | None = None
     """The origin of ``changes``, which other watches of the target may share. None in a scan."""
+    wall_ms: int = 0
+    """The time as of which the client must be shown ``changes``, for its position to describe what it saw."""
 
     def tokens(
         self,
@@ -233,7 +235,9 @@ class _Phase(Enum):
 class Delivery:
     """Produces the steps of one watch, once ``restart`` or ``resume_from`` was called."""
 
-    def __init__(self, source: WatchSource, target: WatchTarget, position: ClientPosition) -> None:
+    def __init__(
+        self, source: WatchSource, target: WatchTarget, position: ClientPosition, queue: WatchQueue
+    ) -> None:
         self._source = source
         self._target = target
         self._position = position
@@ -244,8 +248,7 @@ class Delivery:
         self._corrupt_keys: set[Key] = set()
         """The changed keys that could not be delivered because their rows are corrupt."""
         self._scan = KeyScan(target, FIRST_KEY)
-        self._this_round: dict[Key, ChangeReason] = {}
-        self._next_round: dict[Key, ChangeReason] = {}
+        self._queue = queue
         self._owes_final_step = False
         """Every scan or round ends with a step that says "caught up", even if it had no keys to send."""
 
@@ -256,7 +259,8 @@ class Delivery:
         self._position.restart()
         self._resume_point = None
         self._corrupt_keys.clear()
-        self._start(first_round={}, scan_from=FIRST_KEY)
+        self._queue.clear()
+        self._start(scan_from=FIRST_KEY)
 
     def resume_from(self, token: WatchToken, *, round_keys_max: int) -> None:
         """Send what has changed since ``token``, and then finish the client's scan if it was interrupted."""
@@ -264,63 +268,56 @@ class Delivery:
         self._position.resume_from(token)
         self._resume_point = resume_point
         missed_keys = find_missed_keys(self._source, self._target, resume_point, round_keys_max)
-        if missed_keys is None:  # they cannot be listed, so rescan
-            self._start(first_round={}, scan_from=FIRST_KEY)
+        self._queue.clear()
+        if missed_keys is None or not self._queue.try_start_round(missed_keys):  # so rescan
+            self._start(scan_from=FIRST_KEY)
             if self._target.collection:  # a scan reads the elements of a set or map, but not its TTL
-                self.add_to_this_round(self._target.collection, ChangeReason.MAYBE_CHANGED)
+                self._queue.add_to_round(self._target.collection, ChangeReason.MAYBE_CHANGED)
         elif resume_point.interrupted_at is not None:
-            self._start(first_round=missed_keys, scan_from=resume_point.interrupted_at)
+            self._start(scan_from=resume_point.interrupted_at)
         else:
-            self._start(first_round=missed_keys, scan_from=PAST_LAST_KEY)
+            self._start(scan_from=PAST_LAST_KEY)
 
-    def _start(self, *, first_round: dict[Key, ChangeReason], scan_from: Key) -> None:
+    def _start(self, *, scan_from: Key) -> None:
         self._scan = KeyScan(self._target, scan_from)
-        self._start_round(first_round)
+        self._set_goal()
 
-    def _start_round(self, keys: dict[Key, ChangeReason]) -> None:
-        """Set a new goal, which applies to ``keys`` and to any scan that follows them."""
-        self._this_round, self._next_round = keys, {}
+    def _set_goal(self) -> None:
+        """Set a new goal, which applies to the current round and to any scan that follows it."""
         self._position.set_goal()
         self._owes_final_step = True
 
     # -- queuing
 
-    def will_scan(self, key: Key) -> bool:
-        return self._scan.will_visit(key)
-
-    def add_to_this_round(self, key: Key, reason: ChangeReason) -> None:
-        self._this_round[key] = reason
-
-    def add_to_next_round(self, key: Key, reason: ChangeReason) -> int:
-        """Queue a changed key, and return the number of keys that now wait for the next round."""
-        # The lower reason is the stronger one: a changed value outranks a mere TTL renewal, for example.
-        self._next_round[key] = min(reason, self._next_round.get(key, reason))
-        self._corrupt_keys.discard(key)  # the change may have repaired an unreadable row
-        return len(self._next_round)
-
-    def try_add_all(self, changes: dict[Key, ChangeReason], keys_max: int) -> bool:
-        """Queue several keys for the next round, or return False if each needs a decision of its own."""
-        queue = self._next_round
-        if self._scan.is_running or self._corrupt_keys or len(queue) + len(changes) > keys_max:
-            return False
-        if not queue:
-            queue.update(changes)
-        elif not changes.items() <= queue.items():
-            stronger = {key: queue[key] for key in queue.keys() & changes.keys() if queue[key] < changes[key]}
-            queue.update(changes)
-            queue.update(stronger)
-        return True
+    def add_to_next_round(self, newest: Segment) -> bool:
+        """Queue the newest changes of the target. Return False if the scan will read them all anyway."""
+        changes, scan = newest.changes, self._scan
+        if self._corrupt_keys:
+            self._corrupt_keys.difference_update(changes)  # a change may have repaired an unreadable row
+        if not (scan.is_running and self._queue.should_filter):
+            self._queue.follow(newest)
+            return True
+        passed = {key: reason for key, reason in changes.items() if not scan.will_visit(key)}
+        self._queue.add_private(passed)
+        return bool(passed)
 
     # -- sending
 
     @property
     def has_more(self) -> bool:
-        return self._owes_final_step or bool(self._next_round or self._this_round) or self._scan.is_running
+        queue = self._queue
+        return self._owes_final_step or queue.has_waiting or queue.round is not None or self._scan.is_running
+
+    def try_start_due_round(self, keys_max: int) -> bool:
+        """Before ``next_step``, start the next round if it is due. Return False if it does not fit."""
+        if self._may_set_goal() and self.has_more:
+            if not self._queue.try_start_next_round(keys_max):
+                return False
+            self._set_goal()
+        return True
 
     def next_step(self, wall_ms: int) -> WatchStep | None:
         """Read the next keys, or return None if there is nothing to send."""
-        if self._may_set_goal() and self.has_more:
-            self._start_round(self._next_round)
         phase, read = self._phase(), None
         # Taking keys removes them from the round or advances the scan, which may end this phase.
         if phase is _Phase.ROUND:
@@ -332,14 +329,17 @@ class Delivery:
             changes = []
         else:
             return None
-        return self._finish_step(changes, read, read_in=phase)
+        return self._finish_step(changes, read, wall_ms, read_in=phase)
 
-    def peek_shared(self) -> QueueRead | None:
-        is_busy = self._this_round or self._owes_final_step or self._corrupt_keys
-        if is_busy or not self._next_round or self._source.has_unnotified_rows:
+    def peek_shared(self, keys_max: int) -> QueueRead | None:
+        is_busy = self._queue.round is not None or self._owes_final_step or self._corrupt_keys
+        if is_busy or self._source.has_unnotified_rows:
             return None
-        read = self._source.shared_reads.find(self._target, self._next_round)
-        if read is None or read.corrupt_keys or len(read.taken) < len(self._next_round):
+        round_ = self._queue.peek_waiting(keys_max)
+        if round_ is None:
+            return None
+        read = self._source.shared_reads.find(self._target, round_, 0)
+        if read is None or read.corrupt_keys or len(read.taken) < len(round_.keys):
             return None
         return read
 
@@ -351,7 +351,7 @@ class Delivery:
             return False
         if not position.try_adopt(step.token, read.last_expiry_ms):
             return False
-        self._next_round.clear()
+        self._queue.drop_waiting()
         return True
 
     def current_token(self) -> WatchToken | None:
@@ -362,14 +362,9 @@ class Delivery:
         self._try_advance_position()
         return self._position.token()
 
-    def check_queues(self, keys_max: int) -> None:
-        assert len(self._next_round) <= keys_max, "the queue of a watch exceeds its limit"
-        is_in_target = all(self._target.matches(key) for key in (*self._this_round, *self._next_round))
-        assert is_in_target, "a watch has queued keys outside its target"
-
     def _phase(self) -> _Phase:
         """Derive the phase from the keys that are left in the round and the scan."""
-        if self._this_round:
+        if self._queue.round is not None:
             return _Phase.ROUND
         if not self._scan.is_running:
             return _Phase.CAUGHT_UP
@@ -380,7 +375,9 @@ class Delivery:
         # The keys of a large commit are queued in several parts. A goal set in between would cover them all.
         return self._phase() is _Phase.CAUGHT_UP and not self._source.has_unnotified_rows
 
-    def _finish_step(self, changes: list[KeyUpdate], read: QueueRead | None, *, read_in: _Phase) -> WatchStep:
+    def _finish_step(
+        self, changes: list[KeyUpdate], read: QueueRead | None, wall_ms: int, *, read_in: _Phase
+    ) -> WatchStep:
         """Attach the tokens to ``changes``. ``read_in`` is the phase before this step, ``_phase()`` after.
 
         The connection can break in the middle of a step. A scan can then resume after the last key received.
@@ -402,6 +399,7 @@ class Delivery:
             previous_token=previous_token,
             can_resume_mid_step=read_in is _Phase.SCAN and is_token_at_scan_position,
             read=read,
+            wall_ms=wall_ms,
         )
 
     def _try_advance_position(self) -> None:
@@ -417,13 +415,13 @@ class Delivery:
 
     def _take_queued(self, wall_ms: int) -> QueueRead:
         """Remove one step's worth of keys from this round, and read them unless another watch just has."""
-        queue, shared_reads = self._this_round, self._source.shared_reads
-        read = shared_reads.find(self._target, queue)
+        round_, offset, shared_reads = self._queue.round, self._queue.offset, self._source.shared_reads
+        assert round_ is not None
+        read = shared_reads.find(self._target, round_, offset)
         if read is None:
-            read = self._read_queued(wall_ms)
-            shared_reads.add(self._target, queue, read)
-        for key, _ in read.taken:
-            del queue[key]
+            read = self._read_queued(round_, offset, wall_ms)
+            shared_reads.add(self._target, round_, offset, read)
+        self._queue.advance(len(read.taken))
         self._corrupt_keys.update(read.corrupt_keys)
         self._position.note_expiry(read.last_expiry_ms)
         # If large values filled this step, read only as many rows at once next time as fitted this time.
@@ -431,15 +429,15 @@ class Delivery:
         self._batch_rows = min(len(read.changes), READ_BATCH_ROWS) if is_full else READ_BATCH_ROWS
         return read
 
-    def _read_queued(self, wall_ms: int) -> QueueRead:
-        queue, read = self._this_round, QueueRead()
-        unread = iter(queue)
-        while len(read.taken) < len(queue) and len(read.changes) < STEP_ROWS and read.size < STEP_BYTES:
-            keys = list(islice(unread, self._batch_rows))
+    def _read_queued(self, round_: Round, offset: int, wall_ms: int) -> QueueRead:
+        read = QueueRead()
+        while offset < len(round_.keys) and len(read.changes) < STEP_ROWS and read.size < STEP_BYTES:
+            keys = round_.keys[offset : offset + self._batch_rows]
             for key, found in zip(keys, self._source.rows.read_many(keys), strict=True):
                 if read.size >= STEP_BYTES:
                     break
-                reason = queue[key]
+                reason = round_.reasons[offset]
+                offset += 1
                 read.taken.append((key, reason))
                 if isinstance(found, CorruptRowError | EncodingError):
                     read.corrupt_keys.append(key)

@@ -20,7 +20,7 @@ from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.lww_register import LwwRegister
-from kvgossip.model.gc.deadline import SHARED_EXPIRY_BIT, shared_expiry_deadline
+from kvgossip.model.gc.deadline import NEVER, SHARED_EXPIRY_BIT, TOMBSTONE_BIT, shared_expiry_deadline
 from kvgossip.model.ids import Key, is_collection_key
 from kvgossip.node.watches.changes import PENDING_KEYS_MAX, ChangeReason
 from kvgossip.node.write_path.committed_rows import RowReader
@@ -111,6 +111,13 @@ class ExpiryPoller:
         """Return True if all values of an entry expired by the last poll, so that no later poll finds it."""
         times = expiries(entry)
         return bool(times) and all(0 < time_ms <= self.notified_until_ms for time_ms in times)
+
+    def may_have_expired(self, gc_deadline: int, wall_ms: int) -> bool:
+        """Return True if a client may have found a row with this GC deadline expired by ``wall_ms``."""
+        if gc_deadline == NEVER:
+            return not self.is_index_complete
+        expires_ms = gc_deadline & ~(SHARED_EXPIRY_BIT | TOMBSTONE_BIT)
+        return expires_ms <= max(wall_ms, self.notified_until_ms)
 
     def find_expired(self, after_ms: int, until_ms: int, *, include_earlier: bool) -> Sequence[Key]:
         """Return keys that expired between two times. The result may be truncated.

@@ -1,7 +1,8 @@
 """Creates a node's watches, and notifies them of committed writes and expired values.
 
-After each commit, the registry queues every changed key with the watches that follow it. A timer polls for
-expiries, and queues those keys in the same way. Each ``Watch`` delivers its queue at its client's pace.
+After each commit, the registry appends every changed key to the logs of the targets that contain it. A timer
+polls for expiries, and queues those keys in the same way. Each ``Watch`` delivers its queue at its client's
+pace. If the logs outgrow their budget, the watches that are furthest behind drop their queues.
 """
 
 from collections import Counter
@@ -9,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from kvgossip.config import STAMP_MS_MAX, Tuning
 from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.ids import Key
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.clocks.wall_clock import WallClock
@@ -17,6 +19,7 @@ from kvgossip.node.interface.effects import Now
 from kvgossip.node.watches.changes import ChangeReason, RecentChanges, visibly_changed_keys
 from kvgossip.node.watches.cursor import Watch
 from kvgossip.node.watches.expiry import ExpiryPoller
+from kvgossip.node.watches.queues import ChangeLog, Changes, QueueBudget
 from kvgossip.node.watches.shared_reads import SharedReads
 from kvgossip.node.watches.source import BaseClocks, WatchSource
 from kvgossip.node.watches.target import WatchTarget
@@ -24,6 +27,9 @@ from kvgossip.node.write_path.committed_rows import RowReader
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.pending_batch import PendingBatch, StagedRow
 from kvgossip.store.interface import Store
+
+COLLECTED_KEYS_MAX = 16_384
+"""How many pairs of a target and a key are collected before they are queued, and so count as memory."""
 
 _Table = dict[Key, dict[WatchTarget, None]]
 """The inner dicts serve as sets with a deterministic order."""
@@ -135,8 +141,13 @@ class WatchRegistry:
             swept_until_ms=swept_until_ms,
         )
         self._index = WatchIndex()
-        self._collected: dict[WatchTarget, dict[Key, ChangeReason]] = {}
+        self._collected: dict[WatchTarget, Changes] = {}
         """The changes of the current commit or poll, which each watch then receives in one call."""
+        self._collected_count = 0
+        self.queue_budget = QueueBudget()
+        self._logs: dict[WatchTarget, ChangeLog] = {}
+        self.committed_at: Now | None = None
+        """When the last commit became readable. It is set before ``handle_committed``."""
         self._watches: dict[Watch, None] = {}
         self._behind: dict[Watch, None] = {}
         """Watches that wait for this node to catch up. Every commit and poll wakes them to check again.
@@ -161,7 +172,18 @@ class WatchRegistry:
             # Nothing was polled while there were no watches.
             self._expiries.start(wall_ms=self._wall_clock.wall_ms(now), monotonic_ms=now.monotonic_ms)
             self._source.expiries_notified_until_ms = self._expiries.notified_until_ms
-        watch = Watch(self._source, target, on_update, token=token, reset_reason=reset_reason, now=now)
+        if target not in self._logs:
+            self._logs[target] = ChangeLog(self.queue_budget)
+        watch = Watch(
+            self._source,
+            target,
+            self._logs[target],
+            on_update,
+            on_behind=self._track_behind,
+            token=token,
+            reset_reason=reset_reason,
+            now=now,
+        )
         self._watches[watch] = None
         if watch.is_behind:
             self._behind[watch] = None
@@ -172,6 +194,9 @@ class WatchRegistry:
         del self._watches[watch]
         self._behind.pop(watch, None)
         self._index.remove(watch)
+        watch.queue.clear()
+        if watch.target not in self._index.watches_of:
+            del self._logs[watch.target]
         if not self._watches:
             self._source.shared_reads.clear()
 
@@ -204,12 +229,7 @@ class WatchRegistry:
         if self._watches:
             for key in visibly_changed_keys(rows):
                 row = rows[key]
-                if not row.is_ttl_only:
-                    reason = ChangeReason.CHANGED
-                elif self._expiries.has_polled_past(row.entry):
-                    reason = ChangeReason.EXPIRED  # the new TTL ran out before it was committed
-                else:
-                    reason = ChangeReason.RENEWED
+                reason = self._reason_for_touch(row) if row.is_ttl_only else ChangeReason.CHANGED
                 # If a value expired at 12:00 and is deleted at 12:01, the watches already know that it is
                 # gone. They get such a redundant delete by default, but Redis keyspace notifications opt out.
                 expiry_ms = row.deleted_expiry_ms
@@ -260,6 +280,9 @@ class WatchRegistry:
             watch.check_invariants()
             assert watch in self._behind or not watch.is_behind, "a waiting watch is not tracked"
         self._index.check_invariants(self._watches)
+        log_bytes = sum(segment.size for log in self._logs.values() for segment in log.segments())
+        log_bytes += sum(watch.queue.private_bytes for watch in self._watches)
+        assert self.queue_budget.log_bytes == log_bytes, "the memory of the queues is miscounted"
 
     # -- details
 
@@ -272,18 +295,48 @@ class WatchRegistry:
         """
         return clock if self._group_commit.gc_index.is_durably_complete else None
 
+    def _reason_for_touch(self, row: StagedRow) -> ChangeReason:
+        """Return how to report a row whose value was unchanged when its new TTL was staged."""
+        if self._expiries.has_polled_past(row.entry):
+            return ChangeReason.EXPIRED  # the new TTL ran out before it was committed
+        # The old TTL may have run out during the commit. A watch that read the row in that period has shown
+        # the value as gone, even if no poll has found the expiry.
+        assert self.committed_at is not None
+        assert row.entry is not None
+        wall_ms = self._wall_clock.wall_ms(self.committed_at)
+        is_revived = self._expiries.may_have_expired(row.old_gc_deadline, wall_ms) and (
+            isinstance(row.entry, CollectionExpiry) or row.entry.live(wall_ms)
+        )
+        return ChangeReason.CHANGED if is_revived else ChangeReason.RENEWED
+
     def _collect(self, key: Key, reason: ChangeReason, *, is_redundant_delete: bool = False) -> None:
         for target in self._index.matching(key):
             if target.includes_redundant_deletes or not is_redundant_delete:
                 changes = self._collected.setdefault(target, {})
                 changes[key] = min(reason, changes.get(key, reason))
+                self._collected_count += 1
+        if self._collected_count >= COLLECTED_KEYS_MAX:
+            self._notify_watches()
 
     def _notify_watches(self) -> None:
         self._source.shared_reads.clear()
-        collected, self._collected = self._collected, {}
+        collected, self._collected, self._collected_count = self._collected, {}, 0
         for target, changes in collected.items():
-            for watch in self._index.watches_of.get(target, ()):
-                watch.notify_all(changes)
-                # If its queue has overflowed, the watch resumes from its last token, as after a reconnect.
-                if watch.is_behind:
-                    self._behind[watch] = None
+            log = self._logs[target]
+            newest = log.append(changes)
+            for watch in self._index.watches_of[target]:
+                watch.notify(newest)
+            log.release(newest)
+        if self.queue_budget.are_logs_full:
+            self._drop_longest_queues()
+
+    def _drop_longest_queues(self) -> None:
+        """Free half of the memory for logs, so that the watches need not be sorted at every commit."""
+        for watch in sorted(self._watches, key=lambda watch: watch.queue.backlog, reverse=True):
+            if not self.queue_budget.are_logs_half_full:
+                return
+            watch.drop_queue()
+            watch.wake()
+
+    def _track_behind(self, watch: Watch) -> None:
+        self._behind[watch] = None

@@ -38,6 +38,7 @@ RESET_EXPIRED_COLLECTED = "expired values have been garbage-collected since"
 RESET_TOKEN_UNKNOWN = "this node no longer has the history to resume from your token"
 RESET_EXPIRY_UNDONE = "another node had renewed the set or map, so expired elements are back"
 RESET_OTHER_TARGET = "the token belongs to a watch of other keys"
+RESET_MORE_READABLE = "your account may now read more of these keys"
 
 
 def find_reason_to_wait(source: WatchSource, token: WatchToken) -> str | None:
@@ -231,14 +232,15 @@ def compare_cutoff(
     expiry = source.shared_reads.collection_expiry(collection)
     if expiry is None:
         return CutoffChange.NOTHING_TO_REPORT, STAMP_ZERO
-    is_legacy_format = not expiry.ttl_history
-    if is_legacy_format:
-        # The client may resume on a node of release 0.4.0, which cannot read a token that has a cutoff.
-        return CutoffChange.NOTHING_TO_REPORT, STAMP_ZERO
-
     cutoff = expiry.read_cutoff(wall_ms)
     if cutoff < client_cutoff and not _is_garbage_collected(source, client_cutoff):
         return CutoffChange.EXPIRY_UNDONE, cutoff
+    is_legacy_format = not expiry.ttl_history  # a node without peers writes it too
+    if is_legacy_format:
+        # The client may resume on a node of release 0.4.0, which cannot read a token that has a cutoff. It
+        # therefore gets one only while a touch that may undo the expiry is being committed.
+        may_be_undone = expiry.has_passed(wall_ms) and source.group_commit.has_staged(collection)
+        return CutoffChange.NOTHING_TO_REPORT, cutoff if may_be_undone else STAMP_ZERO
     if expiry.is_delete:  # the latest write deleted the collection, which is reported like any other write
         return CutoffChange.NOTHING_TO_REPORT, cutoff
     # Comparing ``cutoff`` would also match when the current TTL runs out (at 14:00 in the example), which the

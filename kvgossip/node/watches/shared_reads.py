@@ -1,6 +1,6 @@
 """Lets the watches of one target read a changed row once.
 
-Every watch keeps its own queue and position, so none waits for another. The first to deliver some keys leaves
+Every watch keeps its own position, so none waits for another. The first to deliver some keys leaves
 the result here, and a watch whose queue starts with the same keys reuses it.
 
 Invariant: a result is never older than the last notification. The registry clears all results at every
@@ -8,7 +8,6 @@ commit and expiry poll, which also keeps an idle node from retaining values.
 """
 
 from dataclasses import dataclass, field
-from itertools import islice
 from typing import NamedTuple
 
 from kvgossip.model.crdt.entry import Entry
@@ -16,6 +15,7 @@ from kvgossip.model.crdt.expiry import NO_TTL, Expiry
 from kvgossip.model.ids import Key
 from kvgossip.node.read_path.view import read_collection_expiry
 from kvgossip.node.watches.changes import ChangeReason
+from kvgossip.node.watches.queues import Round
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.committed_rows import RowReader
 
@@ -61,21 +61,22 @@ class SharedReads:
         """At most one for each watch since the last poll."""
         self._size = 0
 
-    def find(self, target: WatchTarget, queue: dict[Key, ChangeReason]) -> QueueRead | None:
-        read = self._reads.get((target, next(iter(queue)), len(queue)))
-        if read is None or read.taken != list(islice(queue.items(), len(read.taken))):
+    def find(self, target: WatchTarget, round_: Round, offset: int) -> QueueRead | None:
+        """Return a read of the keys of ``round_`` from ``offset`` on, or of the first of them."""
+        read = self._reads.get((target, round_.keys[offset], len(round_.keys) - offset))
+        if read is None or read.taken != round_.items(offset, offset + len(read.taken)):
             return None
         return read
 
-    def add(self, target: WatchTarget, queue: dict[Key, ChangeReason], read: QueueRead) -> None:
-        """Offer ``read`` to other watches. Its keys must still be in ``queue``."""
+    def add(self, target: WatchTarget, round_: Round, offset: int, read: QueueRead) -> None:
+        """Offer ``read`` to other watches."""
         if any(reason is ChangeReason.MAYBE_CHANGED for _, reason in read.taken):
             return  # the result depends on the client's token
         size = read.size + ROW_OVERHEAD_BYTES * len(read.taken)
         if self._size + size > BYTES_MAX:
             self.clear()
         self._size += size
-        self._reads[target, next(iter(queue)), len(queue)] = read
+        self._reads[target, round_.keys[offset], len(round_.keys) - offset] = read
 
     def collection_expiry(self, collection: Key) -> Expiry | None:
         """Return the expiry of a set or map. Raises ``CorruptRowError``."""

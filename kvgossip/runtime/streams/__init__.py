@@ -5,5 +5,6 @@ client delays no other.
 
 In reading order: ``watch_feed`` serves watches, for which ``watch_tokens`` signs tokens and ``watch_health``
 reports the node's health. ``member_feed`` serves membership events, and ``pubsub`` the channels of Redis
-clients. ``stream_budget`` limits the memory of streamed responses that clients have not read yet.
+clients. ``stream_budget`` limits the memory of streamed responses that clients have not read yet, and
+``write_buffers`` that of their transports.
 """

@@ -4,12 +4,17 @@ A stream reserves its buffers until it has sent them. A buffer that many streams
 to all its watchers, counts once. While the budget is exhausted, streams wait in ``admit`` before they produce
 more, so the budget is exceeded by at most what one stream produces after one ``admit``.
 
+The queues of watches (``node/watches/queues.py``) count too. They are limited to half of the budget, and give
+way without closing a connection. The copies that connections make of the buffers are kept small by
+``connection_share``.
+
 Clients that do not read must not block the others. While a stream is waiting, connections that have accepted
 no data for ``STALLED_S`` are closed, largest first, until memory is available. After ``WAIT_S_MAX``, slow
 connections are closed too. A disconnected watcher reconnects with its resume token and loses nothing. Redis
 bounds its output buffers in the same way (``maxmemory-clients``).
 
-Invariant: ``reserved_bytes`` is the total size of the distinct buffers of all reservations.
+Invariant: ``reserved_bytes`` is the total size of the distinct buffers of all reservations, and of their
+connections' copies.
 """
 
 import asyncio
@@ -19,6 +24,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from math import inf
 from time import monotonic
+
+from kvgossip.node.watches.queues import QUEUE_BYTES_MIN, QueueBudget
 
 STALLED_S = 2.0
 WAIT_S_MAX = 10.0
@@ -33,6 +40,8 @@ SHARED_TTL_S = 10.0
 class BufferReservation:
     buffers: Sequence[bytes]
     abort: Callable[[], None]
+    copied_bytes: int = 0
+    """The memory in which the connection holds a part of the buffers."""
     blocked_since_s: float = inf
     """Set by the stream: when it started waiting for its client, or infinity if it is not blocked."""
 
@@ -42,6 +51,7 @@ class StreamBudget:
         self.bytes_max = bytes_max
         self.reserved_bytes = 0
         self.time_slices = TimeSlices()
+        self._queues = QueueBudget()
         self._reservations: dict[BufferReservation, None] = {}
         self._refcounts: Counter[int] = Counter()
         """The number of reservations that include each buffer, keyed by ``id``."""
@@ -49,6 +59,15 @@ class StreamBudget:
         self._has_capacity = asyncio.Event()
         self._shared: OrderedDict[Hashable, bytes] = OrderedDict()
         self._shared_bytes = 0
+
+    def include_queues(self, queues: QueueBudget) -> None:
+        """Limit the queues of the node's watches, and count them against this budget."""
+        queues.bytes_max = max(self.bytes_max // 2, QUEUE_BYTES_MIN)
+        self._queues = queues
+
+    def connection_share(self, connection_count: int) -> int:
+        """Return how much each connection may buffer, for all of them to use a quarter of the budget."""
+        return self.bytes_max // (4 * max(connection_count, 1))
 
     async def admit(self, *, has_queued: bool = False) -> None:
         """Wait until the stream may produce more data. It must reserve that data before it next awaits.
@@ -62,9 +81,12 @@ class StreamBudget:
                 await self._wait_for_capacity()
 
     @contextmanager
-    def reserve(self, buffers: Sequence[bytes], abort: Callable[[], None]) -> Iterator[BufferReservation]:
+    def reserve(
+        self, buffers: Sequence[bytes], abort: Callable[[], None], *, copied_bytes: int = 0
+    ) -> Iterator[BufferReservation]:
         """Count ``buffers`` against the budget. ``abort`` closes the connection that they are for."""
-        reservation = BufferReservation(buffers, abort)
+        reservation = BufferReservation(buffers, abort, copied_bytes)
+        self.reserved_bytes += copied_bytes
         self._reservations[reservation] = None
         for buffer in buffers:
             self._refcounts[id(buffer)] += 1
@@ -94,9 +116,14 @@ class StreamBudget:
             self._shared_bytes -= len(shared.popitem(last=False)[1])
         return buffer
 
+    def deduplicate(self, buffer: bytes) -> bytes:
+        """Return ``buffer``, or an equal one of another stream if memory is scarce enough to look for it."""
+        return self.share(buffer, lambda: buffer) if self.reserved_bytes > self.bytes_max // 16 else buffer
+
     @property
     def _is_exhausted(self) -> bool:
-        return self.reserved_bytes >= self.bytes_max
+        # Closing connections must always free enough, even if the budget is below the queues' minimum.
+        return self.reserved_bytes + min(self._queues.used_bytes, self.bytes_max // 2) >= self.bytes_max
 
     async def _wait_for_capacity(self) -> None:
         started_s = monotonic()
@@ -122,12 +149,14 @@ class StreamBudget:
 
     def _weight(self, reservation: BufferReservation) -> float:
         """Return a reservation's size, dividing each shared buffer equally among its users."""
-        return sum(len(buffer) / self._refcounts[id(buffer)] for buffer in reservation.buffers)
+        shares = (len(buffer) / self._refcounts[id(buffer)] for buffer in reservation.buffers)
+        return reservation.copied_bytes + sum(shares)
 
     def _release(self, reservation: BufferReservation) -> None:
         if reservation not in self._reservations:
             return  # it was evicted
         del self._reservations[reservation]
+        self.reserved_bytes -= reservation.copied_bytes
         for buffer in reservation.buffers:
             self._refcounts[id(buffer)] -= 1
             if not self._refcounts[id(buffer)]:

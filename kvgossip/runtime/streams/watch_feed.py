@@ -89,7 +89,7 @@ class WatchSubscription:
             if step is not None:
                 return step
             if self.watch.is_behind and loop.time() >= self.first_seen_s + CATCH_UP_S_MAX:
-                self._reset()
+                self._replace_watch(self.watch.target, RESET_NODE_BEHIND)
                 continue
             remaining_s = deadline_s - loop.time()
             if remaining_s <= 0 or self.is_heartbeat_due:
@@ -103,6 +103,12 @@ class WatchSubscription:
             if has_timed_out and self.watch.is_behind:
                 self._engine.refresh()
         return None
+
+    def restart(self, target: WatchTarget, reset_reason: str) -> None:
+        """Continue with another target, after a reset."""
+        self.first_seen_s = self.loop.time()
+        self._replace_watch(target, reset_reason)
+        self._wake()
 
     def request_heartbeat(self) -> None:
         self.is_heartbeat_due = True
@@ -149,11 +155,9 @@ class WatchSubscription:
         self._is_asleep = self.shortcut() and self.end_reason is None
         return self._is_asleep
 
-    def _reset(self) -> None:
+    def _replace_watch(self, target: WatchTarget, reset_reason: str) -> None:
         old_watch = self.watch
-        self.watch = self._engine.watch(
-            old_watch.target, self._wake, seen=None, reset_reason=RESET_NODE_BEHIND
-        )
+        self.watch = self._engine.watch(target, self._wake, seen=None, reset_reason=reset_reason)
         self._engine.end_watch(old_watch)
 
 

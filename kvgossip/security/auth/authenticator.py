@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from time import monotonic
 
-from kvgossip.model.permissions import Permission
+from kvgossip.model.permissions import Permission, Permissions
 from kvgossip.security.auth.accounts_file import (
     Account,
     AccountsError,
@@ -121,6 +121,10 @@ class Authenticator:
         """Return True if an authenticated account still has its credential and ``permission``."""
         permissions = self._cache.accounts.permissions_of(account.name, account.credential_hash)
         return permissions is not None and permissions.allows(permission)
+
+    def permissions_of(self, account: Account) -> Permissions | None:
+        """Return the current permissions of an authenticated account, or None without its credential."""
+        return self._cache.accounts.permissions_of(account.name, account.credential_hash)
 
     def is_valid(self, account: Account) -> bool:
         """Return True if an authenticated account still has its credential."""

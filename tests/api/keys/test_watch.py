@@ -338,3 +338,17 @@ def test_a_watch_resumes_with_its_token_after_a_thousand_writers():
         token = server.get("/v1/kv?watch&wait=0").json()["token"]
         assert len(token) < 200
         assert server.get(f"/v1/kv?watch&wait=0&token={token}").json()["events"] == []
+
+
+def test_long_polls_make_progress_through_a_backlog_that_exceeds_a_page(monkeypatch):
+    monkeypatch.setattr(watch_api, "PAGE_BYTES_MAX", 1)
+    monkeypatch.setattr("kvgossip.node.watches.delivery.STEP_ROWS", 1)
+    monkeypatch.setattr("kvgossip.node.watches.delivery.READ_BATCH_ROWS", 1)
+    with serving(memory_node(tuning=NO_GC)) as server:
+        page, keys = server.get("/v1/kv?watch&wait=0").json(), set()
+        for name in "abc":
+            server.put(f"/v1/kv/{name}", b"1")
+        for _ in range(3):
+            page = server.get(f"/v1/kv?watch&wait=0&token={page['token']}").json()
+            keys |= {event["key"] for event in page["events"]}
+        assert (keys, page["present"]) == ({"a", "b", "c"}, True)

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvgossip.node.watches.queues import QueueBudget
 from kvgossip.runtime.streams import stream_budget
 
 
@@ -33,3 +34,14 @@ def test_waiters_are_spread_over_iterations_and_cancellation_blocks_none(
 
     assert asyncio.run(main()) <= 10
     assert sorted(steps) == [*range(100), *range(150, 200)]
+
+
+def test_queues_of_watches_and_copies_in_connections_count_against_the_budget():
+    budget, queues = stream_budget.StreamBudget(8 << 20), QueueBudget()
+    budget.include_queues(queues)
+    assert queues.bytes_max == 4 << 20
+    with budget.reserve([bytes(3 << 20)], lambda: None, copied_bytes=2 << 20):
+        assert not budget._is_exhausted
+        queues.log_bytes, queues.round_bytes = 2 << 20, 1 << 20
+        assert budget._is_exhausted
+    assert budget.reserved_bytes == 0
