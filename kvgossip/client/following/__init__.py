@@ -12,6 +12,8 @@ Reading order:
 
 * ``subscription``: the watch protocol, and the policy for reconnecting.
 * ``node_health``: when a watch leaves an unhealthy node, and for which one.
+* ``node_search``: the search while a node is cut off, which ``background_search`` runs in threads and
+  ``async_background_search`` in tasks.
 * ``change_tracker``: turns watch events into deduplicated changes.
 * ``async_watch_loop``: the reconnect loop, from which ``watch_loop`` is generated.
 * ``live_mapping``: the local mapping and its snapshot file.

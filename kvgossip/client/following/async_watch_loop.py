@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator
 from typing import Any, TypeVar
 
 from kvgossip.client.errors import RequestError
+from kvgossip.client.following.async_background_search import AsyncBackgroundSearch
 from kvgossip.client.following.subscription import (
     Connected,
     Interrupted,
@@ -24,10 +25,11 @@ async def read_forever(
 ) -> AsyncGenerator[Connected | list[T] | Interrupted, None]:
     """For one stream after another, yield ``Connected``, the items of each event, and ``Interrupted``.
 
-    After ``Interrupted``, the caller either gives up or sleeps for ``reconnect_policy.next_delay_s``.
+    After ``Interrupted``, the caller either gives up or sleeps for ``reconnect_policy.next_delay_s``. A move
+    away from a node that is cut off is no interruption: ``Connected`` follows at once.
     """
     while True:
-        failure = None
+        failure = search = None
         try:
             response = await pool.send(subscription.request())
             if response.stream is None:
@@ -37,12 +39,18 @@ async def read_forever(
             if await _leave_if_unhealthy(pool, subscription, response.stream):
                 yield Interrupted(None)
                 continue
-            yield Connected(response.stream)
+            search = AsyncBackgroundSearch(pool, subscription, response.stream)
+            await search.start()
+            if search.move is None:
+                yield Connected(response.stream)
             async for line in response.stream:
+                if search.move is not None:
+                    break
                 event_count = subscription.event_count
                 items = subscription.handle_line(line)
                 if subscription.has_ended:
                     break
+                search.update()
                 # The count is unchanged if the line was ignored, for example because it was truncated.
                 if subscription.event_count != event_count:
                     yield items
@@ -50,7 +58,11 @@ async def read_forever(
                     break
         except RequestError as error:
             failure = error
-        yield Interrupted(failure)
+        finally:
+            if search is not None:
+                search.stop()
+        if search is None or not search.finish():
+            yield Interrupted(failure)
 
 
 async def watch(pool: AsyncConnectionPool, subscription: Subscription[T]) -> AsyncGenerator[T, None]:

@@ -23,6 +23,7 @@ from urllib.parse import quote
 from kvgossip.client.errors import AccessDeniedError, RejectedError, RequestError, UnexpectedResponseError
 from kvgossip.client.following.node_health import (
     CLUSTER_ID_HEADER,
+    CUT_OFF_HEADER,
     DATA_INCOMPLETE,
     HEALTH_HEADER,
     NODE_BEHIND,
@@ -55,8 +56,13 @@ class Subscription(ABC, Generic[T]):
         self.target = target
         self.token = token
         """The resume token. Without one, the node sends all existing keys first."""
+        self.change_token = token
+        """The token of the last change, from which the watch can resume too (see ``node_search.py``)."""
+        self.change_count = 0
+        """Grows after ``change_token`` has been set, so that another thread can detect that."""
         self.event_count = 0
         """How many events have arrived, not counting ``end``."""
+        self._opened_at_count = 0
         self.has_ended = False
         """Whether the current stream was ended on purpose, by an ``end`` event or by this client."""
         self.source = StreamSource()
@@ -69,6 +75,7 @@ class Subscription(ABC, Generic[T]):
         self._legacy_url: NodeUrl | None = None
         """The stream's node if it runs release 0.6.0, which sends its cluster ID but not its health."""
         self._is_readiness_due = False
+        self._is_resending = False
         self._may_resend_delete = False
         """Whether a resend is in progress whose end deletes the keys that it has left out."""
         self._is_position_foreign = False
@@ -95,6 +102,8 @@ class Subscription(ABC, Generic[T]):
     @property
     def is_health_check_due(self) -> bool:
         """Whether the reader should run ``leave_unhealthy_node`` now."""
+        if self.health.cut_off and self.event_count > self._opened_at_count:
+            return False  # the search runs in the background
         return self._is_readiness_due or self.health.is_search_due
 
     def request(self) -> Request:
@@ -103,6 +112,8 @@ class Subscription(ABC, Generic[T]):
         self._is_resend_empty = not self.token
         if not self.token:
             self._begin_resend()
+        self.change_token = self.token and (self.change_token or self.token)
+        self._opened_at_count = self.event_count
         target = f"{self.target}&token={quote(self.token)}" if self.token else self.target
         # ``fail_fast`` selects short timeouts, so that the watch soon leaves a silent node.
         return Request("GET", target, is_streamed=True, fail_fast=True)
@@ -112,7 +123,7 @@ class Subscription(ABC, Generic[T]):
         self.source = StreamSource(url.redacted, response.headers[CLUSTER_ID_HEADER])
         self._is_readiness_due = bool(self.source.cluster_id) and not response.headers.get(HEALTH_HEADER)
         self._legacy_url = url if self._is_readiness_due else None
-        self._update_health(read_problems(response))
+        self._update_health(read_problems(response), read_problems(response, CUT_OFF_HEADER))
 
     def leave_unhealthy_node(self, node_order: NodeOrder, timeout_s: float) -> Search:
         """End the stream, and return True, if another node is better. The next request then goes there."""
@@ -142,7 +153,8 @@ class Subscription(ABC, Generic[T]):
                 self._is_readiness_due = kind == "mark"
                 self._update_health(self.health.problems)
             elif kind in _HEALTH_EVENTS:
-                self._update_health([str(problem) for problem in event.get("health", ())])
+                problems, cut_off = (list(map(str, event.get(field, ()))) for field in ("health", "cut_off"))
+                self._update_health(problems, cut_off)
             events = self._screen(event)
             items = [item for screened in events for item in self._handle_event(screened)]
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
@@ -156,6 +168,7 @@ class Subscription(ABC, Generic[T]):
             self.token = ""
         elif not self._is_withholding:  # otherwise the next stream must resend all keys
             self.token = str(event.get("token", "" if kind == "reset" else self.token))
+        self._note_change(kind)
         self.has_ended = kind == "end" or (kind == "mark" and self.needs_full_resend)
         if not self.has_ended:
             self.event_count += 1
@@ -186,9 +199,20 @@ class Subscription(ABC, Generic[T]):
 
     def _begin_resend(self) -> None:
         self._may_resend_delete, self.is_partial = self.has_earlier_keys, False
+        self._is_resending = True
 
-    def _update_health(self, problems: Sequence[str]) -> None:
-        self.health.update(problems)
+    def _note_change(self, kind: str) -> None:
+        """Update ``change_token`` if the event shows a write. The end of a resend does: it deletes keys."""
+        if kind == "present":
+            is_change, self._is_resending = self._is_resending, False
+        else:
+            is_change = kind not in ("mark", "expire", "end")
+        if is_change:
+            self.change_token = self.token
+            self.change_count += 1
+
+    def _update_health(self, problems: Sequence[str], cut_off: Sequence[str] = ()) -> None:
+        self.health.update(problems, cut_off)
         self.is_partial |= self._may_resend_delete and DATA_INCOMPLETE in problems
 
     def _screen(self, event: Event) -> list[Event]:

@@ -10,6 +10,7 @@ from collections.abc import Generator
 from typing import Any, TypeVar
 
 from kvgossip.client.errors import RequestError
+from kvgossip.client.following.background_search import BackgroundSearch
 from kvgossip.client.following.subscription import (
     Connected,
     Interrupted,
@@ -26,10 +27,11 @@ def read_forever(
 ) -> Generator[Connected | list[T] | Interrupted, None, None]:
     """For one stream after another, yield ``Connected``, the items of each event, and ``Interrupted``.
 
-    After ``Interrupted``, the caller either gives up or sleeps for ``reconnect_policy.next_delay_s``.
+    After ``Interrupted``, the caller either gives up or sleeps for ``reconnect_policy.next_delay_s``. A move
+    away from a node that is cut off is no interruption: ``Connected`` follows at once.
     """
     while True:
-        failure = None
+        failure = search = None
         try:
             response = pool.send(subscription.request())
             if response.stream is None:
@@ -39,12 +41,18 @@ def read_forever(
             if _leave_if_unhealthy(pool, subscription, response.stream):
                 yield Interrupted(None)
                 continue
-            yield Connected(response.stream)
+            search = BackgroundSearch(pool, subscription, response.stream)
+            search.start()
+            if search.move is None:
+                yield Connected(response.stream)
             for line in response.stream:
+                if search.move is not None:
+                    break
                 event_count = subscription.event_count
                 items = subscription.handle_line(line)
                 if subscription.has_ended:
                     break
+                search.update()
                 # The count is unchanged if the line was ignored, for example because it was truncated.
                 if subscription.event_count != event_count:
                     yield items
@@ -52,7 +60,11 @@ def read_forever(
                     break
         except RequestError as error:
             failure = error
-        yield Interrupted(failure)
+        finally:
+            if search is not None:
+                search.stop()
+        if search is None or not search.finish():
+            yield Interrupted(failure)
 
 
 def watch(pool: ConnectionPool, subscription: Subscription[T]) -> Generator[T, None, None]:

@@ -40,7 +40,7 @@ TABLE = {
     "restart behind a backlog":
         Row("catching-up", "503", "passes", "stays", "moves", "moves", "rejected", "unaffected"),
     "isolation":
-        Row("isolated, no-majority", "200", "passes", "stays", "stays", "stays", "rejected", "unaffected"),
+        Row("isolated, no-majority", "200", "passes", "stays", "moves", "stays", "rejected", "unaffected"),
     "lost large packets":
         Row("replication-stalled", "200", "fails, except with --local",
             "stays", "stays", "stays", "rejected", "unaffected"),

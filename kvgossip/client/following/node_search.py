@@ -1,0 +1,141 @@
+"""The search for a better node while a watch goes on reading from a node that is cut off. It does no I/O.
+
+Each other URL is probed by a thread or task of its own (``background_search``), so that a silent one delays
+neither the events nor the other probes. One that finds a better node interrupts the stream. Only the reader
+then changes the watch, between two events, and only if no change has been delivered since the probe.
+
+A token covers all writes of its node, including the renewals and the writes to other keys that the client was
+never sent. The majority lacks those that were made behind the partition. If a node is behind the latest
+token, it is therefore probed with the token of the last delivered change, which covers every value that the
+client has seen. An expiry does not count as a change, because it is no write: the majority may have renewed
+that key, and then sends it again.
+"""
+
+from collections.abc import Generator
+from typing import Any, NamedTuple
+
+from kvgossip.client.following import node_health
+from kvgossip.client.following.node_health import Candidate, assess_candidate, probe_request
+from kvgossip.client.following.subscription import Subscription
+from kvgossip.client.http.failover import Attempt, AttemptResult, NodeOrder
+from kvgossip.client.nodes.node_url import NodeUrl
+
+INTERVAL_S_MAX = 5.0
+"""The pause between the probes of a URL grows to this."""
+HEAD_START_S = 0.5
+"""How long a new watch waits for the search before it loads its first keys from a node that is cut off.
+
+Those keys may be expired or stale, and their token could tie the watch to that node until the partition ends.
+"""
+
+
+class Move(NamedTuple):
+    url: NodeUrl
+    token: str
+    """The token from which that node can resume the watch."""
+    change_count: int
+    """``Subscription.change_count`` before the probe."""
+
+
+class NodeSearch:
+    """The search during one stream. A subclass runs ``_probe`` for each URL while ``_is_current`` holds."""
+
+    def __init__(self, subscription: Subscription[Any], node_order: NodeOrder) -> None:
+        self.move: Move | None = None
+        """The result. Once it is set, the reader must handle no further line of its stream."""
+        self._subscription = subscription
+        self._node_order = node_order
+        self._unprobed: set[NodeUrl] | None = None
+        """The URLs whose first probe has not ended, or None while no search runs."""
+
+    def update(self) -> None:
+        """Start or stop searching, as the node's latest report requires."""
+        if not self._subscription.health.cut_off:
+            self.stop()
+        elif self._unprobed is None:
+            source = self._subscription.source.url
+            self._unprobed = unprobed = {url for url in self._node_order.order() if url.redacted != source}
+            self._warn_if_all_probed(unprobed)
+            for url in list(unprobed):
+                self._spawn(url, unprobed)
+
+    def stop(self) -> None:
+        self._unprobed = None
+
+    def finish(self) -> bool:
+        """After the stream has ended, return True if the search ended it. The watch then reconnects now."""
+        subscription, move = self._subscription, self.move
+        if move is None:
+            return False
+        subscription.health.record_move()
+        if move.change_count == subscription.change_count:
+            subscription.token = move.token
+            self._node_order.prefer(move.url)
+            cause = subscription.health.describe(subscription.source.url)
+            subscription.log_move(f"{cause}; moving to {move.url.redacted}")
+        return True
+
+    @property
+    def _needs_head_start(self) -> bool:
+        is_new = not (self._subscription.token or self._subscription.event_count)
+        return is_new and bool(self._unprobed) and self.move is None
+
+    def _spawn(self, url: NodeUrl, unprobed: set[NodeUrl]) -> None:
+        """Probe ``url`` in the background. ``unprobed`` also identifies this run of the search."""
+        raise NotImplementedError
+
+    def _is_current(self, unprobed: set[NodeUrl]) -> bool:
+        return unprobed is self._unprobed and self.move is None
+
+    def _pauses_s(self) -> Generator[float, None, None]:
+        """Yield the pause before each probe of a URL."""
+        yield self._subscription.health.search_delay_s
+        pause_s = node_health.SEARCH_INTERVAL_S
+        while True:
+            yield pause_s
+            pause_s = min(1.5 * pause_s, INTERVAL_S_MAX)
+
+    def _probe(
+        self, url: NodeUrl, unprobed: set[NodeUrl], timeout_s: float
+    ) -> Generator[Attempt, AttemptResult, bool]:
+        """Probe ``url`` once. Return True if it is better, in which case the stream must be interrupted."""
+        move = yield from self._find_move(url, timeout_s)
+        if not self._is_current(unprobed):
+            return False
+        if move is not None and move.change_count == self._subscription.change_count:
+            self.move = move
+            return True
+        unprobed.discard(url)
+        self._warn_if_all_probed(unprobed)
+        return False
+
+    def _find_move(self, url: NodeUrl, timeout_s: float) -> Generator[Attempt, AttemptResult, Move | None]:
+        subscription = self._subscription
+        change_count = subscription.change_count  # before the tokens, which the reader sets first
+        token, change_token = subscription.token, subscription.change_token
+        # Any healthy node is better than an unhealthy one, as it is without a partition.
+        is_healthy = not subscription.health.problems
+        if is_healthy and subscription.event_count and not token:
+            return None  # until the resend has a token, nothing shows which writes the client has seen
+
+        def assess(token: str) -> Generator[Attempt, AttemptResult, Candidate]:
+            probe, cluster_id = probe_request(subscription.target, token), subscription.source.cluster_id
+            return assess_candidate(
+                self._node_order, url, timeout_s, probe, cluster_id, needs_majority=is_healthy
+            )
+
+        candidate = yield from assess(token)
+        if candidate is Candidate.BETTER or (candidate is Candidate.UNVERIFIED and not is_healthy):
+            return Move(url, token, change_count)
+        if candidate is not Candidate.BEHIND or change_token in ("", token):
+            return None
+        # A node that can decode the latest token but not this one has passed several GC horizons since this
+        # one was issued, and every member has the writes below a horizon.
+        if (yield from assess(change_token)) in (Candidate.BETTER, Candidate.UNVERIFIED):
+            return Move(url, change_token, change_count)
+        return None
+
+    def _warn_if_all_probed(self, unprobed: set[NodeUrl]) -> None:
+        subscription = self._subscription
+        if not unprobed and (warning := subscription.health.take_warning(subscription.source.url)):
+            subscription.log_unhealthy_node(warning)

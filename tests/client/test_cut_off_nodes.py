@@ -1,0 +1,203 @@
+"""A follower leaves a node that is cut off from the majority, and reads on while it searches."""
+
+import json
+import socket
+from contextlib import closing
+from urllib.request import urlopen
+
+import pytest
+
+from kvgossip import Client
+from kvgossip.cli.remote.client import Client as CommandClient
+from kvgossip.cli.watch.event_stream import follow
+from kvgossip.client.following import node_search
+from kvgossip.client.following.change_tracker import ChangeTracker
+from kvgossip.client.following.node_health import TOKEN_UNKNOWN
+from kvgossip.client.following.node_search import NodeSearch
+from kvgossip.client.following.subscription import StreamSource
+from kvgossip.client.http.failover import NodeOrder
+from kvgossip.model.health import Finding, HealthProblem
+from kvgossip.node.watches.resume import RESET_TOKEN_UNKNOWN
+from kvgossip.protocol.swim.membership import Membership
+from tests.cli.bench.nodes import running_cluster
+from tests.client.test_follow import url_of, values_of
+from tests.client.test_unhealthy_nodes import CURRENT, URLS, findings, pair, reply, run  # noqa: F401
+from tests.waiting import DEADLINE_S, until
+
+pytestmark = pytest.mark.usefixtures("findings")
+ISOLATED = Finding(HealthProblem.ISOLATED, "")
+WARNING = "is cut off from the majority (isolated)"
+
+
+@pytest.fixture
+def report(request):
+    """``report(server, finding)`` sets the problem that the server's watches report."""
+    return request.getfixturevalue("findings").__setitem__
+
+
+@pytest.fixture
+def nodes(request):
+    return request.getfixturevalue("pair")
+
+
+@pytest.fixture
+def partition():
+    """A client of a node with ``web/a``, a client of the majority, and a function that cuts the first off."""
+    with running_cluster(3, allow_faults=True) as cluster:
+        minority, majority, _ = cluster.nodes
+        until(lambda: minority.call("PUT", "/v1/kv/web/a?ttl=1h&copies=3", b"1").status in (201, 204))
+
+        def cut():
+            assert minority.call("POST", "/v1/faults", b'{"block": ["n2", "n3"]}').status < 300
+
+        with closing(Client(url_of(minority))) as here, closing(Client(url_of(majority))) as there:
+            yield minority, majority, here, there, cut
+        minority.call("DELETE", "/v1/faults")  # or the nodes wait to hand over their writes
+
+
+def tracker_of(mapping):
+    return getattr(mapping, "inner", mapping)._tracker
+
+
+def test_a_silent_node_stays_ready_and_says_that_it_is_cut_off(server, monkeypatch):
+    assert "kv-cut-off" not in server.get("/readyz").headers
+    monkeypatch.setattr(Membership, "hears_no_peer", lambda *_: True)
+    response = server.get("/readyz")
+    assert (response.status, response.body, response.headers["kv-cut-off"]) == (200, b"ok\n", "isolated")
+
+
+def test_a_stream_reports_a_partition_once_and_not_where_released_clients_look(server, report):
+    with urlopen(f"{url_of(server)}/v1/kv?watch&prefix=once/", timeout=DEADLINE_S) as lines:
+        events = map(json.loads, lines)
+        assert "cut_off" not in next(events)
+        report(server, ISOLATED)
+        mark = next(events)
+        assert (mark["cut_off"], mark.get("health")) == (["isolated"], None)
+        headers = server.get("/v1/kv?watch&wait=0").headers
+        assert (headers["kv-health"], headers["kv-cut-off"]) == ("ok", "isolated")
+        assert server.node.key_feed.health._report_due_s == float("inf")
+        report(server, None)
+        assert "cut_off" not in next(events)
+
+
+@pytest.mark.sampled(1)
+def test_a_follower_warns_once_while_all_nodes_are_cut_off_and_then_moves(connect, nodes, report, caplog):
+    first, second = nodes
+    with connect(f"{url_of(first)},{url_of(second)}").follow("both/") as flags:
+        report(second, ISOLATED)
+        report(first, ISOLATED)
+        until(lambda: WARNING in caplog.text)
+        assert tracker_of(flags).source.url == url_of(first)
+        report(second, None)
+        until(lambda: tracker_of(flags).source.url == url_of(second) and not first.node.key_feed.count)
+    assert caplog.text.count(WARNING) == 1
+
+
+def test_a_follower_of_one_node_warns(connect, server, report, caplog):
+    with connect(url_of(server)).follow("none/"):
+        report(server, ISOLATED)
+        until(lambda: WARNING in caplog.text)
+
+
+def test_events_arrive_while_a_probe_is_unanswered(connect, server, report):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        silent.settimeout(DEADLINE_S)
+        kv = connect(f"{url_of(server)},http://127.0.0.1:{silent.getsockname()[1]}", timeout=3_600)
+        with kv.follow("silent/") as flags:
+            report(server, ISOLATED)
+            with silent.accept()[0] as probe:
+                assert probe.recv(4_096).startswith(b"GET /v1/kv?")
+                server.call("PUT", f"/v1/kv/silent/{id(kv)}", b"1")
+                until(lambda: str(id(kv)) in values_of(flags))
+                probe.setblocking(False)
+                with pytest.raises(BlockingIOError):  # the client is still waiting
+                    probe.recv(1)
+
+
+def test_a_command_loads_no_keys_from_a_cut_off_node_if_another_responds(nodes, report, monkeypatch):
+    monkeypatch.setattr(node_search, "HEAD_START_S", DEADLINE_S)
+    first, second = nodes
+    report(first, ISOLATED)
+    client = CommandClient(f"{url_of(first)},{url_of(second)}")
+    with closing(follow(client, "/v1/kv?watch", is_copied=True)) as events:
+        assert next(events)["url"].redacted == url_of(second)
+
+
+@pytest.mark.long
+def test_renewals_and_expiries_behind_the_partition_do_not_hold_a_follower(connect, partition, report):
+    minority, majority, here, there, cut = partition
+    assert minority.call("PUT", "/v1/kv/web/b?ttl=1h&copies=3", b"1").status < 300
+    with connect(f"{url_of(minority)},{url_of(majority)}").follow("web/") as services:
+        cut()
+        here.touch("web/a", 7_200)
+        here.set("other", "1")
+        here.touch("web/b", 0.05)
+        until(lambda: "b" not in values_of(services), "it expires behind the partition")
+        there.touch("web/b", 7_200)
+        there.set("web/c", "1")
+        report(minority, ISOLATED)
+        until(lambda: sorted(values_of(services)) == ["a", "b", "c"])
+
+
+@pytest.mark.long
+def test_a_follower_stays_with_a_value_that_the_majority_lacks(connect, partition, report, caplog):
+    minority, majority, here, _, cut = partition
+    with connect(f"{url_of(minority)},{url_of(majority)}").follow("web/") as services:
+        cut()
+        here.set("web/a", "2")
+        until(lambda: services.get("a") == "2")
+        here.touch("web/a", 7_200)
+        report(minority, ISOLATED)
+        until(lambda: WARNING in caplog.text)
+        assert (tracker_of(services).source.url, services.get("a")) == (url_of(minority), "2")
+
+
+# -- which node is better
+
+
+def members(*peers):
+    rows = [{"is_self": False, "state": state, "heard_ms_ago": heard_ms} for state, heard_ms in peers]
+    return reply({"members": [{"is_self": True}, *rows]})
+
+
+HEALTHY = reply(CURRENT, Kv_Health="ok")
+BEHIND = reply({"present": False, "events": []}, Kv_Health="ok")
+UNKNOWN = reply({"events": [{"event": "reset", "reason": RESET_TOKEN_UNKNOWN}]}, Kv_Health="ok")
+CONNECTED = members(("alive", 900), ("down", 9_000))
+CANDIDATES = {
+    "connected": ("mark", HEALTHY, CONNECTED),
+    "hides-its-members": ("mark", HEALTHY, reply("", 403)),
+    "cut-off": (None, reply(CURRENT, Kv_Health="ok", Kv_Cut_Off="no-majority")),
+    "old-silent": (None, HEALTHY, members(("suspect", 3_500))),
+    "old-minority": (None, HEALTHY, members(("alive", 1), ("down", None), ("down", None))),
+    "lacks-renewals": ("change", BEHIND, HEALTHY, CONNECTED),
+    "lacks-a-change": (None, BEHIND, BEHIND),
+    "cannot-tell": (None, UNKNOWN, CONNECTED, reply("ok\n")),
+    "has-passed-the-change": ("change", BEHIND, UNKNOWN, CONNECTED, reply("ok\n")),
+}
+
+
+def cut_off_tracker():
+    tracker = ChangeTracker("")
+    tracker.request()
+    tracker.source = StreamSource("n1")
+    tracker.handle_line({"event": "present", "token": "change"})
+    tracker.handle_line({"event": "mark", "token": "mark", "cut_off": ["isolated"]})
+    return tracker
+
+
+@pytest.mark.parametrize("candidate", CANDIDATES)
+def test_only_a_connected_node_with_the_delivered_changes_is_better(candidate):
+    assert TOKEN_UNKNOWN == RESET_TOKEN_UNKNOWN
+    token, *responses = CANDIDATES[candidate]
+    move = run(NodeSearch(cut_off_tracker(), NodeOrder(URLS))._find_move(URLS[1], 1), *responses)
+    assert (move and move.token) == token
+
+
+def test_a_change_that_overtakes_a_probe_cancels_the_move():
+    tracker, order = cut_off_tracker(), NodeOrder(URLS)
+    search = NodeSearch(tracker, order)
+    search.move = run(search._find_move(URLS[1], 1), HEALTHY, CONNECTED)
+    tracker.handle_line({"event": "delete", "key": "a", "token": "later"})
+    assert search.finish()
+    assert (order.first, tracker.token) == (URLS[0], "later")
