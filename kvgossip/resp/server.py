@@ -102,6 +102,8 @@ class RedisConnections:
         self._eviction_order = EvictionOrder[RedisConnection](
             lambda: self._activity, lambda connection: connection.client.active_s
         )
+        self._evicted: OrderedDict[RedisConnection, None] = OrderedDict()
+        """The evicted connections that are lingering, oldest first."""
         self._rejected: set[RedisConnection] = set()
         self.memory = MemoryBudget[RedisConnection](min(node.streams.bytes_max, BUFFERED_BYTES_MAX))
         self._timer: asyncio.TimerHandle | None = None
@@ -125,7 +127,7 @@ class RedisConnections:
         # Connections that are still tracked but are no longer clients are lingering.
         lingering_count = len(self._activity) + len(self._rejected) - len(self.server.clients)
         if lingering_count >= LINGERING_MAX:
-            tracked = chain(self._rejected, self._activity)
+            tracked = chain(self._rejected, self._evicted, self._activity)
             lingering = next(candidate for candidate in tracked if candidate.client.is_disconnected)
             lingering.abort()
         if not self.limits.make_room(self):
@@ -164,6 +166,7 @@ class RedisConnections:
 
     def on_closed(self, connection: RedisConnection) -> None:
         self._rejected.discard(connection)
+        self._evicted.pop(connection, None)
         self._awake.pop(connection, None)
         self._dormant.pop(connection, None)
         self._eviction_order.discard(connection)
@@ -215,6 +218,9 @@ class RedisConnections:
         if not is_unused or client.is_disconnected or client.subscription_count:
             return False
         connection.close_gracefully()
+        self._evicted[connection] = None
+        if len(self._evicted) > LINGERING_MAX:  # the HTTP port evicts too, without calling ``admit``
+            self._evicted.popitem(last=False)[0].abort()
         return True
 
     def _schedule_sweep(self) -> None:

@@ -229,6 +229,18 @@ def test_idle_connections_and_unfinished_commands_time_out_but_subscribers_do_no
         assert subscriber("ping") == [b"pong", b""]
 
 
+def test_connections_evicted_for_the_other_port_linger_in_bounded_numbers(port, monkeypatch):
+    monkeypatch.setattr(server, "LINGERING_MAX", 1)
+    monkeypatch.setattr(server, "RECLAIM_AFTER_S", 0.0)
+    monkeypatch.setattr(server, "SWEEP_INTERVAL_S", 0.02)
+    monkeypatch.setattr("kvgossip.resp.connection.LINGER_S", 1e6)
+    connections = port.listener._connections
+    assert [port.connect()("ping") for _ in range(3)] == ["PONG"] * 3
+    for _ in range(3):
+        until(lambda: port.http.in_loop(connections.evict_idle), "one is evicted")
+    until(lambda: len(connections._activity) == 1, "only one lingers")
+
+
 def test_the_sweep_skips_idle_connections_until_they_send_something(port, monkeypatch):
     monkeypatch.setattr(server, "SWEEP_INTERVAL_S", 0.02)
     monkeypatch.setattr(server, "DORMANT_S_MAX", 1e6)

@@ -40,7 +40,7 @@ BASE_MEMORY_BYTES = 128 << 20
 MEMORY_DIVISOR = 3
 """Connections get the memory limit above ``BASE_MEMORY_BYTES``, divided by this number."""
 CONNECTION_BYTES = 12 << 10
-"""An idle connection takes 2 KiB for HTTP or 6 KiB for Redis, and its socket takes kernel memory."""
+"""An idle connection takes 2 KiB for HTTP or 8 KiB for Redis, and its socket takes kernel memory."""
 TLS_CONNECTION_BYTES = 64 << 10
 """With TLS, it takes 48 KiB after small messages."""
 SCARCE_MEMORY_SHARE = 0.75
