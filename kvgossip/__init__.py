@@ -50,6 +50,8 @@ if TYPE_CHECKING:
     from kvgossip.client.history.results import Reverted as Reverted
     from kvgossip.client.history.results import RevertedKey as RevertedKey
     from kvgossip.client.history.results import Version as Version
+    from kvgossip.client.keep_alive.async_keep_alive import AsyncKeepAlive as AsyncKeepAlive
+    from kvgossip.client.keep_alive.keep_alive import KeepAlive as KeepAlive
     from kvgossip.embedded.node import Node as Node
 
 __version__ = "0.10.0.dev0"
@@ -65,6 +67,8 @@ _EXPORTS = {
     "Node": "embedded.node",
     "Follower": "client.following.follower",
     "AsyncFollower": "client.following.async_follower",
+    "KeepAlive": "client.keep_alive.keep_alive",
+    "AsyncKeepAlive": "client.keep_alive.async_keep_alive",
     "History": "client.history.handle",
     "AsyncHistory": "client.history.async_handle",
     **dict.fromkeys(("HistoryPolicy", "Reverted", "RevertedKey", "Version"), "client.history.results"),

@@ -20,6 +20,7 @@ Reading order:
 * ``http/``: connections, failover and session guarantees. ``nodes/`` has their settings.
 * ``collections``, ``async_collections``, ``procedures``: counters, sets and maps.
 * ``following/``: watches, and the local mappings that they keep up to date.
+* ``keep_alive/``: keys that are renewed for as long as their process runs.
 * ``history/``: earlier versions of keys, and reverts.
 * ``retry``, ``web_session``, ``entry_follower``: support for Django, Flask and OpenFeature.
 """

@@ -17,7 +17,10 @@ from kvgossip.client.following.change_tracker import ChangeTracker
 from kvgossip.client.history.async_handle import AsyncHistory
 from kvgossip.client.http.async_pool import AsyncConnectionPool
 from kvgossip.client.http.request import Call
-from kvgossip.client.http.session import Session
+from kvgossip.client.http.session import NEW_SESSION, Session
+from kvgossip.client.keep_alive.async_keep_alive import AsyncKeepAlive
+from kvgossip.client.keep_alive.keeper import Keeper
+from kvgossip.client.keep_alive.steps import KeyCalls, Send
 from kvgossip.client.old_names import accepts_old_keywords
 from kvgossip.client.replicas import ReplicaGoal, with_replicas
 from kvgossip.client.settings import TIMEOUT_S, resolve_settings
@@ -90,7 +93,8 @@ class AsyncClient:
 
         A read reflects every write that those nodes had stored when it began, or raises ``Unavailable``. A
         write raises ``TooFewReplicasError`` unless they acknowledge it in time, but stays stored. A delete
-        also removes what only they had. Watches, reverts and changes of history policies are not affected.
+        also removes what only they had. Watches, keep-alives, reverts and changes of history policies are
+        not affected.
 
         Args:
             replicas: A number of nodes, ``"majority"``, ``"all"`` or ``"zone:NAME"``.
@@ -226,6 +230,35 @@ class AsyncClient:
         """
         return await self._execute(element_calls.touch("kv", key, ttl, if_match))
 
+    def keep_alive(
+        self,
+        key: str,
+        value: object,
+        *,
+        ttl: Duration,
+        type: str | None = None,  # noqa: A002
+        wait: Duration | None = None,
+    ) -> AsyncKeepAlive:
+        """Return a context manager that stores a value, renews its TTL, and deletes it at the end.
+
+        >>> async with kv.keep_alive("services/web/a", "10.0.0.5:8080", ttl=30):
+        ...     await serve()
+
+        It renews three times per TTL, without events for watchers, and writes the value again if the key is
+        gone. Entering raises ``RequestError`` for a wrong URL or a missing permission. After that, it
+        outlasts every error. It neither renews nor deletes another value that a client has written since.
+
+        Args:
+            value: A string, bytes, or anything JSON-serializable, up to 1 MiB.
+            ttl: Seconds or a ``timedelta`` for which the value outlives a process that is killed.
+            type: The content type to store. By default it follows from the type of ``value``.
+            wait: How long entering waits for a node that responds but is not ready, before it raises
+                ``Unavailable``. None means no limit.
+        """
+        key_calls = KeyCalls.of_arguments(key, value, ttl, type)
+        keeper = Keeper(key_calls, self._pool.node_order.order(), timeout_s=self._pool.timeout_s)
+        return AsyncKeepAlive(keeper, self._execute_step, wait_s=seconds_or_forever(wait))
+
     # -- many keys
 
     def list(self, prefix: str = "") -> AsyncIterator[str]:
@@ -334,6 +367,13 @@ class AsyncClient:
         if self._replica_goal is not None:
             call = self._replica_goal.apply(call)
         return call.read(await self._pool.send_in_session(self._session, call.request))
+
+    async def _execute_step(self, step: Send) -> Any:
+        request = step.call.request.with_session(NEW_SESSION) if step.joins_session else step.call.request
+        response = await self._pool.send_to(step.url, request, step.timeout_s)
+        if step.joins_session:
+            self._session.add(response)
+        return step.call.read(response)
 
 
 class AsyncMv:

@@ -6,6 +6,7 @@ suits a few long-lived processes that share little data. Otherwise, run ``kvgoss
 
 from collections.abc import Iterable
 from contextlib import AsyncExitStack, suppress
+from copy import copy
 from dataclasses import replace
 from math import inf
 from os import PathLike, getpid
@@ -18,6 +19,7 @@ from kvgossip.client.entry import Entry
 from kvgossip.client.errors import RequestError
 from kvgossip.client.http.request import Call, ClientOperation
 from kvgossip.client.http.session import Session
+from kvgossip.client.keep_alive.steps import Send
 from kvgossip.client.settings import TIMEOUT_S
 from kvgossip.embedded.local_discovery import bind_free_port, expand_seeds
 from kvgossip.embedded.log import EmbeddedLog
@@ -244,6 +246,11 @@ class Node(AsyncClient):
         except KvGossipError as error:
             raise to_client_error(error) from None
         return cast(T, result) if call.finish is None else call.finish(result)
+
+    async def _execute_step(self, step: Send) -> Any:
+        client = copy(self)
+        client._replica_goal = None
+        return await client._execute(step.call)
 
     async def _wait_until_servable(
         self, operation: ClientOperation, max_wait_s: float | None

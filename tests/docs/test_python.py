@@ -30,6 +30,7 @@ PRINTED = {
     "Multi-value registers": ["(['eggs', 'milk'],)"],
     "History and revert": ["current db1.internal", "db1.internal"],
     "Flags and configuration": ["showing the new UI"],
+    "Keeping a key alive": [],
     "OpenFeature": ["True"],
     "Retrying writes": [],
 }

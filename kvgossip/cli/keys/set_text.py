@@ -18,10 +18,17 @@ def add_command(commands: Commands) -> None:
         "\n\nWith --mv, the new causal context is printed.",
         epilog="examples:"
         "\n  kvgossip set greeting 'hello, world' --ttl 15m"
-        "\n  kvgossip set flags/beta true --replicas majority",
+        "\n  kvgossip set flags/beta true --replicas majority"
+        "\n  kvgossip set services/web/a 10.0.0.5:8080 --ttl 30s --keep-alive",
     )
     add_key(parser)
     parser.add_argument("text", metavar="TEXT", help="the value")
+    parser.add_argument(
+        "--keep-alive",
+        action="store_true",
+        help="keep running: renew the TTL three times per period, write the value again if the key is gone,"
+        " and delete it on SIGINT or SIGTERM. Needs --ttl",
+    )
     add_write_flags(parser)
 
 
@@ -29,6 +36,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.keys.values import from_text, is_input_reference
 
     text = arguments.text
+    if arguments.keep_alive:
+        from kvgossip.cli.keys.keep_alive import run_keep_alive
+
+        return run_keep_alive(arguments, from_text(text))
     code = run_write(arguments, from_text(text))
     if is_input_reference(text):
         source = "stdin" if text == "-" else f"the file {escape(text[1:])}"

@@ -29,6 +29,10 @@ class _LoopPool:
     request_slots: asyncio.Semaphore = field(
         default_factory=lambda: asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
     )
+    direct_slots: asyncio.Semaphore = field(
+        default_factory=lambda: asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+    )
+    """For ``send_to``, whose renewals must not queue behind requests that wait for a frozen node."""
     idle: dict[NodeUrl, list[AsyncConnection]] = field(default_factory=dict)
 
 
@@ -50,6 +54,11 @@ class AsyncConnectionPool:
         """Send a request with failover and session guarantees. Raises ``RequestError`` if no node
         responds."""
         return await self.run_attempts(session.send(self.node_order, request, self.timeout_s))
+
+    async def send_to(self, url: NodeUrl, request: Request, timeout_s: float) -> HttpResponse:
+        """Send a request to one node, which may be silent for ``timeout_s``. Raises ``RequestError``."""
+        attempt = Attempt(url, request._replace(fail_fast=True), timeout_s)
+        return await self._send_attempt(attempt, is_direct=True)
 
     def close(self) -> None:
         """Close the idle connections. A later request opens new ones."""
@@ -76,9 +85,9 @@ class AsyncConnectionPool:
             except RequestError as error:
                 outcome = error
 
-    async def _send_attempt(self, attempt: Attempt) -> HttpResponse:
+    async def _send_attempt(self, attempt: Attempt, *, is_direct: bool = False) -> HttpResponse:
         pool, url = self._current_pool(), attempt.url
-        async with pool.request_slots:
+        async with pool.direct_slots if is_direct else pool.request_slots:
             idle = pool.idle.get(url)
             connection = idle.pop() if idle else AsyncConnection(url, self.timeout_s, self._credentials)
             response = await connection.send(attempt.request, connect_timeout_s=attempt.connect_timeout_s)

@@ -241,7 +241,7 @@ def send_in_order(
         return response
     if rejection is not None:
         return rejection
-    raise _combine_errors(list(errors.values()))
+    raise combine_errors(list(errors.values()))
 
 
 def _is_final(response: HttpResponse, request: Request) -> bool:
@@ -347,7 +347,7 @@ def _unknown_outcome_error(error: UnreachableError, request: Request) -> Unreach
     )
 
 
-def _combine_errors(errors: list[RequestError]) -> RequestError:
+def combine_errors(errors: list[RequestError]) -> RequestError:
     """Combine the errors from all nodes. A configuration error, such as a bad token, outranks an outage."""
     unreachable = [error for error in errors if isinstance(error, UnreachableError)]
     if len(unreachable) < len(errors):

@@ -76,6 +76,13 @@ class ConnectionPool:
         next(attempts)
         return self.run_attempts(attempts, outcome)
 
+    def send_to(self, url: NodeUrl, request: Request, timeout_s: float) -> HttpResponse:
+        """Send a request to one node, which may be silent for ``timeout_s``. Raises ``RequestError``."""
+        outcome = self._send_attempt(url, request._replace(fail_fast=True), timeout_s)
+        if isinstance(outcome, RequestError):
+            raise outcome
+        return outcome
+
     def close(self) -> None:
         """Close the idle connections. A later request opens new ones."""
         if self._pid != os.getpid():

@@ -119,6 +119,11 @@ class Session:
         if token is not None and (token != header or len(sent) != 1):
             self._replace(sent, token)
 
+    def add(self, response: HttpResponse) -> None:
+        """Also cover a write that was sent with ``NEW_SESSION``, and so waited for none of the tokens."""
+        if self._is_enabled and (token := response.session):
+            self._replace({}, token)
+
     def send(
         self,
         node_order: NodeOrder,

@@ -1,0 +1,456 @@
+"""Decides where and when a key is written, renewed and withdrawn. It does no I/O.
+
+The keeper works in *rounds*, three for each TTL. A round first renews: it visits the nodes in the order of
+their URLs until a connected one holds the value, and the newest version has been renewed. Only then does it
+write the value where it is missing. A node that merely lags behind therefore causes no event for watchers.
+
+Three rules protect the values of other clients:
+
+* Every write but the first is conditional on the version that its node has just shown.
+* Another value is overwritten only if its timestamp shows that it has already lost to a newer write. While a
+  replacement exists, the keeper writes nowhere, and it resumes once the replacement is gone.
+* A delete would win over an earlier replacement that has not arrived yet, whereas a touch never does. Unless
+  all members confirm the version, the keeper therefore withdraws it by letting it expire at once.
+
+A newer version with the same value belongs to a successor, such as the restarted instance. It is kept from
+expiring, in case the successor dies, but never withdrawn.
+"""
+
+import logging
+import time
+from collections.abc import Callable, Sequence
+from enum import Enum, auto
+from math import inf
+from typing import NamedTuple
+
+from kvgossip.client.errors import RejectedError, RequestError
+from kvgossip.client.http.connection_errors import TimedOut
+from kvgossip.client.http.failover import FAILOVER_TIMEOUT_S, combine_errors
+from kvgossip.client.keep_alive.steps import KeyCalls, Pause, Send, Steps, Version, is_cut_off
+from kvgossip.client.nodes.node_url import NodeUrl
+from kvgossip.client.replicas import ReplicaGoal
+
+RENEWALS_PER_TTL = 3
+RETRY_S_MIN = 0.25
+RETRY_S_MAX = 1.0
+"""The longest pause while no node accepts the key."""
+CUT_OFF_NOTICE_S = 5.0
+"""How long a node may take to notice that it hears from no peer, with a margin.
+
+If rounds are closer together than that, the one that learns of it may come after the expiry. The keeper then
+also asks between rounds, every ``CUT_OFF_POLL_S``.
+"""
+CUT_OFF_POLL_S = 0.5
+TIMEOUT_S_MAX = 10.0
+WITHDRAWAL_S_MAX = 4.0
+CONFIRMATION_WAIT_S = 0.5
+"""How long a node waits for all members to confirm the version that is about to be deleted."""
+_SHORTEST_TTL_S = 0.001
+_log = logging.getLogger("kvgossip.client")
+
+
+class Withdrawal(Enum):
+    DONE = auto()
+    """The value is gone."""
+    REPLACED = auto()
+    """The key belongs to another client, and stays."""
+    FAILED = auto()
+    """No node could be asked. The value stays until it expires."""
+
+
+class _Visit(NamedTuple):
+    """What a round has found at one node. If ``version`` has the keeper's value, it has been renewed."""
+
+    url: NodeUrl
+    is_cut_off: bool
+    version: Version
+
+
+class Keeper:
+    """A driver performs the steps of ``register``, ``renew`` and ``withdraw``, in that order.
+
+    It may abandon the first two at any step.
+    """
+
+    def __init__(
+        self,
+        calls: KeyCalls,
+        urls: Sequence[NodeUrl],
+        *,
+        timeout_s: float,
+        warn: Callable[[str], None] = _log.warning,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self.withdrawal: Withdrawal | None = None
+        self._calls = calls
+        self._urls = tuple(dict.fromkeys(urls))
+        self._warn = warn
+        self._clock = clock
+        self._ttl_s = float(calls.ttl)
+        self._interval_s = self._ttl_s / RENEWALS_PER_TTL
+        self._full_timeout_s = timeout_s
+        self._timeout_s = self._short_timeout_s
+
+        self._own: Version | None = None
+        """The newest version that this keeper has written."""
+        self._held: dict[NodeUrl, Version] = {}
+        """The version that each node has last renewed. Across a partition, they may differ."""
+        self._is_write_in_doubt = False
+        self._newest_stamp: tuple[int, ...] = ()
+        """Of all versions and deletes that any node has shown. Every older one is going to lose."""
+        self._overwritten_stamp: tuple[int, ...] | None = None
+        """The newest timestamp as of the last write, which a node with a slow clock may not exceed."""
+        self._replacement: tuple[NodeUrl, float] | None = None
+        """Where and when a replacement was last seen."""
+        self._node_clock_offset_s = time.time() - clock()
+
+        self._failing: dict[NodeUrl, RequestError] = {}
+        self._lacking: set[NodeUrl] = set()
+        """The nodes that lacked the value in the last round."""
+        self._reported: set[object] = set()
+
+    @property
+    def is_replaced(self) -> bool:
+        return self._replacement is not None
+
+    def register(self, wait_s: float = inf) -> Steps[None]:
+        """Write the value, whatever the key holds. Wait up to ``wait_s`` for a node that is not ready.
+
+        Raises ``RequestError`` if no URL leads to a node, or the node rejects the account or the write.
+        """
+        deadline_s = self._clock() + wait_s
+        unready: RequestError | None = None
+        while not (yield from self._register_anywhere()):
+            errors = list(self._failing.values())
+            now_unready = next(filter(_is_temporary, errors), None)
+            unready = now_unready or unready
+            # A node that was starting may also restart, so its URL no longer counts as wrong.
+            is_denied = now_unready is None and any(isinstance(error, RejectedError) for error in errors)
+            if unready is None or is_denied or self._clock() >= deadline_s:
+                raise now_unready or combine_errors(errors)
+            self._report("unready", f"waiting for a node to accept it: {unready}")
+            yield Pause(min(RETRY_S_MAX, max(0, deadline_s - self._clock())), is_retry=True)
+        self._report_failures()
+
+    def renew(self) -> Steps[None]:
+        """Keep the value alive for ever. No failure of a request ends this."""
+        # An early first round notices a node that is cut off, and a predecessor's delete.
+        yield Pause(min(self._interval_s, RETRY_S_MAX))
+        retry_s = RETRY_S_MIN
+        while True:
+            started_s = self._clock()
+            visits = yield from self._visit_nodes()
+            visits = yield from self._write_where_needed(visits)
+            self._report_round(visits)
+            self._adapt_timeout(visits, self._clock() - started_s)
+            connected = [visit.url for visit in visits if not visit.is_cut_off]
+            if connected:
+                retry_s = RETRY_S_MIN
+                yield from self._wait_for_round(started_s + self._interval_s, connected[0])
+            else:
+                retry_s = min(retry_s, self._interval_s, inf if visits else RETRY_S_MAX)
+                due_s = min(self._clock() + retry_s, started_s + self._interval_s)
+                yield Pause(max(0, due_s - self._clock()), is_retry=bool(self._failing))
+                retry_s *= 2
+
+    def withdraw(self) -> Steps[None]:
+        """Remove the value unless it was replaced, within ``WITHDRAWAL_S_MAX``, and set ``withdrawal``."""
+        if self._own is None and not self._is_write_in_doubt:
+            self.withdrawal = Withdrawal.DONE
+            return
+        deadline_s = self._clock() + WITHDRAWAL_S_MAX
+        outcomes: list[Withdrawal] = []
+        urls = self._responsive_first()
+        for index, url in enumerate(urls):
+            remaining_s = deadline_s - self._clock()
+            if remaining_s <= 0 or (outcomes and url in self._failing):
+                break
+            try:
+                node_deadline_s = self._clock() + remaining_s / min(len(urls) - index, 3)
+                outcome, is_confirmed = yield from self._withdraw_at(url, node_deadline_s, not outcomes)
+            except RequestError as error:
+                self._failing[url] = error
+                continue
+            outcomes.append(outcome)
+            if is_confirmed:
+                break
+        if Withdrawal.REPLACED in outcomes:
+            self.withdrawal = Withdrawal.REPLACED
+        elif outcomes:
+            self.withdrawal = Withdrawal.DONE
+        else:
+            self.withdrawal = Withdrawal.FAILED
+            self._say(f"not deleted, so it expires within {self._ttl_s:g}s: {self._describe_failures()}")
+
+    # -- registering
+
+    def _register_anywhere(self) -> Steps[bool]:
+        attempts = [(url, self._short_timeout_s) for url in self._urls]
+        if len(attempts) == 1:
+            attempts = [(self._urls[0], self._full_timeout_s)]
+        for url, timeout_s in attempts:  # the loop appends retries to this list
+            try:
+                if (yield from self._put(url, None, timeout_s)) is None:
+                    raise RequestError(f"{url.redacted}: the write was rejected; does a proxy alter it?")
+            except RequestError as error:
+                # Another node may already know a new account, but would repeat any other rejection.
+                if isinstance(error, RejectedError) and error.status != 401 and not _is_temporary(error):
+                    raise
+                self._failing[url] = error
+                is_waiting = any(map(_is_temporary, self._failing.values()))
+                if isinstance(error, TimedOut) and timeout_s < self._full_timeout_s and not is_waiting:
+                    attempts.append((url, self._full_timeout_s))
+            else:
+                self._failing.pop(url, None)
+                return True
+        return False
+
+    def _put(self, url: NodeUrl, over: Version | None, timeout_s: float) -> Steps[Version | None]:
+        was_in_doubt, self._is_write_in_doubt = self._is_write_in_doubt, True
+        try:
+            written: Version | None = yield Send(url, self._calls.put(over), timeout_s, over is None)
+        except RequestError as error:
+            self._is_write_in_doubt = was_in_doubt or getattr(error, "maybe_applied", False)
+            raise
+        self._is_write_in_doubt = was_in_doubt
+        if written is not None:
+            self._adopt(url, written)
+            self._overwritten_stamp = self._newest_stamp if written.stamp < self._newest_stamp else None
+            self._read_node_clock(written)
+        return written
+
+    def _adopt(self, url: NodeUrl, version: Version) -> None:
+        """Record that a node holds a version of this keeper."""
+        self._held[url] = version
+        self._newest_stamp = max(self._newest_stamp, version.stamp)
+        if self._own is None or version.stamp >= self._own.stamp:
+            self._own, self._is_write_in_doubt = version, False
+
+    def _is_own(self, version: Version) -> bool:
+        """Whether this keeper has written the version, or has superseded it with the same value."""
+        if version.body != self._calls.body:
+            return False
+        if self._is_write_in_doubt or self._own is None:
+            return self._is_write_in_doubt
+        return version.etag == self._own.etag or version.stamp < self._own.stamp
+
+    # -- a round
+
+    def _visit_nodes(self) -> Steps[list[_Visit]]:
+        visits: list[_Visit] = []
+        for url in self._responsive_first():
+            # A node that has failed is tried again afterwards if it comes first, as a local node would.
+            if self._is_settled(visits) and self._urls.index(url) > self._urls.index(visits[0].url):
+                continue
+            try:
+                is_node_cut_off = len(self._urls) > 1 and (yield Send(url, is_cut_off(), self._timeout_s))
+                visits.append(_Visit(url, is_node_cut_off, (yield from self._renew_at(url))))
+                self._failing.pop(url, None)
+            except RequestError as error:
+                self._failing[url] = error
+        return visits
+
+    def _is_settled(self, visits: Sequence[_Visit]) -> bool:
+        """Whether the majority has a current value, and the version that will win is not about to expire."""
+        current = [
+            visit
+            for visit in visits
+            if visit.version.body == self._calls.body or self._is_newest(visit.version)
+        ]
+        return any(not visit.is_cut_off for visit in current) and self._has_newest(current)
+
+    def _is_newest(self, version: Version) -> bool:
+        return version.body is not None and version.stamp >= self._newest_stamp
+
+    def _has_newest(self, visits: Sequence[_Visit]) -> bool:
+        is_hopeless = self._overwritten_stamp == self._newest_stamp and not self.is_replaced
+        return any(
+            self._is_newest(visit.version) or (is_hopeless and visit.version.body == self._calls.body)
+            for visit in visits
+        )
+
+    def _renew_at(self, url: NodeUrl) -> Steps[Version]:
+        """Renew the value if the node has it, and return what the node holds."""
+        expected = self._held.get(url, self._own)
+        if expected is not None and (yield from self._touch(url, expected)):
+            self._held[url] = expected
+            return expected
+        found: Version = yield Send(url, self._calls.get(), self._timeout_s)
+        self._observe(url, found)
+        if self._is_own(found):
+            self._adopt(url, found)
+        elif found.body != self._calls.body or not self._expires_sooner(found):
+            return found
+        return found if (yield from self._touch(url, found)) else Version(None)
+
+    def _touch(self, url: NodeUrl, version: Version) -> Steps[bool]:
+        touched: Version | None = yield Send(
+            url, self._calls.touch(version, self._calls.ttl), self._timeout_s
+        )
+        if touched is not None:
+            self._read_node_clock(touched)
+        return touched is not None
+
+    def _read_node_clock(self, renewed: Version) -> None:
+        if renewed.expires_ms is not None:
+            self._node_clock_offset_s = renewed.expires_ms / 1_000 - self._ttl_s - self._clock()
+
+    def _expires_sooner(self, version: Version) -> bool:
+        """Whether a renewal would extend this version's life. A successor may have chosen a longer TTL."""
+        renewed_s = self._clock() + self._node_clock_offset_s + self._ttl_s
+        return version.expires_ms is not None and version.expires_ms / 1_000 < renewed_s
+
+    def _observe(self, url: NodeUrl, found: Version) -> None:
+        """Notice a replacement, or its end."""
+        if found.stamp >= self._newest_stamp:
+            self._newest_stamp = found.stamp
+            is_other_value = found.body not in (None, self._calls.body)
+            self._replacement = (url, self._clock()) if is_other_value else None
+        elif self._replacement is not None and self._replacement[0] == url:
+            self._replacement = None  # its tombstone has been collected, or the node has lost its data
+
+    def _write_where_needed(self, visits: list[_Visit]) -> Steps[list[_Visit]]:
+        """Write the value at the visited nodes that replication will not help. Return those that respond."""
+        is_out_of_reach = bool(visits) and not self._has_newest(visits)
+        if is_out_of_reach and self._replacement and self._clock() - self._replacement[1] >= self._ttl_s:
+            self._replacement = None  # after a TTL without a sign of it, being registered matters more
+        lacked, self._lacking = self._lacking, set()
+        if self._replacement is not None:
+            return visits
+        for index, visit in enumerate(visits):
+            is_missing = visit.version.body != self._calls.body
+            has_majority = any(
+                other.version.body == self._calls.body and not other.is_cut_off for other in visits
+            )
+            is_needed = is_missing and (visit.is_cut_off or visit.url in lacked or not has_majority)
+            # The newest version would expire unrenewed, and take the value with it when it arrives.
+            is_doomed = not self._has_newest(visits) and (is_missing or self._is_own(visit.version))
+            if not (is_needed or is_doomed):
+                self._lacking.update([visit.url] if is_missing else [])
+                continue
+            try:
+                written = yield from self._put(visit.url, visit.version, self._timeout_s)
+            except RequestError as error:
+                self._failing[visit.url] = error
+                continue
+            if written is None:
+                break  # the key has just changed, so the other nodes' answers are out of date too
+            visits[index] = visit._replace(version=written)
+        return [visit for visit in visits if visit.url not in self._failing]
+
+    def _wait_for_round(self, due_s: float, connected: NodeUrl) -> Steps[None]:
+        """Pause until the next round is due, or the node that is relied on turns out to be cut off."""
+        must_poll = len(self._urls) > 1 and self._interval_s < CUT_OFF_NOTICE_S
+        while must_poll and due_s - self._clock() > 1.5 * CUT_OFF_POLL_S:
+            yield Pause(CUT_OFF_POLL_S)
+            try:
+                if (yield Send(connected, is_cut_off(), self._timeout_s)):
+                    return
+            except RequestError as error:
+                self._failing[connected] = error
+                return
+        yield Pause(max(0, due_s - self._clock()), is_retry=bool(self._failing))
+
+    # -- nodes and timeouts
+
+    def _responsive_first(self) -> list[NodeUrl]:
+        return sorted(self._urls, key=self._failing.__contains__)
+
+    @property
+    def _short_timeout_s(self) -> float:
+        """Up to four silent nodes together delay a renewal by no more than a third of the TTL."""
+        if len(self._urls) == 1:
+            return self._long_timeout_s
+        share_s = self._interval_s / min(len(self._urls), 4)
+        return min(share_s, FAILOVER_TIMEOUT_S, self._full_timeout_s)
+
+    @property
+    def _long_timeout_s(self) -> float:
+        return min(max(self._interval_s, 1.0), TIMEOUT_S_MAX, self._full_timeout_s)
+
+    def _adapt_timeout(self, visits: Sequence[_Visit], round_s: float) -> None:
+        """Wait longer if no node has responded in time, because all of them may merely be slow."""
+        if not visits and any(isinstance(error, TimedOut) for error in self._failing.values()):
+            self._timeout_s = min(2 * self._timeout_s, self._long_timeout_s)
+        elif visits and round_s < self._short_timeout_s:
+            self._timeout_s = self._short_timeout_s
+
+    # -- withdrawing
+
+    def _withdraw_at(
+        self, url: NodeUrl, deadline_s: float, may_confirm: bool
+    ) -> Steps[tuple[Withdrawal, bool]]:
+        """Return the outcome at one node, and whether it holds for all of them."""
+
+        def timeout_s() -> float:
+            return max(deadline_s - self._clock(), RETRY_S_MIN)
+
+        found: Version | None = None
+        if may_confirm:
+            try:
+                call = ReplicaGoal("all", CONFIRMATION_WAIT_S).apply(self._calls.get())
+                found = yield Send(url, call, timeout_s())
+            except RejectedError:
+                pass  # the plain read reports any cause other than a missing member
+        is_confirmed = found is not None
+        if found is None:
+            found = yield Send(url, self._calls.get(), timeout_s())
+        if not self._is_own(found):
+            is_current = is_confirmed or found.stamp >= self._newest_stamp
+            is_replaced = found.body is not None and is_current
+            return Withdrawal.REPLACED if is_replaced else Withdrawal.DONE, is_confirmed
+        if is_confirmed:
+            removed = yield Send(url, self._calls.delete(found), timeout_s(), joins_session=True)
+        else:
+            removed = yield Send(url, self._calls.touch(found, str(_SHORTEST_TTL_S)), timeout_s())
+            yield Pause(2 * _SHORTEST_TTL_S)
+        if removed is None:  # it has just expired, or been replaced
+            found = yield Send(url, self._calls.get(), timeout_s())
+            if found.body is not None:
+                return Withdrawal.REPLACED, is_confirmed
+        return Withdrawal.DONE, is_confirmed
+
+    # -- warnings
+
+    def _report_round(self, visits: Sequence[_Visit]) -> None:
+        if not visits:
+            self._report("outage", f"cannot renew it, and keeps trying: {self._describe_failures()}")
+            self._reported.update(self._failing)
+            return
+        if "outage" in self._reported:
+            self._reported.remove("outage")
+            self._say(f"renewals have resumed at {visits[0].url.redacted}")
+        self._report_failures()
+        for visit in visits:
+            message = f"{visit.url.redacted} is cut off from the majority, so it also tries the other nodes"
+            self._report((visit.url, "cut-off"), message if visit.is_cut_off else None)
+        message = "another client has replaced the value; it is written again once the key is gone"
+        self._report("replaced", message if self.is_replaced else None)
+
+    def _report_failures(self) -> None:
+        for url in self._urls:
+            is_failing = url in self._failing
+            self._report(url, f"using another node: {self._describe_failure(url)}" if is_failing else None)
+
+    def _report(self, topic: object, message: str | None) -> None:
+        """Warn once for as long as a condition lasts. None means that it is over."""
+        if message is None:
+            self._reported.discard(topic)
+        elif topic not in self._reported:
+            self._reported.add(topic)
+            self._say(message)
+
+    def _say(self, message: str) -> None:
+        self._warn(f"keep-alive of {self._calls.name}: {message}")
+
+    def _describe_failures(self) -> str:
+        return "; ".join(map(self._describe_failure, self._failing))
+
+    def _describe_failure(self, url: NodeUrl) -> str:
+        text = str(self._failing[url])
+        return text if url.redacted in text else f"{url.redacted}: {text}"
+
+
+def _is_temporary(error: RequestError) -> bool:
+    """Whether a node has responded, but cannot accept writes at the moment."""
+    return isinstance(error, RejectedError) and (error.status >= 500 or error.status in (408, 429))
