@@ -3,6 +3,7 @@
 import json
 import socket
 from contextlib import closing
+from dataclasses import replace
 from urllib.request import urlopen
 
 import pytest
@@ -14,7 +15,7 @@ from kvgossip.client.following import node_search
 from kvgossip.client.following.change_tracker import ChangeTracker
 from kvgossip.client.following.node_health import TOKEN_UNKNOWN
 from kvgossip.client.following.node_search import NodeSearch
-from kvgossip.client.following.subscription import StreamSource
+from kvgossip.client.following.subscription import ReconnectPolicy, StreamSource
 from kvgossip.client.http.failover import NodeOrder
 from kvgossip.model.health import Finding, HealthProblem
 from kvgossip.node.watches.resume import RESET_TOKEN_UNKNOWN
@@ -150,6 +151,27 @@ def test_a_follower_stays_with_a_value_that_the_majority_lacks(connect, partitio
         report(minority, ISOLATED)
         until(lambda: WARNING in caplog.text)
         assert (tracker_of(services).source.url, services.get("a")) == (url_of(minority), "2")
+
+
+# -- renewals, of which a follower hears nothing
+
+
+def test_a_renewed_key_survives_a_reconnect_and_a_restart(kv, server, tmp_path):
+    saved = tmp_path / "services.json"
+    kv.set("renewed/a", "1", ttl=3_600)
+    kv.touch("renewed/a", 7_200)
+    changes = []
+    with kv.follow("renewed/", cache_file=saved, on_change=lambda *change: changes.append(change)) as keys:
+        mapping = getattr(keys, "inner", keys)
+        mapping._entries["a"] = replace(mapping._entries["a"], expires_ms=1)  # the TTL that it was sent
+        policy = ReconnectPolicy(NodeOrder(URLS))
+        policy.on_connected()
+        mapping._on_interrupted(policy, None)
+        assert changes == [("a", "1")]
+        mapping._remove_expired()  # as after a failure to reconnect
+        mapping._has_unsaved = True
+    with kv.follow("renewed/", cache_file=saved) as keys:
+        until(lambda: values_of(keys) == {"a": "1"}, "the key that expired by the local clock is back")
 
 
 # -- which node is better

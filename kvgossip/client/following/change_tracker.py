@@ -36,6 +36,8 @@ class ChangeTracker(Subscription[Change]):
         self._is_copied = is_copied
         self._keys_since_reset: set[str] | None = None
         """The keys received since the last reset, or None if no full resend is in progress."""
+        self._has_doubts = False
+        self._needs_doubted_keys = False
 
     @property
     def has_copy(self) -> bool:
@@ -45,7 +47,20 @@ class ChangeTracker(Subscription[Change]):
     def has_earlier_keys(self) -> bool:
         return bool(self.etags)
 
+    @property
+    def needs_full_resend(self) -> bool:
+        return self._needs_doubted_keys or super().needs_full_resend
+
+    def doubt(self, key: str) -> None:
+        """Note that the caller has dropped ``key`` because the TTL that it was sent has run out.
+
+        The key may have been renewed without an event, and a resumed watch would then never mention it. In
+        that case, all keys are requested again, once a node has shown that it has the token's writes.
+        """
+        self.etags[key], self._has_doubts = "", True  # an empty ETag matches nothing
+
     def request(self) -> Request:
+        self._needs_doubted_keys = False
         # Without a resume token, the node sends every key, just as after a reset.
         if not self.token:
             self._keys_since_reset = set()
@@ -57,6 +72,8 @@ class ChangeTracker(Subscription[Change]):
             return []  # a truncated line: the connection broke, and a proxy hid the failure
         is_skipped = self._only_new and not self.has_initial_keys
         changes = super().handle_line(line)
+        if self._needs_doubted_keys:
+            self.token, self.has_ended = "", True
         return [] if is_skipped else changes
 
     def should_drop_token(self, error: RequestError) -> bool:
@@ -87,6 +104,9 @@ class ChangeTracker(Subscription[Change]):
             self._keys_since_reset = set()
         elif kind == "present":
             self.has_initial_keys = True
+            was_resumed = self._keys_since_reset is None
+            self._needs_doubted_keys = self._has_doubts and was_resumed and "" in self.etags.values()
+            self._has_doubts = self._needs_doubted_keys
             return self._delete_keys_not_resent()
         elif kind not in ("mark", "end"):
             return self._track_change(event["key"], event if kind == "put" else None)

@@ -58,6 +58,8 @@ class LiveMapping(Mapping[str, Any]):
         self._entries: dict[str, Entry] = {}
         """The raw entries: all of them if there is a snapshot file, otherwise only those with a TTL."""
         self._is_json = json
+        self._doubted: dict[str, Entry] = {}
+        """The entries that expired by the local clock. The snapshot keeps them until a node confirms that."""
         self._warned_keys: set[str] = set()
         """The keys for which the warning about invalid JSON has already been logged."""
         self._last_error: RequestError | None = None
@@ -132,7 +134,9 @@ class LiveMapping(Mapping[str, Any]):
         """Apply the changes of one event. Any event from a healthy node confirms that the copy is current."""
         self._last_error = None
         for key, entry in changes:
-            self._apply_change(key.removeprefix(self._tracker.prefix), entry)
+            name = key.removeprefix(self._tracker.prefix)
+            self._doubted.pop(name, None)
+            self._apply_change(name, entry)
         self._has_unsaved |= bool(changes) or self._tracker.copy_source != self._saved_source
         if self._tracker.has_initial_keys:
             now_s = time.monotonic()
@@ -143,12 +147,13 @@ class LiveMapping(Mapping[str, Any]):
 
     def _on_interrupted(self, reconnect_policy: ReconnectPolicy, error: RequestError | None) -> float:
         """Record that a stream has ended or failed to open. Return the delay before the next attempt."""
-        had_token = bool(self._tracker.token)
+        had_token, had_stream = bool(self._tracker.token), reconnect_policy.has_stream
         delay_s = reconnect_policy.next_delay_s(self._tracker, error)
         # If the policy has dropped an unusable resume token, the watch restarts at once, which is no outage.
         if had_token == bool(self._tracker.token):
             self._last_error = error
-        self._remove_expired()
+        if not had_stream:  # a broken stream is an outage only once reconnecting has failed
+            self._remove_expired()
         return delay_s
 
     def _decode(self, name: str, entry: Entry) -> Any:
@@ -177,6 +182,8 @@ class LiveMapping(Mapping[str, Any]):
         """Expire values by the local clock, since no node reports expiries during an outage."""
         now_ms = time.time() * 1_000
         for name in [name for name, entry in self._entries.items() if (entry.expires_ms or inf) <= now_ms]:
+            self._tracker.doubt(self._tracker.prefix + name)
+            self._doubted[name] = self._entries[name]
             self._apply_change(name, None)
 
     def _apply_change(self, name: str, entry: Entry | None) -> None:
@@ -213,12 +220,12 @@ class LiveMapping(Mapping[str, Any]):
             return
         self._saved_at_s, self._has_unsaved = time.monotonic(), False
         self._saved_source = self._tracker.copy_source
-        age_s = self._age_s()
+        age_s, entries = self._age_s(), self._doubted | self._entries
         try:
             _write_snapshot(
                 self._snapshot_path,
                 self._tracker.prefix,
-                FollowerSnapshot(self._tracker.token, age_s, self._entries, self._saved_source),
+                FollowerSnapshot(self._tracker.token, age_s, entries, self._saved_source),
             )
         except OSError as error:
             self._has_unsaved = True

@@ -96,7 +96,7 @@ class Subscription(ABC, Generic[T]):
 
     @property
     def needs_full_resend(self) -> bool:
-        """Whether the node of a partial resend has become complete."""
+        """Whether to get all keys from the same node, as when that of a partial resend is now complete."""
         return self.is_partial and DATA_INCOMPLETE not in self.health.problems
 
     @property
@@ -283,6 +283,11 @@ class ReconnectPolicy:
         self._delay_s = 0.0
         self._logged_causes: set[_OutageCause] = set()
         """The causes that have been logged during this outage."""
+
+    @property
+    def has_stream(self) -> bool:
+        """Whether a node has accepted the latest request. ``next_delay_s`` resets it."""
+        return self._connected_node is not None
 
     def on_connected(self) -> None:
         self.has_connected = True
