@@ -177,6 +177,12 @@ class Watcher:
     def end_reason(self) -> EndReason | None:
         return self._subscription.end_reason
 
+    @property
+    def buffer_share(self) -> int:
+        """The bytes of the stream budget that this watch's connection may use."""
+        node = self._caller.node
+        return node.streams.connection_share(node.key_feed.count)
+
     def read_health(self) -> Problems:
         """Return the node's problems for which a client should move to another node."""
         node = self._caller.node

@@ -123,10 +123,15 @@ class _EventSource:
         cut_off = cut_off_headers(fields.get("cut_off", ()))
         return {"Kv-Cluster-Id": self.node.cluster_id, "Kv-Health": health, **cut_off}
 
-    def buffer_bytes(self, bytes_max: int, copy_count: int = 1) -> int:
-        """Return how much this watch may pass to its connection at a time, given how many there are."""
-        share = self.node.streams.connection_share(copy_count * self.node.key_feed.count)
-        return min(max(share, CHUNK_BYTES_MIN), bytes_max)
+    def buffer_bytes(self, bytes_max: int) -> int:
+        """Return how much this watch may hold outside the budget, given how many watches there are."""
+        return min(max(self.watcher.buffer_share, CHUNK_BYTES_MIN), bytes_max)
+
+    def chunk_bytes(self, stream: StreamingResponse) -> int:
+        """Return the size of the next chunks. A TLS buffer never shrinks, so it must not grow too large."""
+        if stream.copy_count == 1 and not self.node.streams.is_scarce:
+            return CHUNK_BYTES
+        return self.buffer_bytes(CHUNK_BYTES)
 
     def join_small(self, buffers: list[bytes]) -> list[bytes]:
         """Join buffers unless one is worth sharing, because each takes more memory than its length."""
@@ -356,8 +361,7 @@ class _LongPollResponse:
                 self._buffers.insert(0, b'{"events": [')
                 await self._stream.prepare()
             buffers, self._buffers = self._source.join_small(self._buffers), []
-            chunk_bytes = self._source.buffer_bytes(CHUNK_BYTES, self._stream.copy_count)
-            await self._stream.write_buffers(buffers, chunk_bytes)
+            await self._stream.write_buffers(buffers, self._source.chunk_bytes(self._stream))
 
     async def finish(self, summary: dict[str, Json]) -> Response:
         fields = json.dumps(summary).removeprefix("{").removesuffix("}").encode()
@@ -396,8 +400,7 @@ class _StreamWriter:
         if events:
             self._last_id = events[-1].token or ""
         events.clear()  # a blocked stream must hold only the buffers that the budget counts
-        chunk_bytes = self._source.buffer_bytes(CHUNK_BYTES, self._stream.copy_count)
-        await self._stream.write_buffers(buffers, chunk_bytes)
+        await self._stream.write_buffers(buffers, self._source.chunk_bytes(self._stream))
 
     def prepare(self, step: SharedStep) -> bytes | None:
         if not step.events:

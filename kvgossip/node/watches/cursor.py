@@ -126,11 +126,13 @@ class Watch:
 
     # -- outputs
 
-    def take(self, now: Now) -> WatchStep | None:
+    def take(self, now: Now, *, is_memory_scarce: bool = False) -> WatchStep | None:
         """Return the next step, or None if there is nothing to deliver until ``on_update`` is called.
 
+        Steps are smaller while memory is scarce, because a client that stalls holds on to its last one.
         Raises ``CorruptRowError`` if the scan hits a corrupt row.
         """
+        self._delivery.prefers_small_steps = is_memory_scarce
         self._is_idle = False  # the caller continues until it gets None
         step = self._next_step(now)
         self._is_idle = step is None

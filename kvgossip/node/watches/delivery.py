@@ -245,6 +245,7 @@ class Delivery:
         """None if the client started without any state."""
         self._batch_rows = READ_BATCH_ROWS
         """How many changed rows are read at once: fewer while values are large."""
+        self.prefers_small_steps = False
         self._corrupt_keys: set[Key] = set()
         """The changed keys that could not be delivered because their rows are corrupt."""
         self._scan = KeyScan(target, FIRST_KEY)
@@ -413,6 +414,10 @@ class Delivery:
 
     # -- reading the rows of a step, without those that a resumed client already has
 
+    @property
+    def _step_rows(self) -> int:
+        return READ_BATCH_ROWS if self.prefers_small_steps else STEP_ROWS
+
     def _take_queued(self, wall_ms: int) -> QueueRead:
         """Remove one step's worth of keys from this round, and read them unless another watch just has."""
         round_, offset, shared_reads = self._queue.round, self._queue.offset, self._source.shared_reads
@@ -431,7 +436,7 @@ class Delivery:
 
     def _read_queued(self, round_: Round, offset: int, wall_ms: int) -> QueueRead:
         read = QueueRead()
-        while offset < len(round_.keys) and len(read.changes) < STEP_ROWS and read.size < STEP_BYTES:
+        while offset < len(round_.keys) and len(read.changes) < self._step_rows and read.size < STEP_BYTES:
             keys = round_.keys[offset : offset + self._batch_rows]
             for key, found in zip(keys, self._source.rows.read_many(keys), strict=True):
                 if read.size >= STEP_BYTES:
@@ -462,7 +467,7 @@ class Delivery:
         if is_rescan and interrupted_at is not None:
             end = min(end, interrupted_at)  # so that ``is_rescan`` holds for the whole page
         rows = self._source.rows.scan(
-            scan.next_key, end, rows_max=STEP_ROWS, bytes_max=STEP_BYTES, reverse=False
+            scan.next_key, end, rows_max=self._step_rows, bytes_max=STEP_BYTES, reverse=False
         )
         changes = []
         for key, entry, version in rows:

@@ -65,6 +65,11 @@ class StreamBudget:
         queues.bytes_max = max(self.bytes_max // 2, QUEUE_BYTES_MIN)
         self._queues = queues
 
+    @property
+    def is_scarce(self) -> bool:
+        """True if so many streams are blocked that the others should produce less at a time."""
+        return self.reserved_bytes > self.bytes_max // 8
+
     def connection_share(self, connection_count: int) -> int:
         """Return how much each connection may buffer, for all of them to use a quarter of the budget."""
         return self.bytes_max // (4 * max(connection_count, 1))
@@ -118,7 +123,7 @@ class StreamBudget:
 
     def deduplicate(self, buffer: bytes) -> bytes:
         """Return ``buffer``, or an equal one of another stream if memory is scarce enough to look for it."""
-        return self.share(buffer, lambda: buffer) if self.reserved_bytes > self.bytes_max // 16 else buffer
+        return self.share(buffer, lambda: buffer) if self.is_scarce else buffer
 
     @property
     def _is_exhausted(self) -> bool:

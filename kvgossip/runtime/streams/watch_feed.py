@@ -85,7 +85,7 @@ class WatchSubscription:
                 await budget.admit(has_queued=has_slept)
                 if self.end_reason is not None:
                     break
-            step = self.watch.take(read_now())
+            step = self.watch.take(read_now(), is_memory_scarce=budget is not None and budget.is_scarce)
             if step is not None:
                 return step
             if self.watch.is_behind and loop.time() >= self.first_seen_s + CATCH_UP_S_MAX:

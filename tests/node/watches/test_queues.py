@@ -105,3 +105,12 @@ def test_a_stalled_watch_gives_way_before_one_that_reads_and_an_ended_one_frees_
     for client in (stalled, reader):
         node.replica.end_watch(client.watch)
     assert budget.used_bytes == 0
+
+
+def test_steps_are_smaller_while_memory_is_scarce():
+    node = ManualReplica()
+    in_round = caught_up_client(node)
+    write_keys(node, range(100))
+    for client in (in_round, WatchClient(node)):
+        assert len(client.watch.take(node.now, is_memory_scarce=True).changes) == 8
+        assert len(client.watch.take(node.now).changes) == 64
