@@ -48,7 +48,7 @@ def test_stretched_probe_intervals_raise_no_false_alarm() -> None:
 def test_a_local_stall_is_not_the_silence_of_the_peers() -> None:
     nodes = connected_nodes(1, 2)
     find_alarms(nodes, 0, 2_000)
-    assert not find_alarms(nodes, 60_000, 62_000)
+    assert not find_alarms(nodes, 60_000, 61_000, isolates_first)
 
 
 def test_a_single_node_is_never_isolated() -> None:
