@@ -102,9 +102,9 @@ class Watch:
 
     def notify(self, newest: Segment) -> None:
         """Queue the changes that were just appended to the target's log."""
-        if isinstance(self._state, Resuming) or not self._delivery.add_to_next_round(newest):
+        if isinstance(self._state, Resuming):
             return  # the keys will be read anyway
-        if self.queue.waiting_count_min > PENDING_KEYS_MAX:
+        if self._delivery.add_to_next_round(newest) > PENDING_KEYS_MAX:
             self.drop_queue()
         self.wake()
 

@@ -290,17 +290,15 @@ class Delivery:
 
     # -- queuing
 
-    def add_to_next_round(self, newest: Segment) -> bool:
-        """Queue the newest changes of the target. Return False if the scan will read them all anyway."""
+    def add_to_next_round(self, newest: Segment) -> int:
+        """Queue the newest changes of the target. Return how many keys wait for the next round, at least."""
         changes, scan = newest.changes, self._scan
         if self._corrupt_keys:
             self._corrupt_keys.difference_update(changes)  # a change may have repaired an unreadable row
         if not (scan.is_running and self._queue.should_filter):
-            self._queue.follow(newest)
-            return True
+            return self._queue.follow(newest)
         passed = {key: reason for key, reason in changes.items() if not scan.will_visit(key)}
-        self._queue.add_private(passed)
-        return bool(passed)
+        return self._queue.add_private(passed)
 
     # -- sending
 

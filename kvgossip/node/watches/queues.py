@@ -72,13 +72,15 @@ class QueueBudget:
 class Round:
     """The keys of one round in the order of delivery, and why each was queued."""
 
-    __slots__ = ("holder_count", "keys", "reasons", "size")
+    __slots__ = ("holder_count", "identity", "keys", "reasons", "size")
 
     def __init__(self, changes: Changes) -> None:
         self.keys = list(changes)
         self.reasons = list(changes.values())
         self.size = ROUND_ENTRY_BYTES * len(changes) + sum(map(len, changes))
         self.holder_count = 0
+        self.identity = object()
+        """Lets a cache recognize the round without keeping it alive."""
 
     def items(self, start: int, end: int | None = None) -> list[tuple[Key, ChangeReason]]:
         return list(zip(self.keys[start:end], self.reasons[start:end], strict=True))
@@ -215,27 +217,27 @@ class WatchQueue:
         return self._first is None and not self._log.budget.are_logs_half_full
 
     @property
-    def waiting_count_min(self) -> int:
-        """A lower bound for the number of waiting keys, whose exact number would be costly to find."""
-        first = self._first
-        return len(self._private) if first is None else max(len(self._private), len(first.changes))
-
-    @property
     def backlog(self) -> tuple[int, int]:
         """Orders watches by the memory that their waiting changes occupy, and then by their age."""
         behind_bytes = 0 if self._first is None else self._log.bytes_from(self._first)
         return self.private_bytes + min(behind_bytes, self._log.size), behind_bytes
 
-    def follow(self, newest: Segment) -> None:
-        """Queue the newest segment of the log, and all that come after it."""
+    def follow(self, newest: Segment) -> int:
+        """Queue the newest segment of the log, and all that come after it.
+
+        Return a lower bound for the number of waiting keys, whose exact number would be costly to find.
+        """
         if self._first is None:
             self._first = newest
             newest.holder_count += 1
+        return len(self._first.changes)
 
-    def add_private(self, changes: Changes) -> None:
+    def add_private(self, changes: Changes) -> int:
+        """Queue ``changes`` for this watch alone, and return the number of such keys."""
         added_bytes = _add_changes(self._private, changes)
         self.private_bytes += added_bytes
         self._log.budget.log_bytes += added_bytes
+        return len(self._private)
 
     def peek_waiting(self, keys_max: int) -> Round | None:
         """Return the next round if it is one that other watches can share."""

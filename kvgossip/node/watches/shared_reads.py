@@ -48,6 +48,8 @@ class QueueRead:
     """The stored bytes of ``changes``."""
     last_expiry_ms: int = NO_TTL
     """The latest expiry time in the rows, including those that need not be sent."""
+    round_identity: object = None
+    """Spares the watches that share the round from comparing its keys with ``taken``."""
     events: object = None
     """What the consumer has derived from ``changes``. It is kept here to be shared and dropped with them."""
 
@@ -64,9 +66,9 @@ class SharedReads:
     def find(self, target: WatchTarget, round_: Round, offset: int) -> QueueRead | None:
         """Return a read of the keys of ``round_`` from ``offset`` on, or of the first of them."""
         read = self._reads.get((target, round_.keys[offset], len(round_.keys) - offset))
-        if read is None or read.taken != round_.items(offset, offset + len(read.taken)):
-            return None
-        return read
+        if read is None or read.round_identity is round_.identity:
+            return read
+        return read if read.taken == round_.items(offset, offset + len(read.taken)) else None
 
     def add(self, target: WatchTarget, round_: Round, offset: int, read: QueueRead) -> None:
         """Offer ``read`` to other watches."""
@@ -76,6 +78,7 @@ class SharedReads:
         if self._size + size > BYTES_MAX:
             self.clear()
         self._size += size
+        read.round_identity = round_.identity
         self._reads[target, round_.keys[offset], len(round_.keys) - offset] = read
 
     def collection_expiry(self, collection: Key) -> Expiry | None:
