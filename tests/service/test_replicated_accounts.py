@@ -11,6 +11,7 @@ from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.model.member import AccountMode
 from kvgossip.runtime.accounts import enforcement as runtime_accounts
 from kvgossip.security.auth import authenticator
+from tests.api.keys.test_watch import open_watch
 from tests.api.server import read_to_end
 from tests.security.accounts import token
 from tests.service.account_cluster import (
@@ -211,3 +212,14 @@ def test_a_new_name_in_a_file_gets_an_operator_back_in(cluster: AccountCluster) 
     assert login_statuses("admin", first) == [401]
     secret = call(first, "PATCH", "/v1/accounts/admin", {"token": True}, secret="rescue").json()["token"]
     assert login_statuses(secret, first, second) == [200, 200]
+
+
+@pytest.mark.long
+def test_a_prefix_granted_at_another_node_reaches_an_open_watch(cluster: AccountCluster) -> None:
+    first, second = cluster.replicating(2)
+    assert call(second, "PUT", "/v1/kv/shared/old", b"1").status == 201
+    with open_watch(second.http, "/v1/kv?watch", Authorization="Bearer app") as stream:
+        assert len(stream.until("present")) == 1
+        assert call(first, "PATCH", "/v1/accounts/app", {"grant": ["read shared/"]}).status == 200
+        events = stream.until("present")
+    assert [event.get("key", event["event"]) for event in events] == ["reset", "shared/old", "present"]
