@@ -2,6 +2,7 @@
 
 import json
 import socket
+import time
 from contextlib import closing
 from dataclasses import replace
 from urllib.request import urlopen
@@ -11,8 +12,10 @@ import pytest
 from kvgossip import Client
 from kvgossip.cli.remote.client import Client as CommandClient
 from kvgossip.cli.watch.event_stream import follow
+from kvgossip.client.entry import Entry
 from kvgossip.client.following import node_search
 from kvgossip.client.following.change_tracker import ChangeTracker
+from kvgossip.client.following.live_mapping import LiveMapping
 from kvgossip.client.following.node_health import TOKEN_UNKNOWN
 from kvgossip.client.following.node_search import NodeSearch
 from kvgossip.client.following.subscription import ReconnectPolicy, StreamSource
@@ -163,15 +166,28 @@ def test_a_renewed_key_survives_a_reconnect_and_a_restart(kv, server, tmp_path):
     changes = []
     with kv.follow("renewed/", cache_file=saved, on_change=lambda *change: changes.append(change)) as keys:
         mapping = getattr(keys, "inner", keys)
-        mapping._entries["a"] = replace(mapping._entries["a"], expires_ms=1)  # the TTL that it was sent
+        mapping._entries["a"] = replace(
+            mapping._entries["a"], expires_ms=time.time() * 1_000 - 1
+        )  # as it was sent
         policy = ReconnectPolicy(NodeOrder(URLS))
         policy.on_connected()
         mapping._on_interrupted(policy, None)
         assert changes == [("a", "1")]
         mapping._remove_expired()  # as after a failure to reconnect
+        assert changes == [("a", "1"), ("a", None)]
         mapping._has_unsaved = True
     with kv.follow("renewed/", cache_file=saved) as keys:
         until(lambda: values_of(keys) == {"a": "1"}, "the key that expired by the local clock is back")
+
+
+def test_a_key_that_has_outlived_its_ttl_stays_during_an_outage():
+    mapping, now_ms = LiveMapping("", json=False, on_change=None, cache_file=None), int(time.time() * 1_000)
+    for key, expires_ms in (("renewed", now_ms - 3_600_000), ("expired", now_ms - 1), ("live", 2 * now_ms)):
+        item = {"value": "v", "type": "text/plain", "etag": "1", "expires_ms": expires_ms}
+        mapping._apply_change(key, Entry.of_json(key, item))
+    mapping._confirmed_at_wall_s = now_ms / 1_000 - 10
+    mapping._remove_expired()
+    assert set(mapping) == {"renewed", "live"}
 
 
 # -- which node is better

@@ -28,6 +28,8 @@ from kvgossip.client.http.failover import NodeOrder
 
 SAVE_INTERVAL_S = 1.0
 """The minimum interval between two writes of the snapshot file."""
+CLOCK_SKEW_S = 5.0
+"""How much later than by the local clock a node may report an expiry."""
 
 _NOT_JSON_WARNING = (
     "the value of %r is not JSON, so it is returned as stored. Any non-empty text is truthy, even off."
@@ -179,9 +181,13 @@ class LiveMapping(Mapping[str, Any]):
         self._tracker.etags = {prefix + name: "" for name in self._values}
 
     def _remove_expired(self) -> None:
-        """Expire values by the local clock, since no node reports expiries during an outage."""
-        now_ms = time.time() * 1_000
-        for name in [name for name, entry in self._entries.items() if (entry.expires_ms or inf) <= now_ms]:
+        """Expire values by the local clock, since no node reports expiries during an outage.
+
+        Renewals are not sent, but a value that has outlived its known expiry must have had one. It stays.
+        """
+        now_ms, renewed_ms = time.time() * 1_000, (self._confirmed_at_wall_s - CLOCK_SKEW_S) * 1_000
+        entries = self._entries.items()
+        for name in [name for name, entry in entries if renewed_ms < (entry.expires_ms or inf) <= now_ms]:
             self._tracker.doubt(self._tracker.prefix + name)
             self._doubted[name] = self._entries[name]
             self._apply_change(name, None)
