@@ -27,6 +27,7 @@ COMMANDS = {
     "partition": "bench.replication.partition",
     "peers": "bench.comparison.peers",
     "redis": "bench.comparison.redis",
+    "renewals": "bench.clients.renewals",
     "report": "bench.reporting.report",
     "resume": "bench.clients.resume",
     "sets": "bench.serving.sets",
