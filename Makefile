@@ -83,7 +83,7 @@ test-mutants: setup ## replay every mutant, and require that its checker catches
 test-sweep: setup ## 1,000 seeds that differ from day to day, or from FIRST_SEED
 	$(BIN)/kvgossip sim check --first $(FIRST_SEED) --seeds 1000 -j $(JOBS)
 
-test-faults: setup ## faults on real processes (root; strace, iptables, iproute2, faketime, redis-server)
+test-faults: setup ## faults on real processes (root; strace, iptables, iproute2, faketime, redis-server, nginx)
 	$(PYTEST) -n 3 --dist loadgroup -m 'faults and not extended' -ra tests/faults
 
 test-clients: setup ## with curl, requests, Node.js, nginx and a browser

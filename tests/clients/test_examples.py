@@ -1,4 +1,4 @@
-"""The recipes that need nginx."""
+"""The recipe for web sessions, which needs nginx."""
 
 import subprocess
 from pathlib import Path
@@ -9,7 +9,6 @@ import requests
 from kvgossip.cli.local_cluster import free_addresses
 from tests.clients.workers import example, workers
 from tests.docs.markdown import blocks, read, section
-from tests.docs.nodes import run_page
 from tests.faults.conftest import MakeCluster, need
 from tests.waiting import DEADLINE_S, until
 
@@ -17,11 +16,6 @@ pytestmark = pytest.mark.clients
 
 PAGE = read("docs/guides/recipes.md")
 CLICKS = 100
-
-
-def test_nginx_follows_the_store(tmp_path: Path) -> None:
-    need("nginx", "curl")
-    run_page(section(PAGE, "Reloading nginx when a key changes"), tmp_path, file="nginx.conf")
 
 
 def test_a_session_behind_a_load_balancer_counts_every_click(

@@ -67,12 +67,9 @@ def run_page(
     *,
     start_node: bool = True,
     override_default_ports: bool = False,
-    file: str = "",
 ) -> None:
-    """Run every console line of ``text``. If ``file`` is given, save the first nginx block there."""
+    """Run every console line of ``text``."""
     *lines, api, peer = on_free_ports(text + "\n127.0.0.1:7700\n127.0.0.1:7701").splitlines()
-    if file:
-        (directory / file).write_text(re.findall(r"^```nginx\n(.*?)^```", "\n".join(lines), re.M | re.S)[0])
     settings = {"KVGOSSIP_URL": f"http://{api}"}
     if override_default_ports:
         settings |= {"KVGOSSIP_LISTEN": api, "KVGOSSIP_PEER_LISTEN": peer}

@@ -1,4 +1,8 @@
-"""Runs the recipes verbatim. Those with nginx are in ``tests/clients/test_examples.py``."""
+"""Runs the recipes verbatim.
+
+Those with nginx are in ``tests/clients/test_examples.py`` and
+``tests/faults/hosts/test_service_discovery.py``.
+"""
 
 import pytest
 
@@ -13,12 +17,6 @@ PAGE = read("docs/guides/recipes.md")
 @has_curl
 def test_flags_are_switched_and_followed_in_a_shell(tmp_path):
     run_page(section(PAGE, "Feature flags"), tmp_path)
-
-
-@pytest.mark.long
-@has_curl
-def test_dead_service_disappears_from_discovery(tmp_path):
-    run_page(section(PAGE, "Service discovery"), tmp_path)
 
 
 def test_flags_are_followed_in_python(tmp_path, monkeypatch, capsys):
