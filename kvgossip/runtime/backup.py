@@ -28,6 +28,7 @@ from kvgossip.node.membership.seed_discovery import META_DISCOVERY, META_WAITING
 from kvgossip.node.membership.ttl_format import META_AWAITS_SEEDS
 from kvgossip.node.replacement_log import META_REPLACEMENTS
 from kvgossip.node.replica import Replica
+from kvgossip.node.write_path.commit_positions import META_EARLIER_POSITIONS, META_POSITION
 from kvgossip.node.write_path.writer_id import META_WRITER
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.engine import Engine
@@ -40,6 +41,7 @@ EXCLUDED_META_KEYS = frozenset(
         *(META_REPLICA, META_GENERATION, META_WRITER, META_CORRECTION, META_CLUSTER, META_DISCOVERY),
         *(META_WAITING_SINCE, META_AWAITS_SEEDS, META_ACCOUNTS, META_ADDRESS, META_SUCCESSORS),
         *(META_RESTORED, META_BOOTSTRAP, META_BOOTSTRAP_SOURCE, META_FORMER_CLUSTER, META_LAST_BACKUP),
+        *(META_POSITION, META_EARLIER_POSITIONS),
     }
 )
 """The metadata records that a backup omits.
