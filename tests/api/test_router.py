@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from aiohttp import HttpVersion11
@@ -39,6 +40,7 @@ class FakeRequest:
 
     method, version, content, remote = "GET", HttpVersion11, EMPTY_PAYLOAD, "127.0.0.1"
     permit, session, recorder, replicas = UNRESTRICTED, None, None, None
+    connection = SimpleNamespace(origin=SimpleNamespace(record_wait=lambda duration_s: None))
 
     def __init__(self, path, **headers):
         self.raw_path = path

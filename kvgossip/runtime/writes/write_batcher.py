@@ -337,7 +337,9 @@ class WriteBatcher:
             request = self.queue[0]
             if not isinstance(request, QueuedTransaction):
                 return
-            if group.replies and _is_abandoned(request):
+            origin = request.origin  # the first conditions spare most transactions a call
+            is_delayed = origin is not None and (origin.is_delayed or request.held_since_s)
+            if is_delayed and group.replies and _is_abandoned(request):
                 return
             self.queue.popleft()
             self._queued_bytes -= request.size_bytes

@@ -45,7 +45,7 @@ def test_a_lost_majority_warns_after_startup_until_the_member_is_forgotten(
     monkeypatch.setattr(health, "STARTUP_PROBES", 1_000_000)
     assert "no-majority" not in reactions(n1)
     monkeypatch.setattr(health, "STARTUP_PROBES", 0)
-    assert reactions(n1)["no-majority"] == []
+    assert reactions(n1)["no-majority"] == ["reports-cut-off"]
     assert b'kvgossip_trouble{kind="no-majority"} 1.0' in n1.get("/metrics").body
     for command in ("status", "check"):
         code, text = output(n1, command)
