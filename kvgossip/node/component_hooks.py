@@ -117,7 +117,7 @@ def build_registry(node: Components) -> ComponentRegistry:
             node.write_acks,
             next_deadline_ms=node.write_acks.next_deadline_ms,
             handle_timer=_with_monotonic_ms(node.write_acks.handle_timer),
-            handle_committed=lambda _: node.write_acks.handle_committed(),
+            handle_committed=node.write_acks.handle_committed,
         ),
         ComponentHooks(
             node.snapshot_source,

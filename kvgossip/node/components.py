@@ -432,6 +432,8 @@ class Components:
             self._members,
             replica_at,
             self.group_commit,
+            tuning=self._tuning,
+            find_logged=self.disseminator.find_logged,
             has_found_cluster=self.has_found_cluster,
             snapshots=self._snapshot_canceler,
             outbox=self.outbox,

@@ -161,12 +161,12 @@ class Replica(ReplicaQueries):
         With a ``goal`` (a number of replicas), the report comes when the goal is reached or after ``wait_ms``
         instead.
         """
-        ticket = self._take_ticket()
-        if goal is not None:
-            self._disseminator.skip_batching_delay(now.monotonic_ms)
-        logged = self._disseminator.find_logged(dot)
-        self._components.write_acks.begin(ticket, dot, goal, wait_ms, now.monotonic_ms, logged)
-        self._react(now)
+        ticket, acks, now_ms = self._take_ticket(), self._components.write_acks, now.monotonic_ms
+        if goal is None or not acks.try_join(ticket, dot, goal, wait_ms, now_ms):
+            if goal is not None:
+                self._disseminator.skip_batching_delay(now_ms)
+            acks.begin(ticket, dot, goal, wait_ms, now_ms)
+        self._react_to_gossip(now, acks)
         return ticket
 
     def catch_up_with(self, goal: AckGoal, now: Now, *, wait_ms: int, keys: tuple[Key, ...] = ()) -> Ticket:

@@ -607,7 +607,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "member-not-told-of-a-write-that-has-come",
         "node/component_hooks.py",
-        "            handle_committed=lambda _: node.write_acks.handle_committed(),\n",
+        "            handle_committed=node.write_acks.handle_committed,\n",
         "",
         "Invariants",
     ),

@@ -13,25 +13,32 @@ therefore goes to at most ``SPARE_COUNT`` more members than it needs at first, a
 
 The replication log often makes the request unnecessary: a peer that acknowledges a push and reports the write
 as new has it on disk. If the log has just sent the write to enough members, they are therefore asked only
-after ``LOG_WAIT_MS``, or once one of them reports it as not new.
+after ``LOG_WAIT_MS`` and two round trips, or once one of them reports it as not new.
+
+The writes of one commit travel together (``own_commits.py``), so those with the same goal *share* one query
+for all its dots. The number of requests then follows the number of commits, which falls under load. A peer
+could lack just one of those dots, so before the time is up, each write gets a query of its own.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from random import Random
 from typing import NamedTuple
 
-from kvgossip.config import RANGES_SINCE
+from kvgossip.config import RANGES_SINCE, Tuning
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.intervals import contains_all
+from kvgossip.model.health import Reaction, causes
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
 from kvgossip.node.interface.effects import Done, EffectQueue
 from kvgossip.node.interface.results import Ticket
 from kvgossip.node.interface.status import MemberAckStatus, WriteAckReport, state_of
+from kvgossip.node.replication.own_commits import OwnCommits
 from kvgossip.node.replication.snapshot_canceler import SnapshotCanceler
 from kvgossip.node.replication.zone_logs import LoggedWrite
 from kvgossip.node.write_path.group_commit import GroupCommit
+from kvgossip.node.write_path.pending_batch import PendingBatch
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.wire.messages import RangeAsk, RumorAnswer, WriteAsk, WriteTold
@@ -41,6 +48,8 @@ SPARE_COUNT = 31
 RETRY_MS = 500
 """After this delay the request goes to all live members that have not acknowledged the write."""
 LOG_WAIT_MS = 100
+SHARED_MS_MAX = 5_000
+"""A query is shared for three quarters of a write's time limit, and at most this long."""
 STATUS_TIMEOUT_MS = 2_000
 """The timeout of a query without a goal."""
 
@@ -78,9 +87,16 @@ class AckGoal:
                 return count
 
 
+class _Waiter(NamedTuple):
+    ticket: Ticket
+    dot: Dot
+    deadline_ms: int
+
+
 @dataclass(slots=True)
 class _AckQuery:
-    ticket: Ticket
+    waiters: list[_Waiter]
+    """There are several only while the query is shared."""
     dot: Dot
     first_counter: int
     eligible: frozenset[ReplicaId]
@@ -96,8 +112,12 @@ class _AckQuery:
     """1 if this node is eligible and has the write, otherwise 0."""
     responses: dict[ReplicaId, bool] = field(default_factory=dict)
     """Whether each responding peer has the write."""
-    log_position: int | None = None
-    """The write's position in the replication log, while the query relies on the acknowledgments of that."""
+    logged: LoggedWrite | None = None
+    """The place of the writes in the replication log, while the query relies on its acknowledgments."""
+    acked_to: dict[Address, int] = field(default_factory=dict)
+    """For the peers that have acknowledged only the first part of ``logged``, the position after that."""
+    is_shared: bool = False
+    """True if it covers a whole commit. It is then split at ``deadline_ms``, instead of failing."""
 
     @property
     def has_goal(self) -> bool:
@@ -107,6 +127,9 @@ class _AckQuery:
     def is_range(self) -> bool:
         """True if the query covers several writes: those from ``first_counter`` through ``dot``."""
         return self.first_counter < self.dot.counter
+
+    def covers(self, dot: Dot) -> bool:
+        return dot.writer == self.dot.writer and self.first_counter <= dot.counter <= self.dot.counter
 
     @property
     def is_complete(self) -> bool:
@@ -135,6 +158,8 @@ class WriteAckTracker:
         replica_at: Callable[[Address], ReplicaId | None],
         group_commit: GroupCommit,
         *,
+        tuning: Tuning,
+        find_logged: Callable[[Dot, int], LoggedWrite | None],
         has_found_cluster: Callable[[], bool],
         snapshots: SnapshotCanceler,
         outbox: Outbox,
@@ -142,7 +167,14 @@ class WriteAckTracker:
         rng: Random,
         start_number: StartNumber,
     ) -> None:
-        """``has_found_cluster`` returns False during seed discovery, when the cluster size is unknown."""
+        """``has_found_cluster`` returns False during seed discovery, when the cluster size is unknown.
+
+        ``find_logged`` says where the replication log is sending the writes from a counter through a dot.
+        """
+        self._find_logged = find_logged
+        self._own_commits = OwnCommits(tuning)
+        self._shared: dict[tuple[int | Quorum, str | None], tuple[int, int]] = {}
+        """By count and zone of the goal: the ID of the latest shared query, and the hash of its members."""
         self._has_found_cluster = has_found_cluster
         self._table = table
         self._replica_at = replica_at
@@ -162,27 +194,28 @@ class WriteAckTracker:
         self._wake_ms: int | None = None
         """When to run ``handle_timer``: no later than the earliest retry or deadline."""
 
-    def begin(
-        self,
-        ticket: Ticket,
-        dot: Dot,
-        goal: AckGoal | None,
-        wait_ms: int,
-        now_ms: int,
-        logged: LoggedWrite | None,
-    ) -> None:
+    def try_join(self, ticket: Ticket, dot: Dot, goal: AckGoal, wait_ms: int, now_ms: int) -> bool:
+        """Add a write to the open query of its commit. Return False if it has to ``begin`` one."""
+        query_id, fingerprint = self._shared.get((goal.count, goal.zone), (-1, 0))
+        query = self._queries.get(query_id)
+        if query is None or fingerprint != self._table.fingerprint or not query.covers(dot):
+            return False
+        if goal.first_counter not in (0, dot.counter):
+            return False
+        self._share(query, _Waiter(ticket, dot, now_ms + min(wait_ms, WRITE_WAIT_MS_MAX)), now_ms)
+        return True
+
+    def begin(self, ticket: Ticket, dot: Dot, goal: AckGoal | None, wait_ms: int, now_ms: int) -> None:
         """Query the members for ``dot``. ``Done`` carries a ``WriteAckReport``.
 
         The report comes when ``goal`` is reached or after ``wait_ms``. Without a goal, it comes as soon as
         all members have responded.
 
         An unreachable goal fails at once: more replicas than there are members, or a ``Quorum`` while the
-        cluster size is unknown. ``logged`` says where the replication log is sending the write, if it is.
+        cluster size is unknown.
         """
         query = self._new_query(ticket, dot, goal, wait_ms, now_ms)
-        query_id = self._next_query_id
-        self._next_query_id += 1
-        self._queries[query_id] = query
+        query_id = self._add(query)
         is_size_unknown = (
             goal is not None and isinstance(goal.count, Quorum) and not self._has_found_cluster()
         )
@@ -193,7 +226,9 @@ class WriteAckTracker:
             self._finish(query_id, query, is_reached=query.is_reached)
         else:
             self._cancel_snapshots(query, now_ms)
-            if logged is None or not self._rely_on_log(query, logged, now_ms):
+            if goal is not None and not query.is_range:
+                self._widen_to_commit(query_id, query, goal, now_ms)
+            if not self._rely_on_log(query, now_ms):
                 self._send_requests(query_id, query, now_ms)
             self._wake_by(min(query.retry_at_ms, query.deadline_ms))
 
@@ -216,13 +251,19 @@ class WriteAckTracker:
 
     def handle_push_acked(self, sender: Address, ack: RumorAnswer, now_ms: int) -> None:
         """Count ``sender`` as a replica of the logged writes that were new to it."""
-        start = ack.sequence - len(ack.was_new)
+        start, end = ack.sequence - len(ack.was_new), ack.sequence
         for query_id, query in list(self._queries.items()):
-            if query.log_position is not None and start <= query.log_position < ack.sequence:
-                if ack.was_new[query.log_position - start]:
-                    self.handle_response(sender, WriteTold(query_id, has_write=True))
-                else:  # the peer had it, has a later write, or has rejected it
-                    self._retry(query_id, query, now_ms)
+            if (logged := query.logged) is None:
+                continue
+            position = query.acked_to.get(sender, logged.start)
+            if not start <= position < end:
+                continue
+            if not all(ack.was_new[position - start : logged.end - start]):
+                self._retry(query_id, query, now_ms)  # the peer had one, has a later one, or has rejected it
+            elif end < logged.end:
+                query.acked_to[sender] = end
+            else:
+                self.handle_response(sender, WriteTold(query_id, has_write=True))
 
     # -- responding to peers
 
@@ -240,8 +281,10 @@ class WriteAckTracker:
         """Return True if this request is already waiting, so its query has lasted ``RETRY_MS``."""
         return (sender, request.number) in self._waiting
 
-    def handle_committed(self) -> None:
+    def handle_committed(self, batch: PendingBatch) -> None:
         """Acknowledge the held requests whose writes are now durable."""
+        if self._own_commits.record(batch, self._group_commit.writer.id) and self._shared:
+            self._shared = {}
         if not self._waiting:
             return
         for (sender, _), waiting in list(self._waiting.items()):
@@ -266,7 +309,9 @@ class WriteAckTracker:
         if self._wake_ms is None or now_ms < self._wake_ms:
             return
         for query_id, query in list(self._queries.items()):
-            if query.deadline_ms <= now_ms:
+            if query.deadline_ms <= now_ms and query.is_shared:
+                self._split(query_id, query, now_ms)
+            elif query.deadline_ms <= now_ms:
                 self._finish(query_id, query, is_reached=query.is_reached)
             elif query.retry_at_ms <= now_ms:
                 self._retry(query_id, query, now_ms)
@@ -317,7 +362,7 @@ class WriteAckTracker:
         # A range (Redis ``WAIT``) consists of local writes, which commit in order, so the last one decides.
         counts_itself = local_member.replica in eligible and self._group_commit.committed_clock.covers(dot)
         return _AckQuery(
-            ticket=ticket,
+            waiters=[_Waiter(ticket, dot, now_ms + timeout_ms)],
             dot=dot,
             first_counter=first_counter,
             eligible=eligible,
@@ -329,12 +374,53 @@ class WriteAckTracker:
             local_count=1 if counts_itself else 0,
         )
 
-    def _rely_on_log(self, query: _AckQuery, logged: LoggedWrite, now_ms: int) -> bool:
+    def _add(self, query: _AckQuery) -> int:
+        query_id = self._next_query_id
+        self._next_query_id += 1
+        self._queries[query_id] = query
+        return query_id
+
+    def _widen_to_commit(self, query_id: int, query: _AckQuery, goal: AckGoal, now_ms: int) -> None:
+        """Ask for all writes of the commit, unless a peer could not confirm them together."""
+        counters = self._own_commits.counters_beside(query.dot)
+        # A full disk still stores deletes.
+        if len(counters) == 1 or any(
+            peer.member.features < RANGES_SINCE or causes(peer.member.troubles, Reaction.CANNOT_STORE)
+            for peer in self._table.live()
+        ):
+            return
+        query.first_counter, query.dot = counters[0], Dot(query.dot.writer, counters[-1])
+        query.is_shared = True
+        self._shared[goal.count, goal.zone] = query_id, self._table.fingerprint
+        self._share(query, query.waiters.pop(), now_ms)
+
+    def _share(self, query: _AckQuery, waiter: _Waiter, now_ms: int) -> None:
+        query.waiters.append(waiter)
+        split_ms = now_ms + min((waiter.deadline_ms - now_ms) * 3 // 4, SHARED_MS_MAX)
+        query.deadline_ms = min(query.deadline_ms, split_ms)
+        self._wake_by(query.deadline_ms)
+
+    def _split(self, query_id: int, shared: _AckQuery, now_ms: int) -> None:
+        """Replace a shared query with one for each of its writes, which keep its acknowledgments."""
+        del self._queries[query_id]
+        for waiter in shared.waiters:
+            query = replace(shared, waiters=[waiter], pending={}, responses=dict(shared.responses))
+            query.dot, query.first_counter = waiter.dot, waiter.dot.counter
+            query.deadline_ms, query.is_shared = waiter.deadline_ms, False
+            if query.deadline_ms <= now_ms:
+                self._finish(self._add(query), query, is_reached=False)
+            else:
+                self._retry(self._add(query), query, now_ms)
+
+    def _rely_on_log(self, query: _AckQuery, now_ms: int) -> bool:
         """Let a query wait for the log's acknowledgments. Return False if they cannot reach its goal."""
-        peers = {peer.address: peer.replica for peer in logged.peers if peer.replica in query.eligible}
-        if query.required is None or query.is_range or query.local_count + len(peers) < query.required:
+        if query.required is None or (logged := self._find_logged(query.dot, query.first_counter)) is None:
             return False
-        query.pending, query.log_position, query.retry_at_ms = peers, logged.position, now_ms + LOG_WAIT_MS
+        peers = {peer.address: peer.replica for peer in logged.peers if peer.replica in query.eligible}
+        if query.local_count + len(peers) < query.required:
+            return False
+        query.pending, query.logged = peers, logged
+        query.retry_at_ms = now_ms + min(LOG_WAIT_MS + 2 * logged.round_trip_ms, RETRY_MS)
         return True
 
     def _deadlines_ms(self) -> list[int]:
@@ -343,7 +429,7 @@ class WriteAckTracker:
 
     def _retry(self, query_id: int, query: _AckQuery, now_ms: int) -> None:
         """Ask every live member that has not acknowledged the write, including any that have come back."""
-        query.retry_at_ms, query.log_position = now_ms + RETRY_MS, None
+        query.retry_at_ms, query.logged = now_ms + RETRY_MS, None
         for address, replica in self._queryable_members(is_range=query.is_range):
             has_acknowledged = query.responses.get(replica, False)
             if not has_acknowledged:
@@ -357,7 +443,7 @@ class WriteAckTracker:
                 query.eligible.difference(query.responses),
                 missing_count=query.required - query.ack_count,
                 started_ms=query.started_ms,
-                deadline_ms=query.deadline_ms,
+                deadline_ms=query.waiters[0].deadline_ms,
                 now_ms=now_ms,
             )
 
@@ -402,7 +488,8 @@ class WriteAckTracker:
         missing: tuple[MemberAckStatus, ...] = ()
         if not is_reached and query.required is not None and query.required <= len(query.eligible):
             missing = tuple(each for each in members if each.replica in query.eligible and not each.has_write)
-        self._effects.add(Done(query.ticket, WriteAckReport(query.dot, members, is_reached, missing)))
+        for ticket, dot, _ in query.waiters:
+            self._effects.add(Done(ticket, WriteAckReport(dot, members, is_reached, missing)))
 
     def _wake_by(self, at_ms: int) -> None:
         self._wake_ms = at_ms if self._wake_ms is None else min(self._wake_ms, at_ms)

@@ -32,9 +32,14 @@ _TOP_BIT = 1 << 63
 
 
 class LoggedWrite(NamedTuple):
-    position: int
+    """The positions of one or more writes in the writer's log."""
+
+    start: int
+    end: int
     peers: Sequence[LogPeer]
-    """The responsive peers that have yet to acknowledge it."""
+    """The responsive peers that have yet to acknowledge any of them."""
+    round_trip_ms: int
+    """How long the fastest of those takes."""
 
 
 class ZoneLogs:
@@ -64,7 +69,7 @@ class ZoneLogs:
         """The rows of the latest commit, if all went straight into the writer's log, at ``_latest_start``."""
         self._latest_start = 0
         self._latest_positions: dict[Dot, int] | None = None
-        """The positions of the registers among them. It is built on demand."""
+        """The positions of the registers among them, by own and superseded dot. It is built on demand."""
 
     # -- queries
 
@@ -101,16 +106,23 @@ class ZoneLogs:
     def is_delivering(self, peer: Address, missing_count: int, now_ms: int) -> bool:
         return any(log.is_delivering(peer, missing_count, now_ms) for log in self._logs)
 
-    def find_latest(self, dot: Dot) -> LoggedWrite | None:
-        """Return where a ``kv`` write is in the writer's log, if the latest commit has put it there."""
+    def find_latest(self, last: Dot, first_counter: int) -> LoggedWrite | None:
+        """Return where consecutive ``kv`` writes are in the writer's log, if all are of the latest commit."""
         if self._latest_positions is None:
             self._latest_positions = {
-                row.entry.dot: position
+                dot: position
                 for position, row in enumerate(self._latest_rows, start=self._latest_start)
                 if isinstance(row.entry, LwwRegister)
+                for dot in (row.entry.dot, *row.superseded)
             }
-        position = self._latest_positions.get(dot)
-        return None if position is None else LoggedWrite(position, self._writer_log.peers_lacking(position))
+        positions = []
+        for counter in range(first_counter, last.counter + 1):
+            if (position := self._latest_positions.get(Dot(last.writer, counter))) is None:
+                return None
+            positions.append(position)
+        cursors = self._writer_log.cursors_lacking(min(positions))
+        round_trip_ms = min([cursor.round_trip_ms for cursor in cursors], default=0)
+        return LoggedWrite(min(positions), max(positions) + 1, [each.peer for each in cursors], round_trip_ms)
 
     def take_peers_to_sync(self) -> list[Address]:
         return self._writer_log.take_peers_to_sync() + self._relay_log.take_peers_to_sync()

@@ -2,14 +2,17 @@
 
 import pytest
 
-from kvgossip.config import FEATURES
+from kvgossip.config import FEATURES, Mechanism, Tuning
 from kvgossip.model.causality.dot import Dot
+from kvgossip.model.crdt.value import Value
 from kvgossip.node.interface.effects import Send
 from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.replication.write_acks import LOG_WAIT_MS, SPARE_COUNT, AckGoal, Quorum
+from kvgossip.node.write_path.operations import Write
 from kvgossip.wire import codec, messages
 from kvgossip.wire.messages import RumorPush
 from tests.node.manual_replica import ManualReplica, kv, run
+from tests.node.replication.test_superseded_dots import is_exchange
 
 
 def cluster(count: int) -> list[ManualReplica]:
@@ -253,3 +256,82 @@ def test_member_that_is_too_old_for_ranges_still_confirms_a_single_write(
     tickets = [query_acks(n1, last, goal, wait_ms=20) for goal in goals]
     run(nodes, 50)
     assert [report_of(n1, ticket).count for ticket in tickets] == [2, 1]
+
+
+# -- the writes of one commit share a query
+
+MAJORITY = AckGoal(Quorum.MAJORITY)
+
+
+def write_together(node: ManualReplica, *bodies: bytes | None) -> list[Dot]:
+    writes = [Write(kv(f"k{n}"), None if body is None else Value(body)) for n, body in enumerate(bodies)]
+    ticket = node.replica.write(writes, node.now)
+    node.pump()
+    node.commit()
+    return [outcome.dot for outcome in node.results[ticket].per_change]
+
+
+def requests_in(sends: list[Send]) -> list[messages.Message]:
+    decoded = [codec.decode(send.data) for send in sends]
+    return [message for message in decoded if isinstance(message, messages.WriteAsk | messages.RangeAsk)]
+
+
+def is_push(send: Send) -> bool:
+    return isinstance(codec.decode(send.data), RumorPush)
+
+
+@pytest.mark.parametrize("mechanism", [Mechanism.DEFAULT, Mechanism.RUMORS])
+def test_late_acknowledgments_cost_one_request_per_peer_and_commit(mechanism: Mechanism) -> None:
+    nodes = [ManualReplica(f"n{i}", seeds=["n0"], tuning=Tuning(mechanism=mechanism)) for i in range(3)]
+    run(nodes, 2_000)
+    dots, sent = write_together(nodes[0], *[b"1"] * 20), []
+    tickets = [query_acks(nodes[0], dot, MAJORITY, wait_ms=10_000) for dot in dots]
+    run(nodes, 300, drops=lambda send: sent.append(send) or is_push(send))
+    assert (len(requests_in(sent)), nodes[0].results.keys() & set(tickets)) == (2, set())
+    run(nodes, 3_000)
+    reports = [report_of(nodes[0], ticket) for ticket in tickets]
+    assert [(report.dot, report.is_goal_reached) for report in reports] == [(dot, True) for dot in dots]
+
+
+def test_commit_in_several_pushes_is_confirmed_only_by_the_last() -> None:
+    n1, n2 = cluster(2)
+    tickets = [query_acks(n1, dot, MAJORITY) for dot in write_together(n1, b"1", b"2", b"3")]
+    [push] = [message for message in n1.take_messages() if isinstance(message, RumorPush)]
+    for end, was_new in ((push.sequence, b"\1"), (push.sequence - 1, b"\1\1"), (push.sequence - 1, b"\1\1")):
+        n1.receive(n2, messages.RumorAnswer(end, was_new))
+        assert not n1.results.keys() & set(tickets)
+    n1.receive(n2, messages.RumorAnswer(push.sequence, b"\1"))
+    assert [report_of(n1, ticket).count for ticket in tickets] == [2, 2, 2]
+
+
+def test_write_is_confirmed_in_time_although_a_peer_lacks_another_of_its_commit() -> None:
+    n1, n2 = nodes = cluster(2)
+    tickets = [query_acks(n1, dot, MAJORITY) for dot in write_together(n1, b"1", b"2")]
+    [push] = [message for message in n1.take_messages() if isinstance(message, RumorPush)]
+    n2.receive(n1, RumorPush(1, push.entries[:1], ()))
+    run(nodes, 1_001, drops=lambda send: is_push(send) or is_exchange(send))
+    assert [report_of(n1, ticket).is_goal_reached for ticket in tickets] == [True, False]
+
+
+def test_writes_that_share_a_query_keep_their_own_goals_and_time_limits() -> None:
+    n1, _, cut_off = nodes = cluster(3)
+    dots = write_together(n1, b"1", b"2", b"3")
+    terms = ((AckGoal(Quorum.ALL), 2_000), (AckGoal(Quorum.ALL), 200), (MAJORITY, 200))
+    tickets = [query_acks(n1, dot, *each) for dot, each in zip(dots, terms, strict=True)]
+    for duration_ms, finished in ((199, [False, False, True]), (2, [False, True, True]), (1_800, [True] * 3)):
+        run(nodes, duration_ms, drops=lambda send: send.to == cut_off.address)
+        assert [ticket in n1.results for ticket in tickets] == finished
+    reports = [report_of(n1, ticket) for ticket in tickets]
+    assert [(report.is_goal_reached, report.count) for report in reports] == [
+        (False, 2),
+        (False, 2),
+        (True, 2),
+    ]
+
+
+def test_small_write_does_not_wait_for_a_large_one_of_its_commit() -> None:
+    n1, _ = nodes = cluster(2)
+    small, _ = write_together(n1, b"1", bytes(500_000))
+    ticket = query_acks(n1, small, MAJORITY)
+    run(nodes, 20, drops=lambda send: isinstance(codec.decode(send.data), messages.Chunk))
+    assert report_of(n1, ticket).is_goal_reached
