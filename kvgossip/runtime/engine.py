@@ -42,6 +42,7 @@ from kvgossip.node.interface.effects import (
     Send,
 )
 from kvgossip.node.interface.results import Rejected, RejectReason, Ticket, WriteOutcomes
+from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.replica import Replica
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.watches.cursor import Watch
@@ -73,6 +74,8 @@ from kvgossip.wire.messages import LedgerAsk, LedgerTold, SentinelReferral
 
 COMMIT_RETRY_S = 0.2
 """The delay after a failed commit. Without it, a full disk would cause a busy loop."""
+TIMER_S_MIN = 0.001
+"""uvloop would run a shorter timer at once."""
 _STOPPED = Rejected(
     RejectReason.OVERLOADED, "the node stopped before it accepted the write: use another node"
 )
@@ -152,7 +155,7 @@ class Engine:
             on_error=self._record_internal_error,
         )
         self._commit_delay = CommitDelay()
-        self._last_queue_length = 0
+        self._delay_timer: asyncio.TimerHandle | None = None
 
         # Commits.
         self._writer = StoreWriter(
@@ -219,7 +222,7 @@ class Engine:
     # -- inputs from clients
 
     def submit(self, request: QueuedWrite | QueuedBatch | QueuedTransaction) -> None:
-        if self._batcher.enqueue(request) and not self._is_pump_scheduled:
+        if self._batcher.enqueue(request) and self._commit_delay.record_request():
             self._schedule_pump()
 
     def write(self, writes: Sequence[Change], reply: Reply, origin: WriteSource | None = None) -> None:
@@ -241,6 +244,7 @@ class Engine:
         if self._is_closing:
             reply(_STOPPED)
             return
+        self._commit_delay.record_answered(-1)
         self._register_reply(self._replica.find_copies(dot, read_now(), goal=goal, wait_ms=wait_ms), reply)
 
     def catch_up_with(self, goal: AckGoal, wait_ms: int, reply: Reply, *, keys: tuple[Key, ...] = ()) -> None:
@@ -330,7 +334,6 @@ class Engine:
     # -- inputs from the network, the timer and the disk. None of them raises.
 
     def receive(self, sender: Address, data: bytes) -> None:
-        self._commit_delay.record_input()
         account_mode = self._replica.account_mode
         now = self._pauses.observe()
         clock_step = self._replica.clock_step
@@ -410,7 +413,6 @@ class Engine:
             self.nx_conflicts.handle_committed(batch.changes)
             self._feed_even_if_closing(self._replica.handle_committed, batch, read_now())
             self._notify_subscribers(batch.changes)
-            self._commit_delay.handle_committed(len(batch.changes), time.monotonic())
             if self._must_greet_peers:
                 self._greet_peers()
         else:
@@ -517,28 +519,52 @@ class Engine:
         if self._is_stopped:
             return
 
-        # Decide whether to commit now. A longer queue means that writes are still arriving, so a delayed
-        # commit would include more of them.
+        # Responses come first, because the commit delay waits for the clients that get them.
+        has_sent = self._perform_effects(may_commit=False)
         batcher = self._batcher
-        if len(batcher.queue) > self._last_queue_length:
-            self._commit_delay.record_input()
-        write_count = batcher.uncommitted_count + len(batcher.queue)
-        is_delay_over = self._commit_delay.may_commit(write_count, time.monotonic())
-        if not is_delay_over and not self._is_closing:
-            self._schedule_pump()  # ask again in the next loop iteration
         # A store that is closing can be neither read for staging nor written.
-        may_commit = is_delay_over and not self._is_closing
+        may_commit = not self._delay_commit() and not self._is_closing
+        if may_commit:
+            if batcher.queue or batcher.has_suspended_transaction:
+                batcher.stage_queued()
+            has_sent |= self._perform_effects(may_commit=True)
+        if has_sent:
+            self._loop.call_soon(self._set_timer)
+        else:
+            self._set_timer()
+        if self._stalled_at_s is not None:
+            self._answer_stalled_writes()
+        if may_commit and batcher.may_stage() and not self._is_closing:
+            self._schedule_pump()
+        if self._replica.can_ingest_snapshot and self.is_idle:
+            self._feed(self._ingest_snapshot)
 
-        if may_commit and (batcher.queue or batcher.has_suspended_transaction):
-            batcher.stage_queued()
-        self._last_queue_length = len(batcher.queue)
+    def _delay_commit(self) -> bool:
+        """Return True if the next commit has to wait. A timer then ends the wait, unless the clients do."""
+        batcher = self._batcher
+        self._commit_delay.record_answered(batcher.take_answered_count())
+        write_count = batcher.uncommitted_count + len(batcher.queue)
+        delay_s = self._commit_delay.remaining_s(write_count, time.monotonic())
+        if delay_s and self._delay_timer is None:
+            self._delay_timer = self._loop.call_later(max(delay_s, TIMER_S_MIN), self._end_delay)
+        elif not delay_s and self._delay_timer is not None:
+            self._delay_timer.cancel()
+            self._delay_timer = None
+        return bool(delay_s)
 
+    def _end_delay(self) -> None:
+        self._delay_timer = None
+        self._schedule_pump()
+
+    def _perform_effects(self, *, may_commit: bool) -> bool:
+        """Return True if a frame was sent."""
         try:
             effects = self._replica.take_effects(may_commit=may_commit)
         except Exception:
             self._record_internal_error()
-            return
-        self._update_readiness()
+            return False
+        if effects or not may_commit:
+            self._update_readiness()
         # The links write their frames in the next loop iteration, in the order of its callbacks. Waking them
         # first puts them ahead of whatever the other effects schedule, and of the timer.
         sends = [effect for effect in effects if type(effect) is Send]
@@ -548,16 +574,7 @@ class Engine:
                 self._perform(effect)
             except Exception:
                 self._record_internal_error()
-        if sends:
-            self._loop.call_soon(self._set_timer)
-        else:
-            self._set_timer()
-        if self._stalled_at_s is not None:
-            self._answer_stalled_writes()
-        if batcher.may_stage() and not self._is_closing:
-            self._schedule_pump()
-        if self._replica.can_ingest_snapshot and self.is_idle:
-            self._feed(self._ingest_snapshot)
+        return bool(sends)
 
     def _ingest_snapshot(self) -> None:
         """Nothing suspends between the ingestion and the reload, so no client or peer sees a mix of both."""
@@ -604,7 +621,10 @@ class Engine:
             case Done(ticket, result):
                 reply = self._write_replies.pop(ticket, None) or self._pending_replies.pop(ticket, None)
                 if reply is not None:
-                    self._reporter.count_outcomes(result)
+                    if type(result) is WriteAckReport:
+                        self._commit_delay.record_answered(1)
+                    else:
+                        self._reporter.count_outcomes(result)
                     reply(result)
             case Commit(batch):
                 self._commits_in_flight += 1

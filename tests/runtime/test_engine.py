@@ -28,6 +28,7 @@ from kvgossip.node.interface.results import (
     Written,
 )
 from kvgossip.node.replica import Replica
+from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime import replica_timer
 from kvgossip.runtime.disk import commit_delay
@@ -167,8 +168,8 @@ def test_frames_are_written_after_responses_and_before_all_other_work(
     async def main() -> None:
         replica, call_soon = StubReplica(due_ms=0), asyncio.get_running_loop().call_soon
         engine, record = make_engine(replica, MemoryStore(0)), replica.calls.append
-        effects = [Done(Ticket(1), NoChange()), Send(Address("peer"), b"frame", Lane.WRITES)]
-        monkeypatch.setattr(replica, "take_effects", lambda may_commit: effects)
+        effects = iter([[Done(Ticket(1), NoChange()), Send(Address("peer"), b"frame", Lane.WRITES)]])
+        monkeypatch.setattr(replica, "take_effects", lambda may_commit: next(effects, []))
         monkeypatch.setattr(replica, "next_deadline_ms", lambda: record("deadline"))
         engine.attach(cast(Transport, SimpleNamespace(send=lambda *_: call_soon(record, "frame"))))
 
@@ -255,6 +256,7 @@ def test_closed_loop_clients_converge_on_shared_commits(
             gate.set()
             await until_async(lambda: engine.is_idle)
             gate.clear()
+            engine._commit_delay._do_clients_return = True  # as an earlier group has shown
             for index in range(10):
                 put(f"first {index}", 6)
             await until_async(lambda: engine._commits_in_flight > 0)
@@ -270,7 +272,7 @@ def test_closed_loop_clients_converge_on_shared_commits(
 
 
 def test_nothing_is_staged_during_the_commit_delay(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Staging would lengthen each iteration, so that steady load always waited the maximum delay."""
+    """The writes are staged together after it, which costs less."""
     monkeypatch.setattr(commit_delay, "DELAY_S_MAX", NEVER_S)
 
     async def main() -> None:
@@ -288,10 +290,59 @@ def test_nothing_is_staged_during_the_commit_delay(monkeypatch: pytest.MonkeyPat
                     asyncio.get_running_loop().call_soon(put_one_per_iteration, count - 1)
                 node.begin_put(kv(f"later {count}"), Value(b"v"), results.append)
 
-            first = [Write(kv(f"{index}"), Value(b"v")) for index in range(10)]
-            node.begin_writes(first, lambda _: put_one_per_iteration(6))
+            node._require_engine()._commit_delay._do_clients_return = True
+            for index in range(5):
+                node.begin_put(kv(f"{index}"), Value(b"v"), lambda _: None)
+            node.begin_put(kv("last"), Value(b"v"), lambda _: put_one_per_iteration(6))
             await until_async(lambda: len(results) == 6)
-            assert staged == [10, 6]
+            assert staged == [6, 6]
+
+    run(main())
+
+
+@pytest.mark.parametrize("run", [run, asyncio.run])
+def test_timer_ends_the_commit_delay_if_the_clients_stay_away(
+    run: Callable[[Coroutine[None, None, None]], None],
+) -> None:
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            node = LoopbackNode("alone")
+            await start_nodes(stack, node)
+            engine, results = node._require_engine(), []
+            await until_async(lambda: engine.is_idle)
+            engine._commit_delay._do_clients_return = True
+            engine._commit_delay.record_answered(10)
+            node.begin_put(kv("k"), Value(b"v"), results.append)
+            await asyncio.sleep(0)
+            assert engine._delay_timer is not None
+            await until_async(lambda: results)
+
+    run(main())
+
+
+def test_plain_write_does_not_wait_for_writes_that_wait_for_their_copies(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(commit_delay, "DELAY_S_MAX", NEVER_S)
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            node = LoopbackNode("alone")
+            await start_nodes(stack, node)
+            engine, results, tickets = node._require_engine(), [], iter(range(-10, 0))
+            await until_async(lambda: engine.is_idle)
+            engine._commit_delay._do_clients_return = True
+            monkeypatch.setattr(node.replica, "find_copies", lambda *_, **__: next(tickets))  # never answered
+
+            def wait_for_copies(written: Written) -> None:
+                node.begin_find_copies(written.dot, AckGoal(2), 1_000, lambda _: None)
+                results.append(written)
+
+            for index in range(10):
+                node.begin_put(kv(f"{index}"), Value(b"v"), wait_for_copies)
+            await until_async(lambda: len(results) == 10)
+            node.begin_put(kv("plain"), Value(b"v"), results.append)
+            await until_async(lambda: len(results) == 11)
 
     run(main())
 

@@ -140,6 +140,7 @@ class WriteBatcher:
         """Writes that are staged but not answered yet, including those of the commit in flight."""
         self.uncommitted_count = 0
         """Those staged writes that wait for the next commit, because they came after the last one began."""
+        self._answered_count = 0
         self._backlog_timer: asyncio.TimerHandle | None = None
         self._pauses.on_pause(self._handle_pause)
 
@@ -192,6 +193,11 @@ class WriteBatcher:
             return False
         request = self.queue[0]
         return not (isinstance(request, QueuedBatch) and self._must_wait_for_disk(request.changes))
+
+    def take_answered_count(self) -> int:
+        """Return how many staged requests were answered since the last call."""
+        count, self._answered_count = self._answered_count, 0
+        return count
 
     def handle_commit_started(self) -> None:
         self.uncommitted_count = 0
@@ -278,6 +284,7 @@ class WriteBatcher:
 
         def reply_to_each(result: Result | KvGossipError) -> None:
             self.unanswered_count -= len(writes)
+            self._answered_count += len(requests)
             outcomes = result.per_change if isinstance(result, WriteOutcomes) else None
             index = 0
             for request in requests:
@@ -376,6 +383,7 @@ class WriteBatcher:
 
     def _reply_to_group(self, group: _TransactionGroup, result: Result | KvGossipError) -> None:
         replies, group.replies = group.replies, []
+        self._answered_count += len(replies)
         for reply in replies:
             try:
                 reply(result)

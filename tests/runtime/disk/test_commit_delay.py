@@ -2,40 +2,67 @@
 
 import pytest
 
-from kvgossip.runtime.disk.commit_delay import DELAY_S_MAX, ROWS_MAX, ROWS_MIN, CommitDelay
+from kvgossip.runtime.disk.commit_delay import DELAY_S_MAX, REQUESTS_MIN, ROWS_MAX, CommitDelay
+
+GROUP = 2 * REQUESTS_MIN
 
 
-def after_a_commit(row_count: int) -> CommitDelay:
+def complete_round(delay: CommitDelay, returning_count: int, now_s: float = 0.0) -> bool:
+    """Answer a group, of which some clients return at once. Return True if the commit was delayed."""
+    delay.record_answered(GROUP)
+    is_delayed = delay.remaining_s(0, now_s) > 0
+    for _ in range(returning_count):
+        delay.record_request()
+    assert delay.remaining_s(returning_count, now_s + DELAY_S_MAX * 1.01) == 0
+    return is_delayed
+
+
+def with_returning_clients() -> CommitDelay:
     delay = CommitDelay()
-    delay.handle_committed(row_count, 0.0)
+    complete_round(delay, GROUP)
     return delay
 
 
-def test_first_write_on_an_idle_node_is_not_delayed():
-    delay = CommitDelay()
-    delay.record_input()
-    assert delay.may_commit(1, 0.0)
+def test_write_on_an_idle_node_is_not_delayed():
+    delay = with_returning_clients()
+    assert delay.record_request()
+    assert delay.remaining_s(1, 0.0) == 0
 
 
-@pytest.mark.parametrize("row_count", [0, 1, ROWS_MIN - 1, ROWS_MAX, 10 * ROWS_MAX])
-def test_no_delay_after_a_very_small_or_very_large_commit(row_count: int):
-    assert after_a_commit(row_count).may_commit(1, 0.0)
+def test_a_few_clients_are_not_waited_for():
+    delay = with_returning_clients()
+    delay.record_answered(REQUESTS_MIN - 1)
+    assert delay.remaining_s(1, 0.0) == 0
 
 
-def test_first_idle_loop_iteration_ends_the_delay():
-    delay = after_a_commit(ROWS_MIN)
-    assert not delay.may_commit(0, 0.0), "the answers go out in this turn"
-    for count in range(1, 5):
-        delay.record_input()
-        assert not delay.may_commit(count, 0.0)
-    assert delay.may_commit(4, 0.0)
-    delay.record_input()
-    assert delay.may_commit(1, 0.0), "and it does not begin again"
+def test_last_client_of_the_group_ends_the_delay():
+    delay = with_returning_clients()
+    delay.record_answered(GROUP)
+    assert delay.remaining_s(0, 0.0) == DELAY_S_MAX
+    assert [delay.record_request() for _ in range(GROUP)] == [False] * (GROUP - 1) + [True]
+    assert delay.remaining_s(GROUP, 0.0) == 0
+    assert delay.record_request(), "and it does not begin again"
 
 
 @pytest.mark.parametrize(("write_count", "now_s"), [(ROWS_MAX, 0.0), (1, DELAY_S_MAX)])
-def test_continuous_input_cannot_delay_a_commit_indefinitely(write_count: int, now_s: float):
-    delay = after_a_commit(ROWS_MIN)
-    assert not delay.may_commit(0, 0.0)
-    delay.record_input()
-    assert delay.may_commit(write_count, now_s)
+def test_further_responses_cannot_delay_a_commit_indefinitely(write_count: int, now_s: float):
+    delay = with_returning_clients()
+    delay.record_answered(GROUP)
+    assert delay.remaining_s(0, 0.0) > 0
+    delay.record_answered(GROUP)
+    assert delay.remaining_s(write_count, now_s) == 0
+
+
+def test_clients_are_waited_for_only_if_the_previous_group_came_back():
+    delay = CommitDelay()
+    returning_counts = (GROUP, GROUP, 1, 1, GROUP, GROUP)
+    delayed = [complete_round(delay, count, now_s) for now_s, count in enumerate(returning_counts)]
+    assert delayed == [False, True, True, False, False, True]
+
+
+def test_clients_that_wait_for_other_nodes_are_not_waited_for():
+    delay = with_returning_clients()
+    delay.record_answered(GROUP)
+    for _ in range(GROUP):
+        delay.record_answered(-1)
+    assert delay.remaining_s(1, 0.0) == 0
