@@ -69,11 +69,12 @@ class CachedGets:
         headers = head.fast_path_headers
         assert headers is not None  # otherwise the head has no variant
         before_date = cached.encoded
-        # Most hits need no checks. Accounts, TLS, a session or a value with a TTL require them.
+        # Most hits need no checks. Accounts, TLS, a session, a TTL or a changed listing require them.
         if self._node.guard is not None or self._has_tls or headers.session or cached.valid_period_ms:
             caller = self._find_caller(headers, client)
             if caller is None or not accept_hit(caller, cached):
                 return None
+            before_date = cached.encoded  # an updated listing may have another length
             if caller.has_session:
                 offset = cached.session_offset
                 before_date = b"".join(

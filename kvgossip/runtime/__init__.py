@@ -13,6 +13,6 @@ end on ``disk``. ``peering`` connects the engine to the ``transport``, with the 
 ``graceful_leave`` is the shutdown. ``health`` computes the verdict that all front ends read, and
 ``activities`` supervises the background tasks.
 
-The rest are independent services of the node, such as ``accounts``, ``streams``, ``read_cache`` and
-``backup``.
+The rest are independent services of the node, such as ``accounts``, ``streams``, ``read_cache`` with
+its ``listing_index``, and ``backup``.
 """

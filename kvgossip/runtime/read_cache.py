@@ -5,6 +5,9 @@ depends on (``service/read_recorder.py``). The engine invalidates a response in 
 change of such a key visible, before any client learns of that change. It clears the cache when anything else
 that responses depend on changes.
 
+A listing with an index (``runtime/listing_index.py``) is not dropped by such a change. It gets a validity
+period that no time is in, so that a hit must update it first, as after an expiry.
+
 A request is admitted on its second miss within the last ``RECENT_MAX`` misses, so a scan of cold keys stores
 nothing. Eviction is CLOCK: a response that was used since the last pass gets a second chance.
 
@@ -13,7 +16,7 @@ Invariant: ``size_bytes`` is the total size of all responses, and at most ``byte
 
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from weakref import WeakSet
 
 from msgspec import Struct
@@ -21,6 +24,7 @@ from msgspec import Struct
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Key
 from kvgossip.model.tokens.session_token import DotSpans
+from kvgossip.runtime.listing_index import DOT_BYTES, ROW_BYTES, ListingIndex
 from kvgossip.store.interface import RowChange
 
 VALUE_BYTES_MAX = 32 << 10
@@ -29,14 +33,15 @@ LISTING_BYTES_MAX = 256 << 10
 """The limit for HTTP responses with many keys or elements, which are expensive to compute."""
 OVERHEAD_BYTES = 500
 KEY_OVERHEAD_BYTES = 300
-DOT_BYTES = 130
-"""The approximate memory use of the Python objects for a response, and for each of its keys and dots."""
+"""The approximate memory use of the Python objects for a response, and for each of its keys."""
 RESPONSES_PER_KEY_MAX = 4_096
 """Limits the time that it takes to invalidate one key, such as a set with many cached membership tests."""
 RECENT_MAX = 32_768
 """Remembering this many requests takes 2 MB."""
 EVICTION_STEPS_MAX = 16
 """If this many responses in a row are still in use, the new one is not stored."""
+OUTDATED = range(-1, 0)
+"""The validity period of a listing with changed rows. It is not empty, so that it is true."""
 
 
 class Dependencies:
@@ -45,6 +50,8 @@ class Dependencies:
     def __init__(self) -> None:
         self.keys: set[Key] = set()
         self.prefixes: tuple[bytes, ...] = ()
+        self.listing: ListingIndex | None = None
+        """If set, it notes the changes under ``prefixes``, and the read stays cacheable."""
         self.is_cacheable = True
 
 
@@ -74,6 +81,8 @@ class CachedResponse(Struct, gc=False):
     """More dots, as a range per writer, if the read covered many rows."""
     valid_period_ms: range | None = None
     """The wall times at which the response is valid, or None if it depends on no TTL."""
+    listing: ListingIndex | None = None
+    """Set if a hit outside of that period can update the response. It has further dots."""
     size: int = 0
     """Initially the size of ``result``. The cache adds the rest."""
     is_used: bool = False
@@ -104,11 +113,16 @@ class PrefixTree:
 
     def prefixes_of(self, keys: Iterable[bytes]) -> set[bytes]:
         """Return the prefixes with which any of ``keys`` starts."""
-        found, top_level = set(), self._children[b""]
+        return set(self.group_by_prefix(map(Key, keys)))
+
+    def group_by_prefix(self, keys: Iterable[Key]) -> dict[bytes, list[Key]]:
+        """Return each of those prefixes with its keys."""
+        found: dict[bytes, list[Key]] = {}
+        top_level = self._children[b""]
         for key in keys:
             siblings = top_level
             while (index := bisect_right(siblings, key)) and key.startswith(prefix := siblings[index - 1]):
-                found.add(prefix)
+                found.setdefault(prefix, []).append(key)
                 siblings = self._children[prefix]
         return found
 
@@ -176,6 +190,11 @@ class ReadCache:
                 dependents = index.get(key, ())
                 if len(dependents) >= RESPONSES_PER_KEY_MAX:
                     self._remove(next(iter(dependents)))
+        if (listing := cached.listing) is not None:
+            listing.request = request
+            size += listing.size_bytes + _noted_bytes(listing.changed)
+            if listing.changed:
+                cached.valid_period_ms = OUTDATED
         cached.size += size + DOT_BYTES * (len(cached.dots) + len(cached.dot_spans or ()))
         if self.size_bytes + cached.size <= self.bytes_max or self._evict_for(cached.size):
             self._by_request[request] = cached
@@ -188,7 +207,7 @@ class ReadCache:
             self.size_bytes += cached.size
 
     def invalidate(self, changes: Iterable[RowChange]) -> None:
-        """Drop the responses that depend on these rows, and keep running reads of them from being cached."""
+        """Outdate the responses and the running reads that depend on these rows."""
         has_reads_in_progress = bool(self._reads_in_progress)
         if not self._by_request and not has_reads_in_progress:
             return
@@ -198,8 +217,23 @@ class ReadCache:
         for key in self._requests_by_key.keys() & changed:
             self._remove_outdated(self._requests_by_key.get(key, ()))
         if self._requests_by_prefix:
-            for prefix in self._prefixes.prefixes_of(changed):
-                self._remove_outdated(self._requests_by_prefix.get(prefix, ()))
+            for prefix, keys in self._prefixes.group_by_prefix(changed).items():
+                self._invalidate_prefix(prefix, keys)
+
+    def update_listing(self, cached: CachedResponse, update: Callable[[], bool]) -> bool:
+        """Account for what ``update`` does to a cached listing. Drop it unless that returns True."""
+        listing, is_updated = cached.listing, False
+        assert listing is not None
+        assert self._by_request[listing.request] is cached
+        size_before = _listing_bytes(cached, listing) + _noted_bytes(listing.changed)
+        try:
+            is_updated = update()
+        finally:
+            if is_updated:
+                self._grow(listing.request, cached, _listing_bytes(cached, listing) - size_before)
+            else:
+                self._remove_outdated([listing.request])
+        return is_updated
 
     def clear(self) -> None:
         for read in self._reads_in_progress:
@@ -218,6 +252,30 @@ class ReadCache:
         }
         prefixes = {prefix for cached in self._by_request.values() for prefix in cached.prefixes}
         assert prefixes == self._requests_by_prefix.keys() == self._prefixes.prefixes_of(prefixes)
+        for cached in self._by_request.values():
+            if (listing := cached.listing) is not None:
+                listing.check_invariants()
+                assert cached.size > _listing_bytes(cached, listing) + _noted_bytes(listing.changed)
+                assert (cached.valid_period_ms is OUTDATED) == bool(listing.changed)
+
+    def _invalidate_prefix(self, prefix: bytes, keys: list[Key]) -> None:
+        noted_bytes = _noted_bytes(keys)
+        for request in list(self._requests_by_prefix.get(prefix, ())):
+            cached = self._by_request.get(request)
+            if cached is None:  # evicted to make room for another listing's changes
+                continue
+            if cached.listing is not None and cached.listing.note_changes(keys):
+                cached.valid_period_ms = OUTDATED
+                self._grow(request, cached, noted_bytes)
+            else:
+                self._remove_outdated([request])
+
+    def _grow(self, request: bytes, cached: CachedResponse, added_bytes: int) -> None:
+        """Charge a response for more memory, or less. It may be evicted itself."""
+        cached.size += added_bytes
+        self.size_bytes += added_bytes
+        if self.size_bytes > self.bytes_max and not self._evict_for(0) and request in self._by_request:
+            self._remove(request)
 
     def _invalidate_reads_in_progress(self, changed: set[Key]) -> None:
         in_order = sorted(changed)
@@ -227,7 +285,9 @@ class ReadCache:
             for prefix in read.prefixes:
                 index = bisect_left(in_order, prefix)
                 if index < len(in_order) and in_order[index].startswith(prefix):
-                    read.is_cacheable = False
+                    end = bisect_right(in_order, prefix, index, key=lambda key: key[: len(prefix)])
+                    if read.listing is None or not read.listing.note_changes(in_order[index:end]):
+                        read.is_cacheable = False
 
     def _remove_outdated(self, requests: Iterable[bytes]) -> None:
         for request in list(requests):
@@ -264,3 +324,11 @@ class ReadCache:
                 del self._requests_by_prefix[prefix]
                 self._prefixes.remove(prefix)
         return cached
+
+
+def _listing_bytes(cached: CachedResponse, listing: ListingIndex) -> int:
+    return len(cached.encoded) + len(cached.after_date) + listing.size_bytes
+
+
+def _noted_bytes(keys: Sequence[Key]) -> int:
+    return ROW_BYTES * len(keys) + sum(map(len, keys))

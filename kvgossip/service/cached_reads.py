@@ -5,9 +5,13 @@ A request is cached once it is *hot*, that is, when it misses for the second tim
 The HTTP and Redis front ends cache whole encoded responses, and set ``caller.recorder`` while they compute
 one. This module caches results for the other reads: those of an embedded node, and HTTP requests that
 need the router.
+
+A hit on a listing first brings it up to date, if any of its rows have changed or expired.
 """
 
+import re
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from kvgossip.model.ids import Key, collection_of, is_element, name_of
 from kvgossip.node.read_path.scan import stored_bytes
@@ -18,6 +22,8 @@ from kvgossip.service.read_recorder import ReadRecorder
 
 VIEW_OVERHEAD_BYTES = 1_500
 """The memory charged for the Python objects of one decoded row."""
+_HEAD_END = b"\r\n\r\n"
+_CONTENT_LENGTH = re.compile(rb"\r\nContent-Length: [0-9]+")
 
 
 def accept_hit(caller: Caller, cached: CachedResponse) -> bool:
@@ -27,13 +33,17 @@ def accept_hit(caller: Caller, cached: CachedResponse) -> bool:
     because the cache is empty whenever the node is not ready.
     """
     if cached.valid_period_ms is not None and caller.wall_ms() not in cached.valid_period_ms:
-        return False
+        cache = caller.node.read_cache
+        if cached.listing is None or not cache.update_listing(cached, partial(_update, caller, cached)):
+            return False
     if caller.permit.is_restricted and not all(map(caller.permit.permissions.may_read, cached.names)):
         return False
     if caller.has_session:
         if not caller.can_serve_now():
             return False
         caller.add_to_session(cached.dots)
+        if cached.listing is not None:
+            caller.add_to_session(cached.listing.dots)
         if cached.dot_spans:
             caller.add_spans_to_session(cached.dot_spans)
     return True
@@ -97,3 +107,23 @@ def store_result(recorder: ReadRecorder, request: bytes, key: Key, result: objec
         size = value_bytes + sum(VIEW_OVERHEAD_BYTES + len(view.key) for view in views)
         name = name_of(collection_of(key) if is_element(key) else key)
         recorder.store(request, CachedResponse((name,), result=result, size=size))
+
+
+def _update(caller: Caller, cached: CachedResponse) -> bool:
+    """Make a cached listing, a whole HTTP response or only its body, equal to a new read of it."""
+    listing = cached.listing
+    assert listing is not None
+    old = cached.after_date or cached.encoded
+    new = listing.update(old, caller.node.replica, caller.wall_ms())
+    head_bytes = len(_HEAD_END) if cached.after_date else 0
+    if new is None or len(new) - head_bytes > LISTING_BYTES_MAX:
+        return False
+    if not cached.after_date:
+        cached.encoded = new
+    else:
+        cached.after_date = new
+        if len(new) != len(old):
+            header = b"\r\nContent-Length: %d" % (len(new) - head_bytes)
+            cached.encoded = _CONTENT_LENGTH.sub(header, cached.encoded)
+    cached.valid_period_ms = listing.valid_period_ms
+    return True

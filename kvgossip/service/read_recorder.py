@@ -23,9 +23,11 @@ from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.encoding.mv_registers import peek_sibling
 from kvgossip.model.ids import Key, Kind, collection_of, element_bounds, is_element
 from kvgossip.model.tokens.session_token import INTERVALS_MAX, DotSpans, widen_spans
+from kvgossip.node.read_path.scan import Scan
 from kvgossip.node.read_path.view import LiveElements
 from kvgossip.node.watches.expiry import expiries
 from kvgossip.node.write_path.committed_rows import RowError
+from kvgossip.runtime.listing_index import ListingIndex
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.read_cache import CachedResponse, Dependencies
 
@@ -51,6 +53,15 @@ class ReadRecorder:
     def track_commits(self) -> None:
         """Detect changes to the recorded rows from now on. Call it before the read yields to the loop."""
         self._node.read_cache.track(self._dependencies)
+
+    def begin_listing(self, listing: ListingIndex) -> None:
+        """Index the rows of the scan that follows, so that changes to them update the cached result."""
+        self._dependencies.listing = listing
+
+    def finish_listing(self, scan: Scan, *, has_next_page: bool) -> None:
+        listing = self._dependencies.listing
+        if listing is not None and not listing.finish(scan, has_next_page=has_next_page):
+            self._abandon_listing(listing)
 
     def discard(self) -> None:
         """Keep the result of the read from being cached."""
@@ -79,7 +90,10 @@ class ReadRecorder:
                 return
             cached.valid_period_ms = self._valid_period_ms
         cached.keys, cached.prefixes = tuple(self._dependencies.keys), self._dependencies.prefixes
-        cached.dots, cached.dot_spans = tuple(self._dots), self._dot_spans or None
+        listing = cached.listing = self._dependencies.listing
+        self._dependencies.listing = None  # from here on, changes reach it through the response
+        if listing is None or not listing.has_all_dots:
+            cached.dots, cached.dot_spans = tuple(self._dots), self._dot_spans or None
         node.read_cache.store(request, cached)
 
     # -- RowSource
@@ -110,6 +124,9 @@ class ReadRecorder:
                 self._record_expiries(entry)
             elif entry.value is not None and entry.value.expires_ms:  # saves two calls for most rows
                 self._record_expiry(entry.value.expires_ms)
+        listing = self._dependencies.listing
+        if listing is not None and not listing.add_rows(rows, self._wall_ms):
+            self._abandon_listing(listing)
         return rows
 
     def scan_bytes(
@@ -138,6 +155,12 @@ class ReadRecorder:
         return index
 
     # -- private
+
+    def _abandon_listing(self, listing: ListingIndex) -> None:
+        """Cache the result without an index, unless it is already outdated."""
+        self._dependencies.listing = None
+        if listing.changed:
+            self.discard()
 
     def _record_range(self, start: Key, end: Key) -> None:
         """Record a scan, as a prefix that all keys in its range have."""

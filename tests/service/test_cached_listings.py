@@ -15,6 +15,7 @@ from kvgossip.model.permissions import Permission
 from kvgossip.model.tokens.session_token import decode_session
 from kvgossip.node.read_path import scan
 from kvgossip.node.write_path.operations import Increment, Touch, Write
+from kvgossip.runtime import listing_index
 from kvgossip.runtime.read_cache import LISTING_BYTES_MAX, CachedResponse, PrefixTree
 from kvgossip.service import ranges, read_recorder
 from tests.api.fake_authenticator import TrustingAuthenticator
@@ -23,7 +24,7 @@ from tests.service.test_cached_collections import HOUR_MS, SESSION, front_ends
 
 NAMES = ("a", "a/", "a/1", "a/2", "a/b/1", "a0", "b/1", "é +/1")
 PREFIXES = ("", "a", "a/", "a%2Fb/", "b/", "%C3%A9+%2B")
-FORMATS = ("", "&values", "&keys", "&count", "&keys&separator=/", "&values&limit=1")
+FORMATS = ("", "&values", "&keys", "&count", "&keys&separator=/", "&values&limit=1", "&limit=3")
 RANGES = ("", "", "&reverse", "&start=a/1&end=a0", "&end=b%00", "&start=a/2&reverse")
 GRANTS = ("read", "read", "read a/", "read a/1", "read b")
 CONNECTIONS = ("Connection: keep-alive", "Connection: close")
@@ -56,7 +57,7 @@ def draw_change(rng, start_ms):
     kind = rng.choice((Kind.KV, Kind.KV, Kind.MV))
     key = make_key(kind, rng.choice(NAMES).encode())
     expires_ms = rng.choice((0, start_ms + HOUR_MS, start_ms + 2 * HOUR_MS))
-    write = Write(key, Value(b"%d" % rng.randrange(99), "", expires_ms))
+    write = Write(key, Value(b"%d" % rng.randrange(200), "", expires_ms))
     others = (Touch(key, expires_ms), Increment(key, 1, expires_ms)) if kind is Kind.KV else ()
     return rng.choice((write, write, Write(key, None), *others))
 
@@ -118,6 +119,9 @@ def test_cached_listings_equal_uncached_ones(seed):
         "service.read_recorder.ReadRecorder.record_dots",
         "service.read_recorder.ReadRecorder._record_range",
         "service.read_recorder.ReadRecorder._record_expiry",
+        "runtime.listing_index.ListingIndex.note_changes",
+        "runtime.listing_index.ListingIndex._replace_row",
+        "runtime.read_cache.ReadCache._invalidate_prefix",
     ],
 )
 def test_that_comparison_catches_a_skipped_step(monkeypatch, name):
@@ -143,14 +147,19 @@ def test_only_local_listings_within_the_size_limit_are_cached(connection):
                 assert await count_hits(ends, f"kv?{query}", connection) == 0, query
             await ends.node.change([put("fit"), put("fitt")])
             assert await count_hits(ends, "kv?prefix=fits&values", connection) == 4
+            await ends.node.change([put("fits too", b"x" * 300)])
+            assert await count_hits(ends, "kv?prefix=fits&values", connection) == 0
 
     asyncio.run(main())
 
 
 @each_connection
-def test_a_listing_is_not_cached_if_a_key_appears_behind_its_scan(monkeypatch, connection):
+@pytest.mark.parametrize("dots_max", [1, 100], ids=["unindexed", "indexed"])
+def test_a_key_that_appears_behind_a_scan_is_in_the_next_listing(monkeypatch, connection, dots_max):
     async def main():
+        monkeypatch.setattr(listing_index, "DOTS_MAX", dots_max)
         async with front_ends() as ends:
+            await ends.node.change([put("a/1", None), put("a/2", None)])
             await ends.http("kv?prefix=a/&keys", connection)
             read_page_steps, changes = ranges.read_page_steps, [put("a/new")]
 

@@ -15,6 +15,7 @@ from kvgossip.api.keys import items
 from kvgossip.api.keys.items import JSON_LINES_TYPE, accepts_json_lines, encode_json, stream_json_lines
 from kvgossip.model.ids import Key, kind_of, name_of
 from kvgossip.node.read_path.view import View
+from kvgossip.runtime.listing_index import ListingIndex
 from kvgossip.service import cached_reads, ranges
 from kvgossip.service.caller import Caller
 
@@ -45,14 +46,16 @@ async def get(caller: Caller, request: Request, prefix: Key, query: Query) -> Re
         end=query["end"].encode() if "end" in query else None,
         reverse=read_flag(query, "reverse"),
         separator=query.get("separator", "").encode(),
-        only_conflicts=read_flag(query, "conflicts"),
+        only_conflicts=(only_conflicts := read_flag(query, "conflicts")),
     )
     ranges.seek_to_cursor(scan, query.get("cursor"))
 
-    def describe_name(view: View) -> Json:
+    def describe_group(view: View) -> Json:
         return (scan.group_of(view.key) or view.key)[1:].decode()
 
-    describe: Callable[[View], Json] = describe_name if keys_only else items.describe
+    describe: Callable[[View], Json] = items.describe
+    if keys_only:
+        describe = describe_group if "separator" in query else _describe_name
     if has_values:
         describe = partial(items.describe_with_values, caller.node.secret)
     if is_stream and not is_count:
@@ -62,11 +65,21 @@ async def get(caller: Caller, request: Request, prefix: Key, query: Query) -> Re
         return encode_json([*map(describe, views)])[1:-1]  # without the brackets
 
     async def read_body() -> bytes:
-        if is_count:
-            return b'{"count": %d}\n' % await ranges.count(caller, scan)
         limit, field = read_limit(query), b"keys" if keys_only else b"items"
-        steps, cursor = await ranges.read_page_steps(caller, scan, limit, encode_step, has_values=has_values)
-        return b'{"%b": [%b], "cursor": %b}\n' % (field, b", ".join(steps), encode_json(cursor))
+        recorder = None if "separator" in query else caller.recorder  # a scan skips the rows of a group
+        if recorder is not None:
+            encode_item = None if is_count else partial(_encode_item, describe)
+            recorder.begin_listing(ListingIndex(scan, limit, encode_item, only_conflicts=only_conflicts))
+        if is_count:
+            body, cursor = b'{"count": %d}\n' % await ranges.count(caller, scan), None
+        else:
+            steps, cursor = await ranges.read_page_steps(
+                caller, scan, limit, encode_step, has_values=has_values
+            )
+            body = b'{"%b": [%b], "cursor": %b}\n' % (field, b", ".join(steps), encode_json(cursor))
+        if recorder is not None:
+            recorder.finish_listing(scan, has_next_page=cursor is not None)
+        return body
 
     # ``api/cached_gets.py`` caches whole responses for heads that have a variant. For the others, such as
     # those with ``Connection: close`` from a proxy, only the body can be reused.
@@ -88,6 +101,14 @@ def read_limit(query: Query) -> int:
             limit_value=LIST_LIMIT_MAX,
         )
     return int(text)
+
+
+def _describe_name(view: View) -> Json:
+    return view.key[1:].decode()
+
+
+def _encode_item(describe: Callable[[View], Json], view: View) -> bytes:
+    return encode_json(describe(view))
 
 
 def _read_format(query: Query) -> tuple[bool, bool]:
