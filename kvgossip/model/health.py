@@ -38,7 +38,7 @@ class HealthProblem(StrEnum):
     CATCHING_UP = "catching-up"
     """The node has restarted, and has not caught up since."""
     ISOLATED = "isolated"
-    """The node has other members, but none of them is live, or none has sent a frame for a few seconds."""
+    """The node has other members, but none of them is live, or none has responded for a few seconds."""
     NO_MAJORITY = "no-majority"
     """At least half of the members are stopped or unreachable."""
     MERGE_REFUSED = "merge-refused"

@@ -33,11 +33,13 @@ RECONNECT_FANOUT = 3
 """The number of seeds and missing members contacted per round by a node without live peers."""
 
 SILENCE_MS_MIN = 3_500
-"""The shortest silence of all peers that counts. It outlasts a few TCP retransmissions, or a brief pause."""
+"""The shortest time without a response that counts. It outlasts a few TCP retransmissions, or a pause."""
 SILENCE_PROBES = 3.5
 """The same in probe intervals. Even an idle node normally gets an ack or a nack in each."""
-SILENCE_PING_PROBES = 1.5
-"""The silence, in probe intervals, after which ``ping_if_silent`` pings ``probe_helpers`` members."""
+SILENCE_PING_PROBES = 1.25
+"""The silence, in probe intervals, after which ``ping_if_silent`` pings a few members."""
+_RESPONSES = (messages.Ack, messages.Nack, messages.MemberAck, messages.MemberAck2)
+"""Only these end a silence, because they prove that a peer hears this node too."""
 
 
 class Membership:
@@ -61,7 +63,7 @@ class Membership:
         """The address that this node advertised in its previous run."""
         self._next_reconnect_ms = self._next_seed_ms = self._next_ping_ms = now_ms
         self._silent_since_ms = now_ms
-        """When the last frame from any member arrived, plus the local stalls since."""
+        """When the last response from any peer arrived, plus the local stalls since."""
         self.table = MemberTable(local_member, stored_rows, tuning=tuning, disseminate=self._disseminate)
         self.replaced = ReplacedMembers(self.table, tuning)
         self.health = LocalHealth(tuning)
@@ -97,7 +99,9 @@ class Membership:
         return 0.0 if peer is None else peer.phi.phi(now_ms, self._tuning)
 
     def hears_no_peer(self, now_ms: int) -> bool:
-        """Return True if there are other members, and all have been silent for longer than probing explains.
+        """Return True if there are other members, and none has responded for longer than probing explains.
+
+        Other frames do not count, because they also reach a node that can receive but not send.
 
         This only informs clients, and changes no member's state. A false alarm is therefore cheap, and it
         need not wait for suspicions, which take longer when no peer confirms them.
@@ -121,9 +125,14 @@ class Membership:
             return False
         self._next_ping_ms = now_ms + interval_ms // 2
         live = list(self.table.live())
-        for peer in self._rng.sample(live, min(len(live), self._tuning.probe_helpers)):
+        if not live:
+            return False  # ``_reconnect`` starts state syncs, which get responses too
+        # After a partition, a random sample may hold only members that are yet to be declared down.
+        last_heard = max(live, key=lambda peer: peer.heard_ms or 0)
+        others = [peer for peer in live if peer is not last_heard]
+        for peer in (last_heard, *self._rng.sample(others, min(len(others), self._tuning.probe_helpers))):
             self.failure_detector.ping_now(peer)
-        return bool(live)
+        return True
 
     def leave(self) -> None:
         """Announce that this node is leaving, directly to all live peers and by gossip."""
@@ -187,7 +196,6 @@ class Membership:
         if peer is None:
             return
         self.table.record_heard(peer, now_ms)
-        self._silent_since_ms = now_ms
         self.replaced.discard_evidence(replica)
         peer.phi.record_frame(now_ms, self._tuning)
         self.failure_detector.handle_peer_activity(replica)
@@ -199,6 +207,8 @@ class Membership:
             self.state_sync.begin(peer.address)
 
     def receive(self, sender: Address, message: messages.MemberMessage, now_ms: int) -> None:
+        if isinstance(message, _RESPONSES):
+            self._silent_since_ms = now_ms
         match message:
             case messages.Ping():
                 self.failure_detector.handle_ping(sender, message)
@@ -254,6 +264,8 @@ class Membership:
         if now_ms >= self._next_reconnect_ms:
             self._next_reconnect_ms = now_ms + self._jittered(self._tuning.probe_interval_ms)
             self._reconnect(now_ms)
+            if not self.table.has_live and not self.table.expected_members():
+                self._silent_since_ms = now_ms  # nobody owes a response
             for replica in self.replaced.find_forgettable(now_ms):
                 self.forget(replica)
         self.updates.handle_timer(now_ms, self.table.present_count)
