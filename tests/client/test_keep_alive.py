@@ -69,6 +69,12 @@ def test_bad_arguments_are_rejected_before_entering(kv, key, ttl):
         kv.keep_alive(key, "v", ttl=ttl)
 
 
+def test_ttl_that_is_too_short_to_renew_is_rejected(kv, key):
+    with pytest.raises(ValueError, match="at least 1s"):
+        kv.keep_alive(key, "v", ttl=0.999)
+    kv.keep_alive(key, "v", ttl=1)
+
+
 def test_block_cannot_be_entered_twice(kv, key):
     with kv.keep_alive(key, "v", ttl=1_000) as keep_alive, pytest.raises(RuntimeError, match="only once"):
         keep_alive.__enter__()

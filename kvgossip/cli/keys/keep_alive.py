@@ -16,7 +16,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.output import print_note
 from kvgossip.client.keep_alive.keep_alive import KeepAlive
 from kvgossip.client.keep_alive.keeper import Keeper, Withdrawal
-from kvgossip.client.keep_alive.steps import KeyCalls, Send
+from kvgossip.client.keep_alive.steps import TTL_S_MIN, KeyCalls, Send
 from kvgossip.client.values import BYTES
 
 STOP_LIMIT_S = 8.0
@@ -60,6 +60,8 @@ def run_keep_alive(arguments: argparse.Namespace, value: TypedValue) -> ExitCode
 def _check_flags(arguments: argparse.Namespace) -> None:
     if arguments.ttl is None:
         arguments.parser.error("--keep-alive needs a TTL to renew; add one, such as --ttl 30s")
+    if float(arguments.ttl) < TTL_S_MIN:
+        arguments.parser.error(f"--keep-alive needs a --ttl of at least {TTL_S_MIN}s to renew it in time")
     conflicts = {
         "--mv": (arguments.mv, "the TTL of a multi-value key cannot be renewed"),
         "--context": (arguments.context is not None, "it applies only to multi-value keys"),

@@ -6,12 +6,15 @@ from typing import Any, NamedTuple, Self, TypeVar
 from kvgossip.client.arguments import Duration, encode_value, ttl_text
 from kvgossip.client.calls import build_write_request
 from kvgossip.client.entry import Entry
-from kvgossip.client.errors import RequestError
+from kvgossip.client.errors import InvalidArgument, RequestError
 from kvgossip.client.http.request import Call, ClientOperation, HttpResponse, Request, expect_status
 from kvgossip.client.http.urls import Text, target_of
 from kvgossip.client.nodes.node_url import NodeUrl
 
 T = TypeVar("T")
+
+TTL_S_MIN = 1
+"""A shorter TTL leaves no time for a slow commit, or to repeat a renewal that has failed."""
 
 
 class Send(NamedTuple):
@@ -56,6 +59,10 @@ class KeyCalls:
     """Builds the calls for one key and value."""
 
     def __init__(self, key: Text, body: bytes, content_type: str, ttl: str, *, name: str) -> None:
+        """Raises ``InvalidArgument`` if the TTL is too short."""
+        if float(ttl) < TTL_S_MIN:
+            message = f"a keep-alive needs a TTL of at least {TTL_S_MIN}s to renew it in time, not {ttl}s"
+            raise InvalidArgument(message, status=400, problem="bad-ttl")
         self.key = key
         self.name = name
         """The key as messages show it."""

@@ -63,6 +63,13 @@ def test_flags_that_contradict_it_are_usage_errors(flags: list[str], capfd: Capt
     assert (f"combined with {flags[0]}" if flags else "needs a TTL") in capfd.readouterr().err
 
 
+def test_ttl_that_is_too_short_to_renew_is_a_usage_error(capfd: Captured) -> None:
+    with pytest.raises(SystemExit) as stop:
+        main(["set", "k", "v", "--ttl", "1ms", "--keep-alive", "--url", free_addresses(1)[0]])
+    assert stop.value.code == ExitCode.USAGE
+    assert "at least 1s" in capfd.readouterr().err
+
+
 def test_wrong_url_is_an_error(server: RunningServer) -> None:
     assert main([*COMMAND, "--url", free_addresses(1)[0]]) == ExitCode.UNREACHABLE
     assert main([*COMMAND, "--url", f"127.0.0.1:{server.port}/wrong"]) == ExitCode.USAGE
