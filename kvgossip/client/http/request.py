@@ -346,7 +346,12 @@ def expect_status(response: HttpResponse, *statuses: int) -> None:
         raise response.error()
 
 
+_STOPPING_DETAILS = ("the node is stopping", "the node stopped")
+
+
 def describe_problem(problem: Mapping[str, object]) -> str:
     """Format a problem document as ``title: detail``, omitting the title if the detail starts with it."""
     title, detail = str(problem["title"]), str(problem["detail"])
-    return detail if detail.lower().startswith(title.lower()) else f"{title}: {detail}"
+    # A node that stops rejects its last writes as ``overloaded``, whose title would mislead.
+    is_stopping = title == "The node is overloaded" and detail.startswith(_STOPPING_DETAILS)
+    return detail if is_stopping or detail.lower().startswith(title.lower()) else f"{title}: {detail}"
