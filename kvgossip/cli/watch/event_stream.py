@@ -12,6 +12,7 @@ with the node's ``url`` and its ``cluster_id``, which is empty if the node does 
 import random
 import sys
 import time
+from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import suppress
 from math import inf
@@ -36,6 +37,8 @@ QUIET_S = 20.0
 """Failures this soon after a report count as the same outage: watches notice it at different times."""
 TOKEN_REJECTIONS_MAX = 2
 """A watch token is dropped after this many rejections. One may be a transient proxy failure."""
+EXPIRED_KEYS_MAX = 10_000
+"""How many expired keys a printed watch remembers, in order to omit a repeated ``expire``."""
 
 _REJECTS_TOKEN = (400, 413, 414, 431)
 _REJECTS_ACCOUNT = (401, 403)
@@ -144,6 +147,8 @@ class _Events(Subscription[Event]):
         """The keys in the caller's copy, not counting those from before the last reset."""
         self._had_keys = False
         """Whether the copy had keys before the resend that is in progress."""
+        self._expired_keys: OrderedDict[str, None] = OrderedDict()
+        """The keys whose last event was ``expire``, oldest first."""
 
     @property
     def has_copy(self) -> bool:
@@ -190,9 +195,29 @@ class _Events(Subscription[Event]):
         if self._is_copied:
             for each in events:
                 self._track_keys(each)
-        elif self.is_partial:  # a script that reads the output would discard its keys
-            return [each for each in events if each["event"] != "reset"]
-        return events
+            return events
+        if self.is_partial:  # a script that reads the output would discard its keys
+            events = [each for each in events if each["event"] != "reset"]
+        return [each for each in events if not self._repeats_expiry(each)]
+
+    def _repeats_expiry(self, event: Event) -> bool:
+        """Record an event, and return True if it is the second ``expire`` in a row for its key.
+
+        If a TTL runs out before its write is delivered, as when a keep-alive withdraws its key, a node sends
+        one ``expire`` for the write and another when it polls for expired keys.
+        """
+        kind, expired = event["event"], self._expired_keys
+        if kind == "expire":
+            if event["key"] in expired:
+                return True
+            expired[event["key"]] = None
+            if len(expired) > EXPIRED_KEYS_MAX:
+                expired.popitem(last=False)
+        elif kind in _KEY_EVENTS:
+            expired.pop(event["key"], None)
+        elif kind == "reset":
+            expired.clear()
+        return False
 
     def _track_keys(self, event: Event) -> None:
         kind = event["event"]
