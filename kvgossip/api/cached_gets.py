@@ -69,8 +69,13 @@ class CachedGets:
         headers = head.fast_path_headers
         assert headers is not None  # otherwise the head has no variant
         before_date = cached.encoded
-        # Most hits need no checks. Accounts, TLS, a session, a TTL or a changed listing require them.
-        if self._node.guard is not None or self._has_tls or headers.session or cached.valid_period_ms:
+        # Most hits need no caller. Accounts, TLS, a session, an expiry or a changed listing require one.
+        if (
+            self._node.guard is not None
+            or self._has_tls
+            or headers.session
+            or (cached.valid_period_ms and self._wall_ms() not in cached.valid_period_ms)
+        ):
             caller = self._find_caller(headers, client)
             if caller is None or not accept_hit(caller, cached):
                 return None
