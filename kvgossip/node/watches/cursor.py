@@ -16,6 +16,7 @@ The node calls ``notify`` with changed keys, and the connection calls ``take`` f
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.watches.changes import PENDING_KEYS_MAX, ChangeReason
@@ -87,7 +88,7 @@ class Watch:
         self._is_idle = False
         self._state: Resuming | Resetting | Streaming = Streaming() if token is None else Resuming(token)
         self._catch_up_deadline_ms = now.monotonic_ms + CATCH_UP_MS_MAX
-        self._position = ClientPosition(source, target)
+        self._position = ClientPosition(source, target, log)
         self.queue = WatchQueue(log)
         self._delivery = Delivery(source, target, self._position, self.queue)
         if token is None:
@@ -108,6 +109,10 @@ class Watch:
             self.drop_queue()
         self.wake()
 
+    def note_expiry(self, expires_ms: int) -> None:
+        """Make future tokens cover a value that expires at this time."""
+        self._position.note_expiry(expires_ms)
+
     def drop_queue(self) -> None:
         """Stop queuing for a slow client, and proceed as if it had reconnected with its last token."""
         if isinstance(self._state, Resetting):
@@ -125,6 +130,11 @@ class Watch:
             self._on_update()
 
     # -- outputs
+
+    @property
+    def cutoff(self) -> Stamp:
+        """In a watch of a set or map, the client considers elements with lower timestamps expired."""
+        return self._position.cutoff
 
     def take(self, now: Now, *, is_memory_scarce: bool = False) -> WatchStep | None:
         """Return the next step, or None if there is nothing to deliver until ``on_update`` is called.

@@ -34,7 +34,7 @@ from kvgossip.model.tokens.watch_token import Checkpoints, WatchToken, encode_to
 from kvgossip.node.read_path.scan import stored_bytes
 from kvgossip.node.watches.changes import ChangeReason
 from kvgossip.node.watches.expiry import expiries
-from kvgossip.node.watches.queues import Round, Segment, WatchQueue
+from kvgossip.node.watches.queues import ChangeLog, Round, Segment, WatchQueue
 from kvgossip.node.watches.resume import ResumePoint, find_missed_keys
 from kvgossip.node.watches.shared_reads import KeyUpdate, QueueRead
 from kvgossip.node.watches.source import WatchSource
@@ -140,8 +140,9 @@ class KeyScan:
 class ClientPosition:
     """The position that the client has reached, and the one that it will reach next."""
 
-    def __init__(self, source: WatchSource, target: WatchTarget) -> None:
+    def __init__(self, source: WatchSource, target: WatchTarget, log: ChangeLog) -> None:
         self._source = source
+        self._log = log
         self._scope = target.scope
         self._goal_clock = NodeClock()
         self._goal_wall_ms = 0
@@ -184,18 +185,18 @@ class ClientPosition:
             scope=self._scope,
             clock=self._goal_clock,
             wall_ms=self._goal_wall_ms,
-            expires_ms=self._last_value_expiry_ms,
+            expires_ms=max(self._last_value_expiry_ms, self._log.renewed_until_ms),
             after=for_keys_below,
             cutoff=self.cutoff,
         )
 
     def try_adopt(self, token: WatchToken, last_expiry_ms: int) -> bool:
         """Move to ``token`` if a round that starts now, with values up to that expiry, would end there."""
-        source = self._source
+        source, renewed_until_ms = self._source, self._log.renewed_until_ms
         is_same = (
             token.clock is source.group_commit.committed_clock
             and token.wall_ms == source.expiries_notified_until_ms
-            and token.expires_ms == max(self._last_value_expiry_ms, last_expiry_ms)
+            and token.expires_ms == max(self._last_value_expiry_ms, renewed_until_ms, last_expiry_ms)
             and token.cutoff == self.cutoff
             and token.after is None
         )

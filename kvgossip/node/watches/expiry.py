@@ -99,6 +99,8 @@ class ExpiryPoller:
 
         Later times need no memory yet, because a watch reads the key at each expiry and calls this again.
         """
+        if isinstance(entry, LwwRegister) and self.is_index_complete:
+            return  # it has only one expiry time
         times = sorted(time_ms for time_ms in expiries(entry) if time_ms)  # 0 is a value without a TTL
         upcoming = [time_ms for time_ms in times if time_ms > self.notified_until_ms]
         if not upcoming:

@@ -110,6 +110,8 @@ class ChangeLog:
         self._last: Segment | None = None
         self._rounds: dict[Segment, Round] = {}
         """The rounds that were built since the last change, by their first segment."""
+        self.renewed_until_ms = 0
+        """The latest expiry time among the renewals that were not queued. Tokens must still cover it."""
 
     def append(self, changes: Changes) -> Segment:
         """Take over ``changes``. The caller must release their segment once it has told the watches."""

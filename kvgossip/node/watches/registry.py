@@ -3,6 +3,9 @@
 After each commit, the registry appends every changed key to the logs of the targets that contain it. A timer
 polls for expiries, and queues those keys in the same way. Each ``Watch`` delivers its queue at its client's
 pace. If the logs outgrow their budget, the watches that are furthest behind drop their queues.
+
+A renewal is queued only where it can cause an event, so that a fleet's renewals wake none of its watchers.
+For any other target, the log just notes the new expiry time, which the next token of each watch includes.
 """
 
 from collections import Counter
@@ -10,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from kvgossip.config import STAMP_MS_MAX, Tuning
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.crdt.expiry import CollectionExpiry
+from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
 from kvgossip.model.ids import Key
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.clocks.wall_clock import WallClock
@@ -18,7 +21,7 @@ from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.watches.changes import ChangeReason, RecentChanges, visibly_changed_keys
 from kvgossip.node.watches.cursor import Watch
-from kvgossip.node.watches.expiry import ExpiryPoller
+from kvgossip.node.watches.expiry import ExpiryPoller, expiries
 from kvgossip.node.watches.queues import ChangeLog, Changes, QueueBudget
 from kvgossip.node.watches.shared_reads import SharedReads
 from kvgossip.node.watches.source import BaseClocks, WatchSource
@@ -174,6 +177,7 @@ class WatchRegistry:
             self._source.expiries_notified_until_ms = self._expiries.notified_until_ms
         if target not in self._logs:
             self._logs[target] = ChangeLog(self.queue_budget)
+        self._hand_over_renewals(target)
         watch = Watch(
             self._source,
             target,
@@ -234,7 +238,10 @@ class WatchRegistry:
                 # gone. They get such a redundant delete by default, but Redis keyspace notifications opt out.
                 expiry_ms = row.deleted_expiry_ms
                 is_redundant = expiry_ms is not None and expiry_ms <= self._expiries.notified_until_ms
-                self._collect(key, reason, is_redundant_delete=is_redundant)
+                if reason is ChangeReason.RENEWED or isinstance(row.entry, CollectionExpiry):
+                    self._collect_ttl(row, reason, is_redundant_delete=is_redundant)
+                else:
+                    self._collect(key, reason, is_redundant_delete=is_redundant)
                 self._expiries.track(key, row.entry)
             self._notify_watches()
         if self._behind:
@@ -309,8 +316,49 @@ class WatchRegistry:
         )
         return ChangeReason.CHANGED if is_revived else ChangeReason.RENEWED
 
-    def _collect(self, key: Key, reason: ChangeReason, *, is_redundant_delete: bool = False) -> None:
+    def _collect_ttl(self, row: StagedRow, reason: ChangeReason, *, is_redundant_delete: bool) -> None:
+        """Like ``_collect``, for a renewed key or the expiry row of a set or map."""
+        key, entry = row.key, row.entry
+        expires_ms = max(expiries(entry), default=0)
+        concerned = []
         for target in self._index.matching(key):
+            if isinstance(entry, CollectionExpiry) and target.collection:
+                has_effect = self._changes_elements(target, entry.expiry)
+            else:
+                has_effect = reason is not ChangeReason.RENEWED
+            if has_effect or target.includes_renewals:
+                concerned.append(target)
+            elif expires_ms > (log := self._logs[target]).renewed_until_ms:
+                log.renewed_until_ms = expires_ms
+        if concerned:
+            self._collect(key, reason, concerned, is_redundant_delete=is_redundant_delete)
+
+    def _changes_elements(self, target: WatchTarget, expiry: Expiry) -> bool:
+        """Return True if a new expiry row may hide or revive elements for a watch of its set or map."""
+        assert self.committed_at is not None
+        wall_ms = max(self._wall_clock.wall_ms(self.committed_at), self._expiries.notified_until_ms)
+        if expiry.is_delete or expiry.has_passed(wall_ms):
+            return True
+        cutoff = expiry.previously_emptied_at
+        return any(watch.cutoff != cutoff for watch in self._index.watches_of[target])
+
+    def _hand_over_renewals(self, target: WatchTarget) -> None:
+        """Move the renewed expiry time from a log to its watches, so that a new watch does not inherit it."""
+        log = self._logs[target]
+        if log.renewed_until_ms:
+            for watch in self._index.watches_of[target]:
+                watch.note_expiry(log.renewed_until_ms)
+            log.renewed_until_ms = 0
+
+    def _collect(
+        self,
+        key: Key,
+        reason: ChangeReason,
+        targets: Iterable[WatchTarget] | None = None,
+        *,
+        is_redundant_delete: bool = False,
+    ) -> None:
+        for target in self._index.matching(key) if targets is None else targets:
             if target.includes_redundant_deletes or not is_redundant_delete:
                 changes = self._collected.setdefault(target, {})
                 changes[key] = min(reason, changes.get(key, reason))

@@ -1,4 +1,4 @@
-"""A watch that has shown a key as expired shows it again if a renewal was in time after all."""
+"""A renewal reaches a watch only if it asks for renewals, or has shown the renewed key as expired."""
 
 import pytest
 
@@ -106,3 +106,76 @@ def test_a_renewal_that_arrives_from_a_peer_after_the_expiry_brings_the_key_back
     assert [change.is_caused_by_expiry for change in pair.steps(watch)[-1].changes] == [True]
     pair.heal()
     assert [(change.key, change.is_ttl_only) for change in pair.steps(watch)[-1].changes] == [(KEY, False)]
+
+
+# -- renewals that concern no watch
+
+
+@pytest.mark.parametrize("includes_renewals", [False, True])
+@pytest.mark.parametrize("kind", CREATE)
+def test_a_renewal_wakes_only_the_watches_that_deliver_it_but_extends_every_token(kind, includes_renewals):
+    node = ManualReplica()
+    expires_ms = node.now.wall_ms + SHORT_MS
+    commit_each(node, CREATE[kind](expires_ms))
+    client = WatchClient(node, WatchTarget((KEY,), includes_renewals=includes_renewals))
+    client.read()
+    commit_each(node, [Touch(KEY, expires_ms + LONG_MS)])
+    assert client.wake_count == includes_renewals
+    assert client.read() == ["a"] * includes_renewals
+    token = client.watch.current_token()
+    assert (token.expires_ms, token.clock) == (expires_ms + LONG_MS, node.replica.clock)
+
+    node.ms += SHORT_MS + LONG_MS
+    node.replica.handle_timer(node.now)
+    assert (client.read(), client.state) == (["a"], {})
+
+
+def test_a_new_watch_does_not_inherit_the_renewal_of_a_key_that_it_never_gets():
+    node = ManualReplica()
+    expires_ms = node.now.wall_ms + LONG_MS
+    commit_each(node, [Write(KEY, Value(b"x"))])
+    early = WatchClient(node)
+    early.read()
+    commit_each(node, [Touch(KEY, expires_ms), Write(KEY, None)])
+    late = WatchClient(node)
+    early.read()
+    late.read()
+    assert [client.watch.current_token().expires_ms for client in (early, late)] == [expires_ms, 0]
+
+
+@pytest.mark.parametrize("kind", CREATE)
+def test_a_client_that_slept_through_a_peers_renewal_learns_of_the_expiry_on_another_node(kind):
+    pair, target = Pair(), WatchTarget((KEY,))
+    expires_ms = pair.wall_ms(pair.a) + LONG_MS
+    for change in CREATE[kind](0):
+        pair.change(pair.a, change)
+    pair.heal()
+    watch = pair.watch(target)
+    pair.steps(watch)
+    pair.change(pair.a, Touch(KEY, expires_ms))
+    pair.heal()
+    assert watch.try_idle()
+    token = watch.current_token()
+    assert token.expires_ms == expires_ms
+    pair.advance(LONG_MS + SHORT_MS)
+    moved = pair.a.replica.watch(target, lambda: None, token=token, reset_reason="", now=pair.now(pair.a))
+    steps = list(iter(lambda: moved.take(pair.now(pair.a)), None))
+    changes = [change for step in steps for change in step.changes]
+    assert steps[0].reset_reason or [change.is_caused_by_expiry for change in changes] == [True]
+
+
+@pytest.mark.parametrize("is_local", [False, True])
+def test_the_renewal_of_a_set_wakes_no_watch_of_its_members(is_local):
+    pair, collection = Pair(), make_key(Kind.SET, b"c")
+    expires_ms = pair.wall_ms(pair.a) + LONG_MS
+    pair.change(pair.a, Write(make_element_key(collection, b"x"), Value(b"")))
+    pair.change(pair.a, Touch(collection, expires_ms))
+    pair.heal()
+    watch = pair.watch(WatchTarget((element_bounds(collection)[0],), collection=collection))
+    pair.steps(watch)
+    pair.change(pair.b if is_local else pair.a, Touch(collection, expires_ms + SHORT_MS))
+    pair.heal()
+    assert watch.try_idle()
+    assert watch.current_token().expires_ms == expires_ms + SHORT_MS
+    pair.advance(LONG_MS + 2 * SHORT_MS)
+    assert [change.is_caused_by_expiry for change in pair.steps(watch)[-1].changes] == [True]
