@@ -59,12 +59,11 @@ class CounterEntry:
 
     @property
     def stamp(self) -> Stamp:
-        stamps = [shard.stamp for shard in self.shards]
-        if self.expiry is not None:
-            stamps.append(self.expiry.stamp)
-        if self.register is not None:
-            stamps.append(self.register.last_stamp)
-        return max(stamps)
+        latest = STAMP_ZERO if self.expiry is None else self.expiry.stamp
+        for shard in self.shards:
+            if shard.stamp > latest:
+                latest = shard.stamp
+        return latest if self.register is None else max(latest, self.register.last_stamp)
 
     @property
     def last_stamp(self) -> Stamp:

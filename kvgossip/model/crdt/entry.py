@@ -76,9 +76,11 @@ def has_ttl_history(entry: Entry) -> bool:
 
     There are two, and both record past expiries: ``CounterShard.expired`` and ``Expiry.ttl_history``.
     """
-    if isinstance(entry, CounterEntry) and any(shard.expired for shard in entry.shards):
-        return True
-    expiry = entry.expiry if isinstance(entry, CounterEntry | CollectionExpiry) else None
+    if isinstance(entry, CounterEntry):
+        for shard in entry.shards:  # a generator would cost every increment several calls
+            if shard.expired:
+                return True
+    expiry = entry.expiry if isinstance(entry, (CounterEntry, CollectionExpiry)) else None
     return expiry is not None and bool(expiry.ttl_history)
 
 
@@ -133,10 +135,12 @@ def is_ttl_change(local: Entry | None, merged: Entry, wall_ms: int) -> bool:
 
     A TTL that arrives late can end or revive a value. Readers see that as a change of the value.
     """
-    if local is None or isinstance(merged, MvRegister | CollectionExpiry):
+    if local is None or isinstance(merged, (MvRegister, CollectionExpiry)):
         return False
     if local.without_touch() != merged.without_touch():
         return False
+    if isinstance(local, LwwRegister) and isinstance(merged, LwwRegister):  # their bodies are equal
+        return (local.live(wall_ms) is None) == (merged.live(wall_ms) is None)
     return _live_bodies(local, wall_ms) == _live_bodies(merged, wall_ms)
 
 

@@ -16,6 +16,9 @@ from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId
 
+_new = tuple.__new__
+"""Builds a named tuple from all of its fields in order, three times as fast as its constructor."""
+
 
 class Touch(NamedTuple):
     """The dot and timestamp of a value's latest touch. The new expiry time is stored in the value."""
@@ -86,7 +89,7 @@ class LwwRegister(NamedTuple):
         """Return this register with a new expiry time (0 for never)."""
         assert self.value is not None
         original_expires_ms = self.value.expires_ms if self.touch is None else self.touch.original_expires_ms
-        value = self.value._replace(expires_ms=expires_ms)
+        value = _new(Value, (self.value.body, self.value.content_type, expires_ms))
         return LwwRegister(self.dot, self.stamp, value, Touch(dot, stamp, original_expires_ms))
 
     def without_touch(self) -> "LwwRegister":
@@ -95,8 +98,8 @@ class LwwRegister(NamedTuple):
             return self
         value = self.value
         if value is not None:
-            value = value._replace(expires_ms=self.touch.original_expires_ms)
-        return LwwRegister(self.dot, self.stamp, value)
+            value = _new(Value, (value.body, value.content_type, self.touch.original_expires_ms))
+        return _new(LwwRegister, (self.dot, self.stamp, value, None))
 
     def version(self, stored_version: str, wall_ms: int) -> str:
         return stored_version

@@ -9,7 +9,7 @@ ranges, which are scanned separately::
     TOMBSTONE_BIT       a tombstone was written           the GC horizon
 """
 
-from kvgossip.model.causality.hlc import Stamp, stamp_at, stamp_ms
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at, stamp_ms
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
@@ -91,7 +91,10 @@ def _increments_deadline(counter: CounterEntry, expiry: Expiry) -> int:
         15:00            starts a new count, without a TTL      never
     """
     # The counter is not a tombstone, so some shard is not reset.
-    last_increment = max([shard.stamp for shard in counter.shards if not shard.is_reset])
+    last_increment = STAMP_ZERO
+    for shard in counter.shards:
+        if shard.stamp > last_increment and not shard.is_reset:
+            last_increment = shard.stamp
     deleted_at = expiry.permanent_cutoff
     if last_increment < deleted_at:
         return tombstone_deadline(counter.last_stamp)

@@ -75,7 +75,7 @@ def stage_increment_or_expiry(
         return stage_drop(group_commit, change, now)
     if is_collection_key(change.key):
         return stage_collection_touch(group_commit, change, now)
-    return stage_touch(group_commit, change, now)
+    return stage_touch(group_commit, change, now, prefetched)
 
 
 def keys_read_by(changes: Sequence[Change]) -> list[Key]:

@@ -26,13 +26,16 @@ from kvgossip.node.write_path.datatypes.key_state import (
 )
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.operations import DropCollection, Touch
+from kvgossip.node.write_path.staging_area import NO_PREFETCH, PrefetchedRows
 from kvgossip.store.interface import RowSummary
 
 
-def stage_touch(group_commit: GroupCommit, touch: Touch, now: Now) -> Written | NoChange | Rejected:
+def stage_touch(
+    group_commit: GroupCommit, touch: Touch, now: Now, prefetched: PrefetchedRows = NO_PREFETCH
+) -> Written | NoChange | Rejected:
     """Change the expiry time of a ``kv`` key, if it has a value."""
     assert kind_of(touch.key) is Kind.KV, "only a kv key has a TTL of its own"
-    state = KeyState(group_commit, touch.key, now)
+    state = KeyState(group_commit, touch.key, now, prefetched)
     if state.entry is None or state.value is None:
         return NoChange()
     rejection = state.check_condition(touch.condition)
