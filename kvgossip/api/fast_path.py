@@ -1,10 +1,10 @@
 """The fast path, which serves simple single-key requests without a task or the router.
 
 The router and a task cost several times as much as the rest of a GET. One rule decides whether a request
-needs them: a GET, HEAD, PUT or DELETE of one key is *simple* unless the node must wait before it starts,
-refuse it, or add a hint or a cookie to the response. ``FastPath.begin`` applies that rule, and leaves all
-other requests untouched. Responses are built with the same functions as in the routed handlers, so they are
-identical byte for byte.
+needs them: a GET, HEAD, PUT, DELETE, increment or touch of one key is *simple* unless the node must wait
+before it starts, refuse it, or add a hint or a cookie to the response. ``FastPath.begin`` applies that rule,
+and leaves all other requests untouched. Responses are built with the same functions as in the routed
+handlers, so they are identical byte for byte.
 
 The GETs of one event loop iteration are served together at its end, because a batched read costs half as much
 per row. Writes are batched in the same way (``runtime/engine.py``).
@@ -16,47 +16,42 @@ key is unreadable, a precondition fails, or an ``mv`` key has several large sibl
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from time import monotonic
-from typing import NamedTuple
 
 from msgspec import Struct
 
 from kvgossip.api.cached_gets import CachedGets, HotRequests, cache_key_of
-from kvgossip.api.collections.element import key_from_query
+from kvgossip.api.fast_path_targets import PATH_LABELS, AckWait, Update, parse_post, parse_target
 from kvgossip.api.http.body import handle_expect_header
 from kvgossip.api.http.cors import AllowedHosts, check_origin, cors_headers
 from kvgossip.api.http.finalize import finalize_request
 from kvgossip.api.http.problem import Problem, ProblemError, problem_of
-from kvgossip.api.http.query import MAX_WAIT_PARAMETER, decode_name, parse_query, read_max_wait
 from kvgossip.api.http.request import FastPathHeaders, Request
 from kvgossip.api.http.response import CONNECTION_CLOSE, BufferedResponse, Response, keep_alive_lines
 from kvgossip.api.http.session import SESSION_HEADER
 from kvgossip.api.http_server.interfaces import FastPathResponder
 from kvgossip.api.keys import kv, mv
-from kvgossip.api.keys.items import ELEMENT_NOUNS
 from kvgossip.api.keys.mv import write_condition
 from kvgossip.api.keys.writes import (
-    COPIES_PARAMETERS,
     add_confirmation,
     build_delete_response,
     build_put_response,
     explain_failure,
-    read_ack_goal,
 )
-from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
+from kvgossip.config import STAMP_MS_MAX, VALUE_BYTES_MAX
 from kvgossip.errors import KvGossipError, TokenError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import CLIENT_KINDS, Key, Kind, make_collection_key, make_key
+from kvgossip.model.ids import Key, Kind
 from kvgossip.model.permissions import Action
 from kvgossip.node.interface.results import Written
 from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.read_path.view import View
-from kvgossip.node.replication.write_acks import AckGoal
-from kvgossip.node.write_path.operations import NO_CONDITION
+from kvgossip.node.replication.row_polls import must_catch_up
+from kvgossip.node.write_path.operations import NO_CONDITION, Increment, Touch
 from kvgossip.runtime import read_cache
 from kvgossip.runtime.streams.stream_budget import SLICE_S
 from kvgossip.service import operations, validation
@@ -69,21 +64,10 @@ READ_BATCH_MAX = 32
 """Larger batches gain little. With maximum-size values, the rows and bodies of a batch take 64 MiB."""
 
 _KV_KIND_BYTE, _MV_KIND_BYTE, _SET_KIND_BYTE = int(Kind.KV), int(Kind.MV), int(Kind.SET)
-_PATH_LABELS: Mapping[int, str] = {int(kind): f"/v1/{kind.name.lower()}/" for kind in CLIENT_KINDS}
-_KINDS = {label.encode(): Kind(kind) for kind, label in _PATH_LABELS.items()}
-_KEY_PREFIXES = {b"/v1/kv/": bytes([Kind.KV]), b"/v1/mv/": bytes([Kind.MV])}
-_NAME_START = len("/v1/kv/")
-_ESCAPE, _QUERY, _FRAGMENT = b"%?#"
-_PUT_PARAMETERS = ("ttl", *COPIES_PARAMETERS, MAX_WAIT_PARAMETER)
+_new = tuple.__new__
+"""Builds a named tuple from all of its fields in order, twice as fast as its constructor."""
 
 _log = logging.getLogger("kvgossip.api")
-
-
-class _AckWait(NamedTuple):
-    """The parameters ``copies`` and ``max-wait`` of a PUT."""
-
-    goal: AckGoal
-    wait_ms: int
 
 
 class _PendingRequest(Struct):
@@ -94,7 +78,7 @@ class _PendingRequest(Struct):
     headers: FastPathHeaders
     caller: Caller
     responder: FastPathResponder
-    ack_wait: _AckWait | None = None
+    ack_wait: AckWait | None = None
     cache_key: bytes = b""
 
 
@@ -122,9 +106,12 @@ class FastPath:
     def begin(self, request: Request, responder: FastPathResponder) -> bool:
         """Start serving a request; ``responder`` is called later. Return False if it needs the router."""
         headers, method = request.head.fast_path_headers, request.method
-        if headers is None or (target := _parse_target(method, request.target)) is None:
+        if headers is None:
             return False
-        key, ttl, ack_wait = target
+        target = parse_post(request.target) if method == "POST" else parse_target(method, request.target)
+        if target is None:
+            return False
+        key, parameters, ack_wait = target
         caller: Caller | None = self._anonymous_caller
         if headers.session or self._node.guard is not None or self._has_tls:
             caller = self._find_caller(headers, request.connection.client)
@@ -135,10 +122,12 @@ class FastPath:
         if not can_serve_now:
             return False
         pending = _PendingRequest(request, key, headers, caller, responder, ack_wait)
+        if parameters is not None and isinstance(parameters, Update):
+            return request.body == b"" and self._begin_update(pending, parameters)
         if method == "PUT":
             if ack_wait is not None and headers.condition is not NO_CONDITION:
                 return False  # it may have to catch up first
-            return self._begin_write(pending, ttl)
+            return self._begin_write(pending, parameters)
         if request.body is None:  # the router discards a body that is still arriving
             return False
         if method not in ("GET", "HEAD"):
@@ -225,11 +214,11 @@ class FastPath:
             and pending.cache_key in hot.cache_keys
             and response.body_bytes <= read_cache.VALUE_BYTES_MAX
         ):
-            path = _PATH_LABELS[key[0]]
+            path = PATH_LABELS[key[0]]
             self._cached.store(pending.cache_key, view, path, response.status, encoded, wall_ms=hot.wall_ms)
         return True
 
-    # -- PUT and DELETE
+    # -- PUT, DELETE and POST
 
     def _begin_write(self, pending: _PendingRequest, ttl: str | None) -> bool:
         """Submit a write. On any error, return False, so that the router repeats and reports it."""
@@ -240,10 +229,7 @@ class FastPath:
             return False
         try:
             if headers.is_from_browser:
-                hosts = self._allowed_hosts if self._allowed_hosts.is_enforced else None
-                check_origin(
-                    request.method, request.raw_path, request.headers, self._node.allowed_origins, hosts
-                )
+                self._check_origin(request)
             if kind == _MV_KIND_BYTE:
                 context = mv.read_context(self._node.secret, request, key)
                 condition = write_condition(condition)
@@ -267,6 +253,38 @@ class FastPath:
         except Exception:
             return False
         return True
+
+    def _begin_update(self, pending: _PendingRequest, update: Update) -> bool:
+        """Submit an increment or a touch, like ``_begin_write``."""
+        request, key, headers, caller = pending.request, pending.key, pending.headers, pending.caller
+        amount, ttl_ms, _, ack_wait = update
+        condition, idempotency_key = headers.condition, request.head.headers.get(kv.IDEMPOTENCY_HEADER)
+        if condition is not NO_CONDITION and key[0] != _KV_KIND_BYTE:
+            return False
+        try:
+            if headers.is_from_browser:
+                self._check_origin(request)
+            expires_ms = ttl_ms and min(caller.wall_ms() + ttl_ms, STAMP_MS_MAX)
+            change: Increment | Touch
+            if idempotency_key is None and amount is None:
+                change = _new(Touch, (key, expires_ms, condition))
+            elif idempotency_key is None:
+                change = _new(Increment, (key, amount, expires_ms, condition, None))
+            elif amount is None or ack_wait is not None:
+                return False  # an error, or a retry whose copies depend on other writes
+            else:
+                change = validation.increment(key, amount, expires_ms, condition, idempotency_key)
+            if ack_wait is not None and must_catch_up(change, ack_wait.goal):
+                return False
+            caller.origin = request.connection.origin
+            operations.begin_update(caller, change, partial(self._finish_update, pending))
+        except Exception:
+            return False
+        return True
+
+    def _check_origin(self, request: Request) -> None:
+        hosts = self._allowed_hosts if self._allowed_hosts.is_enforced else None
+        check_origin(request.method, request.raw_path, request.headers, self._node.allowed_origins, hosts)
 
     def _await_body(self, pending: _PendingRequest) -> None:
         """Wait for the body of a PUT, or raise the error that the router reports without waiting for it."""
@@ -292,6 +310,21 @@ class FastPath:
             else:
                 written = outcome if isinstance(outcome, Written) else None
                 self._send(pending, build_delete_response(caller, key, written))
+        except Exception:
+            self._send_internal_error(pending)
+
+    def _finish_update(self, pending: _PendingRequest, outcome: operations.WriteOutcome) -> None:
+        try:
+            if isinstance(outcome, Written):
+                response = kv.build_post_response(pending.caller, pending.key, outcome)
+                if pending.ack_wait is None:
+                    self._send(pending, response)
+                else:
+                    asyncio.get_running_loop().call_soon(self._wait_for_acks, pending, outcome.dot, response)
+            elif isinstance(outcome, Exception):
+                self._send_write_error(pending, outcome)
+            else:
+                self._send(pending, ProblemError(Problem.NOT_FOUND, kv.NOT_FOUND_DETAIL).to_response())
         except Exception:
             self._send_internal_error(pending)
 
@@ -331,7 +364,7 @@ class FastPath:
         method, head = pending.request.method, pending.request.head
         if pending.headers.session and has_token:
             response.add_headers({SESSION_HEADER: pending.caller.token()})
-        finalize_request(self._node, _PATH_LABELS[pending.key[0]], method, response, head.headers)
+        finalize_request(self._node, PATH_LABELS[pending.key[0]], method, response, head.headers)
         is_last = response.must_close or not head.keep_alive
         connection = CONNECTION_CLOSE if is_last else self._connection_headers
         encoded = response.encode(is_head=method == "HEAD", connection=connection)
@@ -342,43 +375,8 @@ class FastPath:
         """Log the exception that is being handled, and respond with a 500, as the router does."""
         method = pending.request.method
         _log.exception("a request failed: %s %s", method, pending.request.raw_path)
-        self._node.measures.requests[_PATH_LABELS[pending.key[0]], method, 500] += 1
+        self._node.measures.requests[PATH_LABELS[pending.key[0]], method, 500] += 1
         response = ProblemError(Problem.INTERNAL_ERROR, BUG_DETAIL, must_close=True).to_response()
         response.add_headers(cors_headers(pending.request.headers, self._node.allowed_origins))
         encoded = response.encode(is_head=method == "HEAD", connection=CONNECTION_CLOSE)
         pending.responder.send_fast_response(encoded, is_last=True)
-
-
-def _parse_target(method: str, target: bytes) -> tuple[Key, str | None, _AckWait | None] | None:
-    """Return the key, the unchecked TTL and the wait for copies. None if the target is invalid or not simple.
-
-    Only a PUT may have a query: ``_PUT_PARAMETERS`` for a key, or the name of an element of a set or map.
-    """
-    base, name, raw_query = target[:_NAME_START], target[_NAME_START:], b""
-    if _QUERY in name:
-        name, _, raw_query = name.partition(b"?")
-    if _FRAGMENT in target or (raw_query and method != "PUT"):
-        return None
-    try:
-        if base not in _KEY_PREFIXES:
-            kind = _KINDS.get(base + name[:1])  # the paths of sets and maps are one byte longer
-            if kind is None or not (query := parse_query(raw_query.decode(), (ELEMENT_NOUNS[kind],))):
-                return None
-            return (
-                key_from_query(make_collection_key(kind, decode_name(name[1:].decode())), query),
-                None,
-                None,
-            )
-        if name and _ESCAPE not in name and not name[KEY_BYTES_MAX:]:
-            key = Key(_KEY_PREFIXES[base] + name)  # it is valid, because a target is ASCII
-        else:
-            key = make_key(_KINDS[base], decode_name(name.decode()))
-        if not raw_query:
-            return key, None, None
-        query = parse_query(raw_query.decode(), _PUT_PARAMETERS)
-        if {*query} == {"ttl"}:
-            return key, query["ttl"], None
-        goal, wait_s = read_ack_goal(query), read_max_wait(query)
-        return key, query.get("ttl"), None if goal is None else _AckWait(goal, int(wait_s * 1_000))
-    except (ProblemError, KvGossipError):
-        return None

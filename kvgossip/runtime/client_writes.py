@@ -23,12 +23,18 @@ from kvgossip.node.interface.results import (
 )
 from kvgossip.node.interface.status import ReadQuorumReport, WriteAckReport
 from kvgossip.node.replication.write_acks import AckGoal
-from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Write
+from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Increment, Touch, Write
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.telemetry.nx_conflicts import NxConflicts
 from kvgossip.runtime.writes.abandoned_writes import WriteSource
 from kvgossip.runtime.writes.replaced_collections import ReplacedCollections
-from kvgossip.runtime.writes.write_batcher import WRITE_OVERHEAD_BYTES, QueuedWrite, Reply, TransactionBody
+from kvgossip.runtime.writes.write_batcher import (
+    WRITE_OVERHEAD_BYTES,
+    QueuedBatch,
+    QueuedWrite,
+    Reply,
+    TransactionBody,
+)
 
 _STOPPING = Rejected(RejectReason.OVERLOADED, "the node is stopping: use another node")
 _new_tuple = tuple.__new__
@@ -102,6 +108,17 @@ class ClientWrites:
         else:
             write = _new_tuple(Write, (key, None, context, condition, account))
             self._require_engine().submit(QueuedWrite(write, reply, WRITE_OVERHEAD_BYTES, origin))
+
+    def begin_update(
+        self, change: Increment | Touch, reply: Reply, origin: WriteSource | None = None
+    ) -> None:
+        """A cheaper ``begin_writes`` for one increment or touch, with the same kinds of results."""
+        if self._is_stopping or self.is_handing_off:
+            self._reject_after_handoff(reply)
+        else:
+            assert self._engine is not None, "the node was not started"
+            # Unlike a single write, a batch without values waits for an overloaded disk instead of failing.
+            self._engine.submit(QueuedBatch((change,), 1, reply, WRITE_OVERHEAD_BYTES, origin))
 
     async def change(self, changes: Sequence[Change]) -> Sequence[WriteOutcome]:
         """Apply ``changes`` in a single commit, and return the outcome of each."""

@@ -19,7 +19,7 @@ from kvgossip.node.interface.results import NoChange, Rejected, Result, WriteOut
 from kvgossip.node.read_path.scan import STEP_BYTES, STEP_ROWS
 from kvgossip.node.read_path.view import View, read_views
 from kvgossip.node.replication.row_polls import must_catch_up
-from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Write
+from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Increment, Touch, Write
 from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.runtime.writes.abandoned_writes import CoroutineOrigin, WriteSource
 from kvgossip.service import cached_reads
@@ -123,6 +123,21 @@ def begin_delete(
         account,
         caller.origin,
     )
+
+
+def begin_update(caller: Caller, change: Increment | Touch, reply: Callable[[WriteOutcome], None]) -> None:
+    """A cheaper ``begin_writes`` for a single increment or touch."""
+    if caller.node.replica.is_incomplete:
+        begin_writes(caller, [change], lambda outcomes: reply(outcomes[0]))
+        return
+    if caller.permit.is_restricted:
+        caller.permit.require_key(Action.WRITE, change.key)
+
+    def on_result(result: Result | KvGossipError) -> None:
+        outcome = result.per_change[0] if type(result) is WriteOutcomes else result
+        reply(_to_outcome(caller, change.key, outcome))
+
+    caller.node.begin_update(change, on_result, caller.origin)
 
 
 def begin_writes(

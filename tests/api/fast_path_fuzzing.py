@@ -5,9 +5,10 @@
 
 A stream is a sequence of simple, unusual or corrupted requests from one client, split at arbitrary offsets.
 It is sent to two nodes. One keeps its caches warm from stream to stream, and the other parses and routes
-every request. Their responses must be identical after timestamps, versions, tokens, expiry times and replica
-IDs are numbered in order of appearance. The nodes must also agree on closing the connection, on request
-counts and on the final values. Every other stream goes to a pair of nodes with accounts and CORS.
+every request. Their responses must be identical after timestamps, versions, tokens and replica IDs are
+numbered in order of appearance, and their expiry times must nearly agree. So must their final values. The
+nodes must also close the same connections and count the same requests. Every other stream goes to a pair of
+nodes with accounts and CORS.
 
 In a request, ``<NAME>`` stands for that header's value in the node's latest response that had it.
 """
@@ -24,6 +25,8 @@ from kvgossip.api.connections import Connections
 from kvgossip.api.http.request import Request
 from kvgossip.api.http_server.interfaces import FastPathResponder
 from kvgossip.config import VALUE_BYTES_MAX, Tuning
+from kvgossip.model.crdt.entry import live_values
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.runtime.node import Node
 from tests.api.fake_authenticator import trusting_node
@@ -32,13 +35,16 @@ from tests.api.server import memory_node
 IDLE_ITERATIONS = 12
 """A node counts as idle after this many event loop iterations without output or pending writes."""
 REQUESTS_MAX = 6
+EXPIRY_TOLERANCE_MS = 600_000
+"""The nodes run a stream one after the other. The TTLs in the requests differ by more than this."""
 NO_GC = Tuning(frontier_interval_ms=10**10)
 """Two nodes would collect their tombstones at different points of a stream."""
 _WRITE_IDENTIFIERS = re.compile(
     rb"\b(?:[0-9a-f]{16}){1,2}\b|(?<=Kv-Stamp: )[\d.]+|(?<=\"stamp\": \")[\d.]+"
-    rb"|(?<=Kv-Context: )[\w-]+|(?<=Kv-Expires: )\d+|(?<=\"expires_ms\": )\d+"
-    rb"|(?<=Kv-Session: )[\w=-]+|(?<=kv-session=)[\w=-]+"
+    rb"|(?<=Kv-Context: )[\w-]+|(?<=Kv-Session: )[\w=-]+|(?<=kv-session=)[\w=-]+"
 )
+_EXPIRY_TIME = re.compile(rb"(?<=Kv-Expires: )\d+|(?<=\"expires_ms\": )\d+")
+"""These cannot be numbered, because two touches fall into the same millisecond on only one of the nodes."""
 _ECHOED = re.compile(rb"\r\n(ETag|Kv-Context|Kv-Session): ([^\r]+)")
 DATE = re.compile(rb"Date: [^\r]+")
 
@@ -71,6 +77,9 @@ class FakeTransport(asyncio.Transport):
     def is_closing(self) -> bool:
         return self.is_closed
 
+    def is_reading(self) -> bool:
+        return True
+
     def pause_reading(self) -> None: ...
 
     def resume_reading(self) -> None: ...
@@ -86,6 +95,8 @@ class FuzzTarget:
             else memory_node(tuning=NO_GC)
         )
         self.fast_path_count = 0
+        self.expiry_times: list[int] = []
+        """Those in the responses to the last stream."""
         self._has_fast_path = has_fast_path
         self._echoed: dict[bytes, bytes] = {}
 
@@ -125,6 +136,7 @@ class FuzzTarget:
         await self._settle(transport)
         is_closed = transport.is_closed
         connection.connection_lost(None)
+        self.expiry_times = [int(time_ms) for time_ms in _EXPIRY_TIME.findall(transport.output)]
         return _normalize(bytes(transport.output)), is_closed
 
     def _fill_in(self, piece: bytes) -> bytes:
@@ -140,7 +152,7 @@ class FuzzTarget:
 
 def _normalize(output: bytes) -> bytes:
     seen: dict[bytes, int] = {}
-    dateless = DATE.sub(b"Date: now", output)
+    dateless = _EXPIRY_TIME.sub(b"later", DATE.sub(b"Date: now", output))
     return _WRITE_IDENTIFIERS.sub(lambda match: b"#%d" % seen.setdefault(match[0], len(seen)), dateless)
 
 
@@ -167,10 +179,12 @@ async def compare(rng_seeds: range, seconds: float = 1e9) -> Counter[str]:
                 f"python -m tests.api.fast_path_fuzzing --rng-seed {first} --rounds {rng_seed - first + 1}"
             )
             assert outputs[0] == outputs[1], f"{replay}\n{stream}\nshort: {outputs[0]}\nlong:  {outputs[1]}"
+            times = [target.expiry_times for target in pairs[rng_seed % 2]]
+            assert all(map(_is_same_expiry, *times)), f"{replay}\n{stream}\nexpiry times: {times}"
             counts.update(streams=1, answers=outputs[0][0].count(b"HTTP/1.1 "))
         for fast, routed in pairs:
             assert fast.node.measures.requests == routed.node.measures.requests
-            assert _values(fast.node) == _values(routed.node)
+            _check_same_values(fast.node, routed.node)
             label = "plain" if fast.node.guard is None else "plain_with_accounts"
             counts.update({label: fast.fast_path_count, "keys": len(_values(fast.node))})
             counts.update(cache_hits=fast.node.read_cache.hit_count)
@@ -179,9 +193,22 @@ async def compare(rng_seeds: range, seconds: float = 1e9) -> Counter[str]:
     return counts
 
 
-def _values(node: Node) -> dict[Key, object]:
+def _is_same_expiry(first_ms: int, second_ms: int) -> bool:
+    return abs(first_ms - second_ms) < EXPIRY_TOLERANCE_MS
+
+
+def _check_same_values(fast: Node, routed: Node) -> None:
+    first, second = _values(fast), _values(routed)
+    assert first.keys() == second.keys()
+    for key, values in first.items():
+        for one, other in zip(values, second[key], strict=True):
+            assert one[:2] == other[:2], key
+            assert _is_same_expiry(one.expires_ms, other.expires_ms), key
+
+
+def _values(node: Node) -> dict[Key, tuple[Value, ...]]:
     rows = node.replica.scan(make_key(Kind.KV, b"\0"), None, rows_max=100_000, bytes_max=1 << 30)
-    return {key: getattr(entry, "value", None) for key, entry, _ in rows}
+    return {key: live_values(entry, wall_ms=0) for key, entry, _ in rows}
 
 
 # -- streams ---------------------------------------------------------------------------------------------
@@ -227,6 +254,9 @@ def draw_request(rng: Random, oddity: float, targets: list[bytes]) -> bytes:
         rng.choice(METHODS) if is_odd() else rng.choice([b"GET", b"GET", b"HEAD", b"PUT", b"PUT", b"DELETE"])
     )
     target = rng.choice(TARGETS if is_odd() else targets)
+    is_update = method == b"PUT" and rng.random() < 0.4
+    if is_update:
+        method, target = b"POST", _draw_update_target(rng, target, is_odd=is_odd())
     version = rng.choice([b"HTTP/1.0", b"HTTP/2.0", b"HTTP/1.1 "]) if is_odd() else b"HTTP/1.1"
     fields = [
         rng.choice(ODD_HOSTS if is_odd() else HOSTS),
@@ -237,8 +267,12 @@ def draw_request(rng: Random, oddity: float, targets: list[bytes]) -> bytes:
     ]
     body = b""
     if method in (b"PUT", b"POST"):
-        body = GET_A if is_odd() else rng.randbytes(rng.choice([0, 1, 20, 50]))
-        if rng.random() < 0.1:
+        body = GET_A if is_odd() else rng.randbytes(0 if is_update else rng.choice([0, 1, 20, 50]))
+        if is_update and rng.random() < 0.3:
+            fields.append(rng.choice(UPDATE_HEADERS))
+        if is_update and not body and rng.random() < 0.2:
+            pass  # curl -X POST sends no length
+        elif rng.random() < 0.1:
             fields.append(b"Transfer-Encoding: chunked")
             body = (b"%x\r\n%b\r\n" % (len(body), body) if body else b"") + b"0\r\n\r\n"
         else:
@@ -251,6 +285,13 @@ def draw_request(rng: Random, oddity: float, targets: list[bytes]) -> bytes:
         fields.remove(rng.choice(fields))
     rng.shuffle(fields)
     return b"%b %b %b\r\n%b\r\n%b" % (method, target, version, b"".join(f + b"\r\n" for f in fields), body)
+
+
+def _draw_update_target(rng: Random, target: bytes, *, is_odd: bool) -> bytes:
+    """Turn the target of a PUT into that of an increment or a touch."""
+    if rng.random() < 0.5:
+        target = rng.choice(UPDATED_TARGETS)
+    return target + (b"&" if b"?" in target else b"?") + rng.choice(ODD_UPDATES if is_odd else UPDATES)
 
 
 def _corrupt(rng: Random, data: bytes) -> bytes:
@@ -268,6 +309,23 @@ def _corrupt(rng: Random, data: bytes) -> bytes:
 
 GET_A = b"GET /v1/kv/a HTTP/1.1\r\nHost: n\r\n\r\n"
 METHODS = [b"DELETE", b"DELETE", b"DELETE", b"POST", b"get", b"OPTIONS", b"PATCH", b"BREW"]
+UPDATED_TARGETS = [
+    *(b"/v1/kv/a", b"/v1/kv/an", b"/v1/kv/%6e", b"/v1/map/a?field=n", b"/v1/map/a", b"/v1/set/c/d"),
+]
+UPDATES = [
+    *(b"add=1", b"add=-2&ttl=9h", b"ttl=8h&add=%2B3", b"ttl=86400", b"ttl=never", b"add=0&ttl=never"),
+    *(b"add=1&copies=1", b"ttl=9h&replicas=1", b"ttl=9h&copies=majority", b"add=1&copies=all&max-wait=1"),
+]
+ODD_UPDATES = [
+    *(b"", b"add", b"add=x", b"add=1.0", b"add=+1", b"add=" + b"9" * 18, b"add=" + b"9" * 19, b"add=1&add=1"),
+    *(b"ttl", b"ttl=0", b"ttl=999w", b"add=1&ttl=x", b"add=1#", b"add=1&x=1", b"add=%31", b"add=\xff"),
+    *(b"copies=1", b"add=1&copies=0", b"ttl=9h&max-wait=x", b"add=1&field=", b"ttl=9h&member=m"),
+    *(b"add=1" + b"&" * 200, b"add=1?", b"add=1&field=%ff"),
+]
+UPDATE_HEADERS = [
+    *(b"If-Match: <ETag>", b"If-Match: *", b"If-None-Match: *"),
+    *(b"Idempotency-Key: 1", b"Idempotency-Key: 2", b"Idempotency-Key: a b"),
+]
 SIMPLE_TARGETS = [
     *(b"/v1/kv/" + name for name in (b"a", b"b", b"c/d", b"e-_~.!$&'()*+,;=:@")),
     *(b"/v1/mv/a", b"/v1/mv/b", b"/v1/map/a?field=f", b"/v1/set/c/d?member=m"),

@@ -102,7 +102,7 @@ def test_fast_path_matches_router_on_random_streams() -> None:
         ("http_server.header_validation._VARYING_IN_VARIANT", {"if-match", "if-none-match"}),
         ("http_server.header_validation._VARYING_IN_VARIANT", {"if-match", "kv-context"}),
         ("fast_path.check_origin", lambda *_: None),
-        ("fast_path.decode_name", str.encode),
+        ("fast_path_targets.decode_name", str.encode),
     ],
 )
 def test_random_streams_catch_a_wrong_fast_path(monkeypatch: pytest.MonkeyPatch, name, mutant) -> None:

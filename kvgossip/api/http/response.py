@@ -73,6 +73,10 @@ class BufferedResponse(Response):
         """Append headers without replacing existing ones of the same name."""
         self._headers = self._lines() + format_headers(headers)
 
+    def add_lines(self, lines: str) -> None:
+        """Like ``add_headers``, for preformatted lines."""
+        self._headers = self._lines() + lines
+
     def mark_accepted(self) -> None:
         """Change the status to 202: the write is stored, but on fewer replicas than requested."""
         self.status = 202

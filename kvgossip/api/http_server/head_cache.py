@@ -40,7 +40,7 @@ _WELL_FORMED = re.compile(
 )
 _SIGNATURE_PART = re.compile(
     rf"""\n(
-        [Cc](?i:ontent-length):(?![ ][0-9]{{1,9}}\r)[^\r]*+   # httptools must judge any unusual length
+        [Cc](?i:ontent-length):(?![ ][1-9][0-9]{{0,8}}\r)[^\r]*+   # 0, or a length that httptools must judge
         | (?:{_any_of(STABLE_HEADERS)}):[^\r]*+
         | (?:{_any_of(VARYING_HEADERS | SINGLETON_HEADERS - STABLE_HEADERS)})(?=:)
     )""".encode(),
@@ -81,6 +81,8 @@ class HeadCache:
         if len(self._heads) + 2 > CACHED_HEADS_MAX:
             self._heads.clear()
         stable = without_varying(head)
+        if head.content_length == 0 and len(head.headers) == len(stable.headers) + 1:
+            stable = head  # as in an increment or a renewal, only the length varies, and the signature has it
         self._heads[signature] = stable, len(stable.headers) < len(head.headers)
         if len(block) <= CACHED_HEAD_BYTES_MAX:
             self._heads[block] = head, False

@@ -17,6 +17,7 @@ from kvgossip.api.http.response import BufferedResponse
 from kvgossip.api.keys import writes
 from kvgossip.api.keys.writes import build_write_response, is_not_modified, read_condition, version_lines
 from kvgossip.model.ids import Key
+from kvgossip.node.interface.results import Written
 from kvgossip.node.read_path.view import View, response_content_type
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 from kvgossip.service import operations, validation
@@ -95,7 +96,7 @@ async def post(caller: Caller, request: Request, key: Key, query: Query) -> Buff
 async def add(caller: Caller, request: Request, key: Key, query: Query) -> BufferedResponse:
     """Increment a key or a field, and return the new value."""
     await _reject_body(request)
-    amount = int(query["add"]) if _INTEGER.fullmatch(query["add"].strip()) else None
+    amount = read_amount(query)
     condition = read_condition(request.headers)
     idempotency_key = request.headers.get(IDEMPOTENCY_HEADER)
     written = await operations.write(
@@ -104,9 +105,7 @@ async def add(caller: Caller, request: Request, key: Key, query: Query) -> Buffe
         request.replicas,
     )
     assert written is not None  # an increment always writes
-    response = build_write_response(caller, key, written, 200, b"%d\n" % (written.counter_value or 0))
-    response.add_headers({"Content-Type": "text/plain"})
-    return response
+    return build_post_response(caller, key, written)
 
 
 async def touch(caller: Caller, request: Request, key: Key, query: Query) -> BufferedResponse:
@@ -121,7 +120,21 @@ async def touch(caller: Caller, request: Request, key: Key, query: Query) -> Buf
     written = await operations.write(caller, change, request.replicas)
     if written is None:
         raise ProblemError(Problem.NOT_FOUND, NOT_FOUND_DETAIL)
-    return build_write_response(caller, key, written, 204)
+    return build_post_response(caller, key, written)
+
+
+def build_post_response(caller: Caller, key: Key, written: Written) -> BufferedResponse:
+    """Return the response to an increment or a touch."""
+    if written.counter_value is None:
+        return build_write_response(caller, key, written, 204)
+    response = build_write_response(caller, key, written, 200, b"%d\n" % written.counter_value)
+    response.add_lines("Content-Type: text/plain\r\n")
+    return response
+
+
+def read_amount(query: Query) -> int | None:
+    """Return the parameter ``add``, or None if it is not an integer."""
+    return int(query["add"]) if _INTEGER.fullmatch(query["add"].strip()) else None
 
 
 async def _reject_body(request: Request) -> None:

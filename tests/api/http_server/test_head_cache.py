@@ -43,11 +43,19 @@ def cache_with(*lines):
 def test_changing_value_needs_no_parse_and_no_entry(line):
     cache = cache_with(line % 7)
     size = len(cache)
-    for number in range(20):
+    for number in range(1, 20):  # a length of 0 has an entry of its own
         block = block_of(line % number)
         assert cache.find(block) == parse(block)
         cache.store(block, parse(block))
     assert len(cache) == size
+
+
+def test_requests_without_a_body_share_one_head_whatever_a_proxy_adds():
+    cache = cache_with(b"Content-Length: 8", b"X-Request-ID: 0")
+    first, second, third = (block_of(b"Content-Length: 0", b"X-Request-ID: %d" % n) for n in range(3))
+    cache.store(first, parse(first))
+    assert cache.find(second) == parse(second)
+    assert cache.find(second) is cache.find(third)
 
 
 @pytest.mark.parametrize("line", [b"%cX: 1", b"X%c: 1", b"X:%c", b"X: a%cb", b"Content-Length: 1%c"])
