@@ -85,12 +85,17 @@ def wait_until_equal(read_state: Callable[[str], str], addresses: Sequence[str])
         time.sleep(POLL_S)
 
 
+def wait_until_converged(addresses: Sequence[str]) -> None:
+    """``wait_until_equal`` for kvgossip."""
+    wait_until_equal(_read_merkle_root, addresses)
+
+
 def _start_clusters(keys: int, listing: ListingLoad, cleanup: ExitStack) -> list[Deployment]:
     """Start and fill kvgossip and etcd."""
     ours = start_kvgossip("kvgossip", cleanup.enter_context(LocalCluster(NODES)).nodes, None, is_pinned=False)
     etcd = cleanup.enter_context(running(ETCD, is_pinned=False, members=NODES))
     clusters = []
-    for server, read_state in ((ours, read_merkle_root), (etcd, read_revision)):
+    for server, read_state in ((ours, _read_merkle_root), (etcd, read_revision)):
         wait = partial(wait_until_equal, read_state, server.addresses)
         generate(server.addresses, server.connect, listing.initial_writes())
         fill_or_exit(server, keys)
@@ -100,6 +105,6 @@ def _start_clusters(keys: int, listing: ListingLoad, cleanup: ExitStack) -> list
     return clusters
 
 
-def read_merkle_root(address: str) -> str:
+def _read_merkle_root(address: str) -> str:
     with urlopen(f"http://{address}/v1/status", timeout=RESPONSE_TIMEOUT_S) as response:
         return str(json.load(response)["root"])

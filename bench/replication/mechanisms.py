@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import partial
 
 from bench.comparison.clients import KvgossipClient
-from bench.comparison.cluster import IN_FLIGHT, read_merkle_root, wait_until_equal
+from bench.comparison.cluster import IN_FLIGHT, wait_until_converged
 from bench.comparison.command import parse_options, save_runs
 from bench.comparison.measuring import fill_or_exit, in_turns, measurements
 from bench.comparison.servers import Deployment, start_kvgossip
@@ -64,7 +64,7 @@ def measure_cpu(keys: int, *, turns: int, seconds: float) -> list[Figures]:
 def _start_cluster(mechanism: str, keys: int, cleanup: ExitStack) -> Deployment:
     nodes = cleanup.enter_context(LocalCluster(REAL_NODES, flags=FLAGS[mechanism])).nodes
     cluster = start_kvgossip(mechanism, nodes, None, is_pinned=False)
-    wait = partial(wait_until_equal, read_merkle_root, cluster.addresses)
+    wait = partial(wait_until_converged, cluster.addresses)
     fill_or_exit(cluster, keys)
     wait()
     return replace(cluster, in_flight=IN_FLIGHT, wait_until_replicated=wait)
