@@ -222,7 +222,7 @@ class Engine:
     # -- inputs from clients
 
     def submit(self, request: QueuedWrite | QueuedBatch | QueuedTransaction) -> None:
-        if self._batcher.enqueue(request) and self._commit_delay.record_request():
+        if self._batcher.enqueue(request) and not self._is_pump_scheduled:
             self._schedule_pump()
 
     def write(self, writes: Sequence[Change], reply: Reply, origin: WriteSource | None = None) -> None:
@@ -542,7 +542,9 @@ class Engine:
     def _delay_commit(self) -> bool:
         """Return True if the next commit has to wait. A timer then ends the wait, unless the clients do."""
         batcher = self._batcher
-        self._commit_delay.record_answered(batcher.take_answered_count())
+        answered_count, arrived_count = batcher.take_counts()
+        self._commit_delay.record_answered(answered_count)
+        self._commit_delay.record_arrived(arrived_count)
         write_count = batcher.uncommitted_count + len(batcher.queue)
         delay_s = self._commit_delay.remaining_s(write_count, time.monotonic())
         if delay_s and self._delay_timer is None:

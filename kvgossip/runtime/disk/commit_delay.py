@@ -34,10 +34,8 @@ class CommitDelay:
         self._group_count += count
         self._absent_count += count
 
-    def record_request(self) -> bool:
-        """Count a new request. Return False if that leaves the commit delayed."""
-        self._absent_count -= 1
-        return self._absent_count <= 0 or self._deadline_s is None or not self._do_clients_return
+    def record_arrived(self, count: int) -> None:
+        self._absent_count -= count
 
     def remaining_s(self, write_count: int, now_s: float) -> float:
         """Return how much longer a commit of ``write_count`` writes should wait at most, or 0."""

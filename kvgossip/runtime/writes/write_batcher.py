@@ -140,7 +140,7 @@ class WriteBatcher:
         """Writes that are staged but not answered yet, including those of the commit in flight."""
         self.uncommitted_count = 0
         """Those staged writes that wait for the next commit, because they came after the last one began."""
-        self._answered_count = 0
+        self._answered_count = self._arrived_count = 0
         self._backlog_timer: asyncio.TimerHandle | None = None
         self._pauses.on_pause(self._handle_pause)
 
@@ -152,6 +152,7 @@ class WriteBatcher:
             request.reply(Rejected(RejectReason.OVERLOADED, detail))
             return False
         self.queue.append(request)
+        self._arrived_count += 1
         self._queued_bytes += request.size_bytes
         return True
 
@@ -194,10 +195,11 @@ class WriteBatcher:
         request = self.queue[0]
         return not (isinstance(request, QueuedBatch) and self._must_wait_for_disk(request.changes))
 
-    def take_answered_count(self) -> int:
-        """Return how many staged requests were answered since the last call."""
-        count, self._answered_count = self._answered_count, 0
-        return count
+    def take_counts(self) -> tuple[int, int]:
+        """Return how many staged requests were answered since the last call, and how many were queued."""
+        counts = self._answered_count, self._arrived_count
+        self._answered_count = self._arrived_count = 0
+        return counts
 
     def handle_commit_started(self) -> None:
         self.uncommitted_count = 0

@@ -11,8 +11,7 @@ def complete_round(delay: CommitDelay, returning_count: int, now_s: float = 0.0)
     """Answer a group, of which some clients return at once. Return True if the commit was delayed."""
     delay.record_answered(GROUP)
     is_delayed = delay.remaining_s(0, now_s) > 0
-    for _ in range(returning_count):
-        delay.record_request()
+    delay.record_arrived(returning_count)
     assert delay.remaining_s(returning_count, now_s + DELAY_S_MAX * 1.01) == 0
     return is_delayed
 
@@ -25,7 +24,7 @@ def with_returning_clients() -> CommitDelay:
 
 def test_write_on_an_idle_node_is_not_delayed():
     delay = with_returning_clients()
-    assert delay.record_request()
+    delay.record_arrived(1)
     assert delay.remaining_s(1, 0.0) == 0
 
 
@@ -39,9 +38,9 @@ def test_last_client_of_the_group_ends_the_delay():
     delay = with_returning_clients()
     delay.record_answered(GROUP)
     assert delay.remaining_s(0, 0.0) == DELAY_S_MAX
-    assert [delay.record_request() for _ in range(GROUP)] == [False] * (GROUP - 1) + [True]
-    assert delay.remaining_s(GROUP, 0.0) == 0
-    assert delay.record_request(), "and it does not begin again"
+    for count, is_delayed in ((GROUP - 1, True), (1, False), (0, False)):
+        delay.record_arrived(count)
+        assert (delay.remaining_s(1, 0.0) > 0) == is_delayed
 
 
 @pytest.mark.parametrize(("write_count", "now_s"), [(ROWS_MAX, 0.0), (1, DELAY_S_MAX)])
