@@ -344,7 +344,7 @@ class WriteBatcher:
         """Run the transactions at the head of the queue, up to the first that needs more slices."""
         while self.queue and group.remaining_slices is None:
             request = self.queue[0]
-            if not isinstance(request, QueuedTransaction):
+            if type(request) is not QueuedTransaction:
                 return
             origin = request.origin  # the first conditions spare most transactions a call
             is_delayed = origin is not None and (origin.is_delayed or request.held_since_s)
