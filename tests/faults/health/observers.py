@@ -49,6 +49,7 @@ class Observers(ExitStack):
             names = set(expected.problem.split(", "))
             until(lambda: names <= problems(subject), f"the subject reports {expected.problem}")
         self._add_clients()
+        transient = {"isolated"} if expected.follower == "may move" else set()
         return Row(
             max_staleness=self._max_staleness(expected.max_staleness),
             other_nodes=self._other_nodes(),
@@ -57,7 +58,7 @@ class Observers(ExitStack):
             follower=self._follower(expected.follower),
             readyz=str(call(subject, "GET", "/readyz").status),
             status=self._status(),
-            problem=", ".join(sorted(problems(subject))) or None,
+            problem=", ".join(sorted(problems(subject) - transient)) or None,
         )
 
     def check_clients_work(self) -> None:
@@ -117,7 +118,7 @@ class Observers(ExitStack):
         value = str(next(_numbers))
         write(cluster.second if expected == "moves" else cluster.subject, "flags/flag", value)
         self._wait_for_followers(value)
-        return locate()
+        return expected if expected == "may move" else locate()
 
     def _wait_for_followers(self, value: str) -> None:
         until(

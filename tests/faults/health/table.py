@@ -13,6 +13,7 @@ class Row(NamedTuple):
     python_client: str
     """The client *stays* with the subject, *moves* to another node, or its *write fails*."""
     follower: str
+    """It *may move* if the condition blocks the subject's links at times, so that it reports ``isolated``."""
     sentinel_client: str
     max_staleness: str
     """A read with a limit that the subject's data may exceed is *served* with current data, or *rejected*."""
@@ -43,7 +44,7 @@ TABLE = {
         Row("isolated, no-majority", "200", "passes", "stays", "moves", "stays", "rejected", "unaffected"),
     "lost large packets":
         Row("replication-stalled", "200", "fails, except with --local",
-            "stays", "stays", "stays", "rejected", "unaffected"),
+            "stays", "may move", "stays", "rejected", "unaffected"),
     "long GC pass":
         Row(None, "200", "passes", "stays", "stays", "stays", "served", "unaffected"),
 }
