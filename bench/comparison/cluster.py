@@ -1,4 +1,4 @@
-"""Compares three kvgossip nodes with three etcd members on reads, writes, majority writes and listings.
+"""Compares three kvgossip nodes with three etcd members on reads, writes, listings and renewals.
 
 The method is that of ``python -m bench peers``, except that the servers and the load generator share all
 cores, and each node gets a third of the connections. The CPU time is the sum over the three processes. A
@@ -16,11 +16,12 @@ from dataclasses import replace
 from functools import partial
 from urllib.request import urlopen
 
+from bench.comparison.applications import register_instances
 from bench.comparison.clients import KvgossipClient
 from bench.comparison.command import parse_options, save_runs
 from bench.comparison.etcd_client import STREAMS, EtcdClient, read_revision
 from bench.comparison.generator import RESPONSE_TIMEOUT_S, generate
-from bench.comparison.listing_loads import ListingLoad
+from bench.comparison.listing_loads import ListingLoad, RenewalLoad
 from bench.comparison.measuring import fill_or_exit, in_turns, measurements, warm_caches
 from bench.comparison.servers import ETCD, Deployment, choose_servers, running, start_kvgossip
 from bench.comparison.workload import Load
@@ -34,6 +35,8 @@ IN_FLIGHT = 2 * STREAMS * NODES
 """Two multiplexed connections to each etcd member."""
 LISTED_KEYS = 100
 PREFIXES_MAX = 50
+INSTANCES_MAX = 1_000
+SERVICE_INSTANCES = 20
 REPLICATION_TIMEOUT_S = 120.0
 POLL_S = 0.02
 
@@ -68,8 +71,11 @@ def compare(keys: int, loads: Sequence[str], *, turns: int, seconds: float) -> l
             (Load("put", keys, reads=0.0), [ours, etcd]),
             (Load("majority", keys, reads=0.0), [majority, etcd]),
             (Load("majority_sequential", keys, reads=0.0), sequential),
+            (RenewalLoad("renew", min(keys, INSTANCES_MAX), 0.0, SERVICE_INSTANCES), [ours, etcd]),
         ):
             if load.name in loads:
+                if isinstance(load, RenewalLoad):
+                    _register_fleet(load, servers)
                 by_server = measurements(servers, load, h2load=False)
                 measured = in_turns(load, by_server, turns=turns, seconds=seconds)
                 runs = [run | turn for run, turn in zip(runs, measured, strict=True)]
@@ -88,6 +94,13 @@ def wait_until_equal(read_state: Callable[[str], str], addresses: Sequence[str])
 def wait_until_converged(addresses: Sequence[str]) -> None:
     """``wait_until_equal`` for kvgossip."""
     wait_until_equal(_read_merkle_root, addresses)
+
+
+def _register_fleet(fleet: RenewalLoad, clusters: Sequence[Deployment]) -> None:
+    for cluster in clusters:
+        register_instances(cluster, fleet)
+        assert cluster.wait_until_replicated is not None
+        cluster.wait_until_replicated()
 
 
 def _start_clusters(keys: int, listing: ListingLoad, cleanup: ExitStack) -> list[Deployment]:

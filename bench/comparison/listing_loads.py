@@ -8,12 +8,13 @@ from dataclasses import dataclass, field
 from itertools import count
 from random import random, randrange
 from secrets import token_hex
+from typing import ClassVar
 
 from bench.comparison.workload import TAG_BYTES, Listing, Load, Put, Renew, Request, fixed_part
 
 CHANGE_INTERVAL = 100
 """One request of service discovery in this many changes an instance's value."""
-_PREFIX, _NAME = b"services/%05d/", b"%05d"
+_NAME = b"%05d"
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,6 +22,7 @@ class ListingLoad(Load):
     """Lists the prefixes in turn. If ``reads`` is 0.5, each is written once between two of its listings."""
 
     prefix_keys: int
+    _PREFIX: ClassVar[bytes] = b"services/%05d/"
 
     def requests(self) -> Iterator[Request]:
         listings, tag = self.listings(), _new_tag()
@@ -42,12 +44,14 @@ class ListingLoad(Load):
         size = self.prefix_keys
         names = [_NAME % index for index in range(size)]
         return [
-            Listing(_PREFIX % (start // size), names, [_fixed_text(start + index) for index in range(size)])
+            Listing(
+                self._PREFIX % (start // size), names, [_fixed_text(start + index) for index in range(size)]
+            )
             for start in range(0, self.keys, size)
         ]
 
     def _key(self, number: int) -> bytes:
-        return (_PREFIX + _NAME) % divmod(number, self.prefix_keys)
+        return (self._PREFIX + _NAME) % divmod(number, self.prefix_keys)
 
     def _put(self, number: int, tag: bytes) -> Put:
         return Put(self._key(number), _fixed_text(number) + tag)
@@ -85,6 +89,18 @@ class DiscoveryLoad(ListingLoad):
 
     def _put(self, number: int, tag: bytes) -> Put:
         return Put(self._key(number), _fixed_text(number) + tag, has_ttl=True, lease=self.leases[number])
+
+
+@dataclass(frozen=True, slots=True)
+class RenewalLoad(DiscoveryLoad):
+    """A fleet whose clients list once and then watch, so that all requests are renewals."""
+
+    _PREFIX: ClassVar[bytes] = b"fleet/%05d/"
+
+    def requests(self) -> Iterator[Request]:
+        while True:
+            number = randrange(self.keys)
+            yield Renew(self._key(number), self.leases[number])
 
 
 def _fixed_text(number: int) -> bytes:

@@ -57,6 +57,7 @@ CLUSTER_LOADS = {
     "majority_sequential": "majority writes, one client per node",
     "list": "listings of 100 unchanged keys",
     "list_changed": "listings and writes, alternating",
+    "renew": "renewals of a watched fleet",
 }
 """The titles of the loads of ``python -m bench cluster``."""
 GENERATOR_SHARE_MAX = 0.75
