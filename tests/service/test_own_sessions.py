@@ -55,10 +55,21 @@ def test_only_the_latest_runs_are_remembered() -> None:
     store = MemoryStore(0)
     for run in range(1, EARLIER_RUNS_MAX + 2):
         batch = Batch([], {})
-        CommitPositions(store, run).begin_commit(batch.meta)
+        CommitPositions(store, run).begin_commit(batch.meta, has_rows=False)
         store.prepare(batch)
         store.write(batch)
         store.publish(batch)
     positions = CommitPositions(store, 0)
     reached = [positions.has_reached(CommitPosition(*each)) for each in ((1, 1), (2, 1), (2, 2))]
     assert reached == [False, True, False]
+
+
+def test_commit_without_rows_keeps_the_position_unless_one_has_failed() -> None:
+    positions, numbers = CommitPositions(MemoryStore(0), 1), []
+    for has_rows, succeeds in ((False, True), (False, True), (True, False), (False, True), (True, True)):
+        meta: dict[str, bytes | None] = {}
+        positions.begin_commit(meta, has_rows=has_rows)
+        if succeeds:
+            positions.finish_commit()
+        numbers.append((positions.latest.number, bool(meta)))
+    assert numbers == [(1, True), (1, False), (1, True), (3, True), (4, True)]

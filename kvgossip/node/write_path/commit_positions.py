@@ -40,8 +40,10 @@ class CommitPositions:
         run, number = position
         return number <= (self._committed_number if run == self._run else self._earlier.get(run, -1))
 
-    def begin_commit(self, meta: dict[str, bytes | None]) -> None:
-        """Add the records of the next commit to ``meta``."""
+    def begin_commit(self, meta: dict[str, bytes | None], *, has_rows: bool) -> None:
+        """Add the records of the next commit to ``meta``. One that changes no row keeps the position."""
+        if not has_rows and self._begun_number == self._committed_number > 0:
+            return
         self._begun_number += 1
         meta[META_POSITION] = _POSITION.pack(self._run, self._begun_number)
         if not self._committed_number:

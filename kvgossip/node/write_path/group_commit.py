@@ -122,7 +122,7 @@ class GroupCommit(StagingArea):
             pending.omissions = without_covered(pending.omissions, clock)
         if pending.omissions is not self._omissions or not self._has_omissions_record:
             batch.meta[META_OMISSIONS] = encode_clock(pending.omissions)
-        self.positions.begin_commit(batch.meta)
+        self.positions.begin_commit(batch.meta, has_rows=bool(changes))
         pending.stamp = self.hlc.last
         if pending.stamp != self.hlc.committed:
             batch.meta[META_STAMP] = pending.stamp.to_bytes(8, "big")
