@@ -81,10 +81,8 @@ def parse_target(method: str, target: bytes) -> tuple[Key, str | None, AckWait |
             key = make_key(_KINDS[base], decode_name(name.decode()))
         if not raw_query:
             return key, None, None
-        query = parse_query(raw_query.decode(), _PUT_PARAMETERS)
-        if {*query} == {"ttl"}:
-            return key, query["ttl"], None
-        return key, query.get("ttl"), _read_ack_wait(query)
+        parse = _parse_put_query if raw_query[_CACHED_QUERY_BYTES_MAX:] else _parse_repeated_put_query
+        return (key, *parse(raw_query))
     except (ProblemError, KvGossipError):
         return None
 
@@ -108,6 +106,11 @@ def parse_post(target: bytes) -> tuple[Key, Update, AckWait | None] | None:
         return None
 
 
+def _parse_put_query(raw_query: bytes) -> tuple[str | None, AckWait | None]:
+    query = parse_query(raw_query.decode(), _PUT_PARAMETERS)
+    return query.get("ttl"), _read_ack_wait(query)
+
+
 def _parse_update(kind: Kind, raw_query: bytes) -> Update | None:
     """Return None if the query is no increment or touch. Raises ``ProblemError`` or ``OperationError``."""
     query = parse_query(raw_query.decode(), _POST_PARAMETERS[kind])
@@ -119,6 +122,7 @@ def _parse_update(kind: Kind, raw_query: bytes) -> Update | None:
     return Update(amount, ttl_ms, field, _read_ack_wait(query))
 
 
+_parse_repeated_put_query = lru_cache(maxsize=256)(_parse_put_query)
 _parse_repeated_update = lru_cache(maxsize=256)(_parse_update)
 """Clients repeat a few amounts and TTLs."""
 

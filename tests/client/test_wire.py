@@ -7,7 +7,7 @@ from threading import Event
 import pytest
 
 from kvgossip import AsyncClient, Client, UnreachableError
-from kvgossip.api.fast_path import _parse_target
+from kvgossip.api.fast_path_targets import parse_target
 from kvgossip.api.http_server.head_cache import HeadCache
 from kvgossip.api.http_server.request_reader import RequestReader
 from kvgossip.cli.main import main
@@ -43,7 +43,7 @@ def test_equal_requests_are_equal_bytes_in_one_write_and_take_the_fast_path(serv
         reader = RequestReader(HeadCache())
         reader.receive(data)
         request = reader.next(None)
-        parsed_key, _, _ = _parse_target(request.method, request.target)
+        parsed_key, _, _ = parse_target(request.method, request.target)
         assert (parsed_key[1:], request.body) == (key.encode(), body)
         assert request.head.fast_path_headers.session
 
