@@ -63,3 +63,19 @@ def test_no_skips_fails_a_run_with_a_skipped_test(tmp_path: Path, flags: list[st
     folders = ["--rootdir", tmp_path, "--confcutdir", tmp_path, "--basetemp", tmp_path / "temp", tmp_path]
     done = subprocess.run([*command, *flags, *folders], cwd=ROOT, capture_output=True, text=True)
     assert (done.returncode, "needs a tool" in done.stdout) == (exit_code, bool(flags)), done.stdout
+
+
+@pytest.mark.long
+def test_the_last_lines_of_a_brief_run_name_the_missing_programs(tmp_path: Path) -> None:
+    (tmp_path / "test_skipped.py").write_text(
+        "import pytest, warnings\n"
+        "def test_warns(): warnings.warn('printed earlier')\n"
+        "def test_one(): pytest.skip('needs fish')\n"
+        "@pytest.mark.skipif(True, reason='needs curl')\n"
+        "@pytest.mark.parametrize('n', [1, 2])\n"
+        "def test_two(n): ...\n"
+    )
+    command = [sys.executable, "-m", "pytest", "-p", "no:schemathesis", "-p", "tests.conftest"]
+    folders = ["--rootdir", tmp_path, "--confcutdir", tmp_path, "--basetemp", tmp_path / "temp", tmp_path]
+    output = subprocess.check_output([*command, "--brief", "-n", "1", *folders], cwd=ROOT, text=True)
+    assert output.splitlines()[-3:-1] == ["2 skipped: needs curl", "1 skipped: needs fish"]
