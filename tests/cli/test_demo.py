@@ -61,6 +61,10 @@ def test_demo_verifies_all_keys_and_cleans_up(tmp_path: Path) -> None:
     ):
         assert text in out
     assert "fan-out of 2" in out
+    steps = re.split(r"^\d\. ", out, flags=re.MULTILINE)[1:]
+    roots = [re.findall(r"^ +n\d +[\d,]+  (\w+)", step, re.MULTILINE) for step in steps]
+    assert [len(column) for column in roots] == [5] * 7, "each step has one table"
+    assert len(set(roots[2])) == 2, "the table shows the end of its step"
     loaded, healed, repaired = (
         [int(count.replace(",", "")) for count in counts]
         for counts in re.findall(r"replication log ([\d,]+), rumors ([\d,]+), anti-entropy ([\d,]+)\.", out)
@@ -160,11 +164,11 @@ def test_the_lab_starts_again_if_a_port_was_taken(monkeypatch: pytest.MonkeyPatc
         assert not errors
 
 
-def test_corpus_is_the_standard_library_without_site_packages() -> None:
+def test_corpus_is_the_standard_library_without_site_packages_and_tests() -> None:
     files, skipped = find_corpus()
     assert len(files) > 500
     assert "json/decoder.py" in files
-    assert not any("site-packages" in key for key in files)
+    assert not any({"site-packages", "test", "idlelib"} & set(key.split("/")) for key in files)
     assert not set(files.values()) & set(skipped)
 
 

@@ -171,7 +171,6 @@ class _Scenario:
         dropped = await self._dropped_count()
         if not dropped:
             raise DemoError("no message was dropped, so the partition failed")
-        self._view.show(self._rows)
         self._view.log(f"The two sides have diverged. Messages dropped so far: {dropped:,}.")
         await self._refresh_until("the rumors have ended", lambda: _have_rumors_ended(self._rows))
         self._view.log("The rumors have ended, so anti-entropy has to find what differs.")
@@ -183,7 +182,7 @@ class _Scenario:
         for client in self._clients:
             await client.json("DELETE", "/v1/faults")
         self._view.log("The network is healed, and the two sides merge.")
-        elapsed_s = await self._wait_for_convergence(since_s=healed_s, period_s=0.25)
+        elapsed_s = await self._wait_for_convergence(since_s=healed_s)
 
         async def is_converged() -> bool:
             return (await self._clients[0].json("GET", "/v1/cluster/check"))["converged"] is True
@@ -228,6 +227,7 @@ class _Scenario:
 
         await _wait_until(f"{CART} is resolved on every node", is_resolved_everywhere)
         self._view.log(f'One write replaced both with "{resolved.decode()}" on every node.')
+        await self._refresh_table()
 
     async def _miss_writes(self) -> int:
         """Leave the last node without some writes whose rumors have ended. Return the values' size."""
@@ -293,9 +293,9 @@ class _Scenario:
 
     # -- polling the nodes
 
-    async def _refresh_table(self, *, period_s: float = 0.0) -> None:
+    async def _refresh_table(self) -> None:
         self._rows[:] = await asyncio.gather(*(client.status_row() for client in self._clients))
-        self._view.show(self._rows, period_s=period_s)
+        self._view.show(self._rows)
 
     @asynccontextmanager
     async def _refreshing_table(self) -> AsyncIterator[None]:
@@ -304,7 +304,7 @@ class _Scenario:
         async def refresh_row(index: int, client: DemoClient) -> None:
             while True:
                 self._rows[index] = await client.status_row()
-                self._view.show(self._rows, period_s=1.0)
+                self._view.show(self._rows)
                 await asyncio.sleep(POLL_INTERVAL_S)
 
         tasks = [asyncio.create_task(refresh_row(*pair)) for pair in enumerate(self._clients)]
@@ -315,16 +315,14 @@ class _Scenario:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _refresh_until(
-        self, description: str, condition: Callable[[], bool], *, period_s: float = 1.0
-    ) -> None:
+    async def _refresh_until(self, description: str, condition: Callable[[], bool]) -> None:
         async def refresh_and_check() -> bool:
-            await self._refresh_table(period_s=period_s)
+            await self._refresh_table()
             return condition()
 
         await _wait_until(description, refresh_and_check)
 
-    async def _wait_for_convergence(self, *, since_s: float, period_s: float = 1.0) -> float:
+    async def _wait_for_convergence(self, *, since_s: float) -> float:
         """Seconds from ``since_s`` until all nodes have the same Merkle root.
 
         The number of rows cannot be predicted, because GC may remove the tombstones right after the heal.
@@ -332,11 +330,8 @@ class _Scenario:
         await self._refresh_until(
             "all nodes hold the same data",
             lambda: all(row.root is not None and row.root == self._rows[0].root for row in self._rows),
-            period_s=period_s,
         )
-        elapsed_s = time.monotonic() - since_s
-        await self._refresh_table()
-        return elapsed_s
+        return time.monotonic() - since_s
 
     def _have_sides_diverged(self) -> bool:
         roots = [row.root for row in self._rows]

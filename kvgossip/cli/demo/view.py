@@ -40,35 +40,37 @@ class StatusRow:
 
 
 class DemoView:
-    """Prints plain lines, and a table whenever something has changed."""
+    """Prints plain lines, and the table at the end of each step."""
 
     def __init__(self) -> None:
         self._started_s = time.monotonic()
-        self._printed_rows: list[StatusRow] = []
-        self._printed_at_s = 0.0
+        self._rows: list[StatusRow] = []
 
     def begin(self, title: str) -> None:
         """Print the heading of the next step."""
+        self._end_step()
         print(title, flush=True)
 
     def log(self, line: str) -> None:
         """Print a permanent, timestamped line."""
         print(f"{self._stamp()}{line}", flush=True)
 
-    def show(self, rows: Sequence[StatusRow], *, period_s: float = 0.0) -> None:
-        """Show the state of the nodes. In plain lines, at most one table is printed in ``period_s``."""
-        now_s = time.monotonic()
-        if rows == self._printed_rows or now_s < self._printed_at_s + period_s:
+    def show(self, rows: Sequence[StatusRow]) -> None:
+        """Update the state of the nodes."""
+        self._rows = list(rows)
+
+    def close(self) -> None:
+        self._end_step()
+
+    def _end_step(self) -> None:
+        if not self._rows:
             return
-        self._printed_rows, self._printed_at_s = list(rows), now_s
-        lines = [HEADER, *(row.cells() for row in rows)]
+        lines = [HEADER, *(row.cells() for row in self._rows)]
+        self._rows = []
         for name, entries, root, hot, exchanged in lines:
             traffic = f"{hot:>6}  {exchanged:>18}"
             print(f"{'':9}{name:<5}{entries:>7}  {root:<{ROOT_CHARS_SHOWN}}  {traffic}")
         sys.stdout.flush()
-
-    def close(self) -> None:
-        return
 
     def _stamp(self) -> str:
         return f"{time.monotonic() - self._started_s:5.1f} s  "
@@ -94,7 +96,7 @@ class LiveView(DemoView):
         columns.add_row(Text(self._stamp(), style="dim"), Text(line))
         self._live.console.print(columns)
 
-    def show(self, rows: Sequence[StatusRow], *, period_s: float = 0.0) -> None:
+    def show(self, rows: Sequence[StatusRow]) -> None:
         table = Table(box=box.ROUNDED, caption=CAPTION, caption_justify="left")
         for name in HEADER:
             table.add_column(
