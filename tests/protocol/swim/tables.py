@@ -96,13 +96,17 @@ class SwimNode:
 
     def receive(self, sender: "SwimNode", message: messages.Message, now_ms: int) -> None:
         """Deliver a message as the replica does: first as a heartbeat, and then to its handler."""
+        self.receive_unchecked(sender, message, now_ms)
+        self.membership.check_invariants()
+
+    def receive_unchecked(self, sender: "SwimNode", message: messages.Message, now_ms: int) -> None:
+        """Like ``receive``, but check only the message's size, and leave the invariants to the caller."""
         frame = codec.encode(message)
         assert len(frame) <= self.tuning.member_message_bytes_max
         received = codec.decode(frame)
         assert isinstance(received, MemberMessage)
         self.membership.handle_peer_activity(sender.replica, now_ms)
         self.membership.receive(sender.address, received, now_ms)
-        self.membership.check_invariants()
 
     def changes(self) -> list[tuple[str, int]]:
         return [(change.kind, change.member.replica) for change in self.take_changes()]
@@ -131,19 +135,29 @@ def drops_nothing(sender: SwimNode, receiver: SwimNode) -> bool:
     return False
 
 
-def deliver_all(nodes: list[SwimNode], now_ms: int, *, drops: Drops = drops_nothing) -> int:
-    """Deliver messages until none are left, and return how many arrived."""
+def deliver_all(
+    nodes: list[SwimNode], now_ms: int, *, drops: Drops = drops_nothing, checks_each: bool = True
+) -> int:
+    """Deliver messages until none are left, and return how many arrived.
+
+    Checking the invariants scans a whole table. Without ``checks_each``, that happens only at the end.
+    """
     by_address = {node.address: node for node in nodes}
     count = 0
-    for node in nodes:
-        node.membership.check_invariants()  # from here on, ``receive`` checks every change
+    receive = SwimNode.receive if checks_each else SwimNode.receive_unchecked
+    if checks_each:
+        for node in nodes:
+            node.membership.check_invariants()  # from here on, ``receive`` checks every change
     while sent := [(node, to, message) for node in nodes for to, message in node.outbox.take()]:
         assert count < 100_000, "they talk for ever"
         for sender, to, message in sent:
             receiver = by_address.get(to)
             if receiver is not None and not drops(sender, receiver):
                 count += 1
-                receiver.receive(sender, message, now_ms)
+                receive(receiver, sender, message, now_ms)
+    if not checks_each:
+        for node in nodes:
+            node.membership.check_invariants()
     return count
 
 
