@@ -38,12 +38,14 @@ def set_default_seed(config: pytest.Config) -> None:
 
 
 def examples(count: int) -> int:
-    """Return the number of examples to run: ``count`` in the slow suites, and otherwise a twelfth.
+    """Return the number of examples to run: a twelfth of ``count``, unless the suite asks for more.
 
-    ``make test-long`` and ``make test-sim`` set ``ALL_EXAMPLES=1``, and also run the tests with the marker
-    ``hypothesis``. Every ``@given`` test has it, and any other test that calls this function needs it.
+    ``make test-long`` and ``make test-sim`` run a third, and ``make test-extended`` runs all. They select the
+    marker ``hypothesis``. Every ``@given`` test has it, and any other test that calls this function needs it.
     """
-    return count if os.environ.get("ALL_EXAMPLES") == "1" else count // 12
+    if os.environ.get("ALL_EXAMPLES") == "1":
+        return count
+    return count // (3 if os.environ.get("MORE_EXAMPLES") == "1" else 12)
 
 
 def seeded_examples(rng_seed: int, examples: int) -> Callable[[Test], Test]:

@@ -1,6 +1,7 @@
 """Runs every API test twice: with the fast path ("short"), and through the router alone ("long").
 
-``make test`` includes only the first run, and ``make test-long`` the second.
+``make test`` includes only the first run, and ``make test-long`` the second. The two paths are
+different code, so CI runs every case on both.
 """
 
 from collections.abc import Iterator
@@ -36,7 +37,14 @@ def declared(name: str) -> str:
     return name
 
 
-@pytest.fixture(scope="module", autouse=True, params=["short", pytest.param("long", marks=pytest.mark.long)])
+@pytest.fixture(
+    scope="module",
+    autouse=True,
+    params=[
+        pytest.param("short", marks=pytest.mark.every_case),
+        pytest.param("long", marks=[pytest.mark.long, pytest.mark.every_case]),
+    ],
+)
 def request_path_mode(request: pytest.FixtureRequest) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(header_validation, "CIMultiDictProxy", DeclaredHeaders)

@@ -164,6 +164,7 @@ def test_an_idle_busy_partitioned_or_returning_peer_is_no_stall() -> None:
     [([1 << 20], 8, 0), ([2_000] * 450, 8, 0), ([200_000], 1_000, REPAIR_BYTES_PER_S_MIN)],
     ids=["large value", "many values", "bandwidth limit"],
 )
+@pytest.mark.every_case
 def test_a_slow_first_copy_is_no_stall(sizes: list[int], bytes_per_ms: int, limit: int) -> None:
     n1 = ManualReplica("n1", zone="a")
     for number, size in enumerate(sizes):

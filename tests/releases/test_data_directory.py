@@ -35,6 +35,7 @@ pytestmark = pytest.mark.long
 
 @pytest.mark.usefixtures("keeps_expired")
 @pytest.mark.parametrize("name", ["stopped", "killed"])
+@pytest.mark.every_case
 def test_directory_of_a_release_opens_with_all_its_data(
     release: Release, data: Path, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

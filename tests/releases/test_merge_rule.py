@@ -188,6 +188,7 @@ def seventh(shared) -> Version:
         pytest.param("current", "seventh", marks=pytest.mark.extended),
     ],
 )
+@pytest.mark.every_case
 def test_clusters_merge_exactly_as_the_table_says(request, link, name_a, name_b) -> None:
     version_a, version_b = map(request.getfixturevalue, (name_a, name_b))
     wrong = [

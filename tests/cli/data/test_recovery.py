@@ -80,6 +80,7 @@ def restore(directory):
 @pytest.mark.parametrize("has_seeds", [True, False], ids=["seeds", "no-seeds"])
 @pytest.mark.parametrize("days", [1, 30, 730])
 @pytest.mark.parametrize("source", ["backup", "directory"])
+@pytest.mark.kinds("days")
 def test_the_manual_recovers_a_lost_cluster(tmp_path, source, days, has_seeds):
     with lost_cluster(tmp_path, days) as seeds, ExitStack() as running:
         if source == "backup":

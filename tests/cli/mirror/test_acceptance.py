@@ -298,6 +298,7 @@ def test_swaps_loops_and_second_sources_are_refused_even_if_the_data_is_equal(
     ],
     ids=["swap", "loop", "two sources"],
 )
+@pytest.mark.every_case
 def test_mirrors_that_did_not_see_each_other_at_the_start_stop(
     world: World, monkeypatch: pytest.MonkeyPatch, pairs: list[tuple[int, int]]
 ) -> None:

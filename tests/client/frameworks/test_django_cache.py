@@ -32,6 +32,7 @@ def cache(configure):
     [0, -1, COUNTER_MAX, -COUNTER_MAX, 2**59, -(2**70), True, False, HTTPStatus.OK, 1.0, "1", b"1", None],
     ids=repr,
 )
+@pytest.mark.every_case
 def test_a_value_keeps_its_type_and_only_small_integers_are_counters(cache, store, value):
     cache.set("k", value)
     assert cache.add("added", value)
@@ -50,6 +51,7 @@ def test_a_value_keeps_its_type_and_only_small_integers_are_counters(cache, stor
         *((COUNTER_MAX, 1), (-COUNTER_MAX, -1), (2**59, -1), (2**70, 1), (1, 2**70), (-5, 2**59)),
     ],
 )
+@pytest.mark.every_case
 def test_incr_adds_as_python_does_and_keeps_the_expiry(cache, store, value, delta, is_pickled):
     if is_pickled:  # as 0.3.0 stores it
         store.set(KEY, pickle.dumps(value), type=PICKLED, ttl=10_000)

@@ -254,6 +254,7 @@ def test_formerly_fast_clock_neither_blocks_expiry_nor_expires_live_values() -> 
 @pytest.mark.parametrize("sizes", [(1, 1), long((2, 1))])
 @pytest.mark.parametrize("deleting", [0, 1])
 @pytest.mark.parametrize("other_side_deletes", [long(0), 1, long(2)])
+@pytest.mark.kinds("other_side_deletes")
 def test_partitions_that_forgot_each_other_resurrect_nothing(
     key: Key, sizes: tuple[int, int], deleting: int, other_side_deletes: int
 ) -> None:

@@ -43,6 +43,7 @@ def restart(node: ManualReplica, *seeds: str, start: int) -> ManualReplica:
 @pytest.mark.long
 @pytest.mark.parametrize("wall_ms", [WALL_MS - 60_000, LATER_MS + 60_000])
 @pytest.mark.parametrize("has_written", [False, True])
+@pytest.mark.kinds("wall_ms")
 def test_a_new_node_whose_seeds_belong_to_two_clusters_joins_one(wall_ms: int, has_written: bool) -> None:
     """This holds whether the node is older or younger than the clusters, and whether it has data."""
     cluster_a, cluster_b = cluster("a1", "a2", start=1), cluster("b1", start=10, wall_ms=LATER_MS)

@@ -57,6 +57,7 @@ def delay_of_write(sites: Sites, writer: str, reader: str, name: str, size: int)
 @pytest.mark.parametrize("sync_ms", SICKNESSES)
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("key_count", [1, 30])
+@pytest.mark.kinds("sync_ms")
 def test_sick_peer_does_not_delay_the_log(sync_ms: int | None, size: int, key_count: int) -> None:
     sites = Sites("n1 n2 n3")
     cure = make_sick(sites, "n3", sync_ms)
@@ -70,6 +71,7 @@ def test_sick_peer_does_not_delay_the_log(sync_ms: int | None, size: int, key_co
 @pytest.mark.long
 @pytest.mark.parametrize("sync_ms", [300, HUNG_MS])
 @pytest.mark.parametrize("mechanism", [Mechanism.DEFAULT, Mechanism.RUMORS])
+@pytest.mark.kinds("sync_ms")
 def test_sick_peer_does_not_delay_a_second_copy(sync_ms: int, mechanism: Mechanism) -> None:
     sites = Sites("n1 n2 n3", tuning=Tuning(mechanism=mechanism))
     make_sick(sites, "n3", sync_ms)
@@ -102,6 +104,7 @@ def test_log_ignores_the_backlog_of_a_peer_that_cannot_store(problem: HealthProb
 @pytest.mark.long
 @pytest.mark.parametrize("sync_ms", SICKNESSES)
 @pytest.mark.parametrize("size", [100, *SIZES])
+@pytest.mark.kinds("sync_ms")
 def test_sick_gateway_does_not_delay_its_zone(sync_ms: int | None, size: int) -> None:
     sites = Sites("a1 b1 b2", delay_ms=10, bytes_per_ms=12_500)
     healthy_ms = delay_of_write(sites, "a1", "b2", "before", size)

@@ -82,6 +82,7 @@ def test_node_that_is_its_own_seed_serves_logs_once_and_keeps_looking() -> None:
     ids=["each alone", "mutual pairs", "one-sided pairs"],
 )
 @pytest.mark.usefixtures("quick_rechecks")
+@pytest.mark.every_case
 def test_new_nodes_behind_a_balancer_form_one_cluster_after_accepting_writes_apart(
     first_picks: Sequence[int], policy: Callable[[Sequence[str]], Callable[[], str]]
 ) -> None:

@@ -156,6 +156,7 @@ def mount_tmpfs(tmp_path: Path) -> Iterator[Callable[[int], Path]]:
 @pytest.mark.linux
 @pytest.mark.parametrize("mebibytes", [0, 8, 64, 128])
 @pytest.mark.long
+@pytest.mark.every_case
 def test_a_small_or_unlimited_disk_takes_values(mount_tmpfs: Callable[[int], Path], mebibytes: int) -> None:
     path = mount_tmpfs(mebibytes)
     store = RocksStore(path, SEED)

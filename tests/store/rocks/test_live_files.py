@@ -143,6 +143,7 @@ def test_stop_on_a_slow_disk_saves_a_lost_wal(
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("pattern", ["MANIFEST-*", "*.sst"])
 @pytest.mark.parametrize("damage", [rename, truncate])
+@pytest.mark.every_case
 def test_lost_manifest_or_table_fails_writes_until_it_is_back(
     store: RocksStore, live: Path, pattern: str, damage: Damage
 ) -> None:

@@ -209,6 +209,7 @@ def test_file_that_cannot_be_opened_is_skipped(tmp_path: Path, family: Family) -
 
 
 @pytest.mark.parametrize("step", range(1, 30))
+@pytest.mark.every_case
 def test_interrupted_swap_is_finished_at_the_next_start(
     tmp_path: Path, step: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -33,6 +33,7 @@ def check_silent(image: Path, batch_count: int) -> None:
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("has_marker", [True, False], ids=["with the note", "without it"])
 @pytest.mark.parametrize("length", [1, 6, 7, 8, 100, 307, 308, 4_096, BLOCK_BYTES, 100_000])
+@pytest.mark.kinds("length")
 def test_zeros_after_the_last_synced_record_are_not_data_loss(
     crash_image: CrashImage, length: int, has_marker: bool
 ) -> None:
