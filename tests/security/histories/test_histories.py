@@ -300,6 +300,7 @@ def machine() -> Machine:
         pytest.param(2, id="extended", marks=[pytest.mark.long, pytest.mark.extended]),
     ],
 )
+@pytest.mark.every_case
 def test_no_history_breaks_a_promise(machine: Machine, name: str, suite: int) -> None:
     depth = SCENARIOS[name].depths[suite]
     outcome = search(machine, SCENARIOS[name], depth, make_checkers())
