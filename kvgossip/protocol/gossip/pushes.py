@@ -1,6 +1,7 @@
 """The limits, batch accounting and encoding that the senders of pushes share."""
 
 from collections.abc import Callable, Iterable
+from itertools import chain
 
 from kvgossip.config import CHUNK_BYTES, Tuning
 from kvgossip.model.causality.dot import Dot
@@ -20,6 +21,19 @@ SUPERSEDED_DOT_BYTES = 28
 """The approximate encoded size of one superseded dot."""
 BUSY_DELAY_MS = 2
 """How long a busy sender lets updates wait for others, unless ``rumor_coalesce_ms`` is set."""
+PARTIAL_BATCH_DELAY_MS = 20
+"""Keeps a steady stream of writes from filling a peer's window with tiny pushes."""
+PROBE_INTERVAL_MS = 200
+PROBES_MAX = 30
+"""After a timeout, stalled peers are probed this many times, so that all writers notice a heal together."""
+WAIT_ROUND_TRIPS = 4
+"""Peers are asked to wait for a delivery confirmation for this many round trips."""
+BURST_MS_MAX = 60_000
+"""A burst of writes postpones anti-entropy with a slow peer for at most this long."""
+WINDOW_BYTES_MAX = 2 << 20
+"""The most bytes in flight to one peer."""
+BACKLOG_BYTES_MAX = 32 << 20
+"""The most bytes that a sender keeps for peers that lack them."""
 
 ReadRow = Callable[[Key], InlineEntry | Offer | None]
 """Returns a key's committed entry in wire form, or None if it is missing or unreadable."""
@@ -92,3 +106,8 @@ def encode_superseded(by_index: Iterable[tuple[int, tuple[Dot, ...]]]) -> tuple[
     return tuple(
         SupersededWrites(index, encode_clock(NodeClock().with_dots(dots))) for index, dots in by_index if dots
     )
+
+
+def bytes_of(entries: Iterable[InlineEntry]) -> int:
+    """Return the total size of the keys and the data. Each entry is a ``(key, data)`` tuple."""
+    return sum(map(len, chain.from_iterable(entries)))

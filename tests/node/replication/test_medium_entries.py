@@ -9,7 +9,7 @@ from kvgossip.wire.messages import InlineEntry
 from tests.node.manual_replica import ManualReplica, kv, roots, run
 from tests.node.replication.test_disseminator import counter_values, idle_cluster
 from tests.node.slow_links import SlowLinks
-from tests.protocol.gossip.test_replication_log import A, B, LogDriver, summarize
+from tests.protocol.replication_log.test_replication_log import A, B, LogDriver, summarize
 
 SIZE = 60_000
 NO_ANTI_ENTROPY = Tuning(exchange_interval_ms=3_600_000)

@@ -10,7 +10,7 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import ReplicaId
-from kvgossip.protocol.gossip.groups import in_ring_order
+from kvgossip.protocol.gossip.ring import in_ring_order
 from kvgossip.sim.experiments.harness import Harness
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import ExchangeMessage, InlineEntry, RumorPush

@@ -4,10 +4,10 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.protocol.gossip.relay_reports import RelayReports
 from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.replication_log.relay_reports import RelayReports
 from kvgossip.wire.messages import RelayReport
-from tests.protocol.gossip.test_replication_log import FIRST, A, B, C, LogDriver, summarize
+from tests.protocol.replication_log.test_replication_log import FIRST, A, B, C, LogDriver, summarize
 
 RELAY, NEXT_RELAY = (peer._replace(relayed_group=1) for peer in (B, C))
 WRITER = Address("writer:1")

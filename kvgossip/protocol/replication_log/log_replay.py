@@ -16,7 +16,7 @@ After ``TRIES_MAX`` consecutive attempts without an acknowledgment, the rest is 
 """
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import NamedTuple
 
@@ -26,15 +26,13 @@ from kvgossip.protocol.flow_control.allowance import Allowance
 from kvgossip.protocol.flow_control.congestion_window import CongestionWindow
 from kvgossip.protocol.flow_control.repair_batch import replay_message_limits, replay_pushes_max
 from kvgossip.protocol.flow_control.retransmission import SLOW_BYTES_PER_MS, STALL_MS_MAX, PushTimer
+from kvgossip.protocol.gossip.pushes import BACKLOG_BYTES_MAX, WINDOW_BYTES_MAX, bytes_of
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import REPLAY_MARKER, DeliveryConfirmation, InlineEntry, RumorAnswer, RumorPush
 from kvgossip.wire.push_kinds import NO_ACK_SEQUENCE
 
-LOG_BYTES_MAX = 32 << 20
-"""The size limit of the replication log, and of a replay to one peer."""
 SMALL_BACKLOG_BYTES_MAX = 256 << 10
 """Under a bandwidth limit, a backlog of more bytes is not replayed, however few entries it has."""
-WINDOW_BYTES_MAX = 2 << 20
 TRIES_MAX = 3
 CONNECT_GRACE_MS = 1_500
 """How long anti-entropy waits for the first acknowledgment. Reconnects happen about once a second."""
@@ -179,7 +177,7 @@ class LogReplay:
 
     def _exceeds_log_limits(self, backlog: Sequence[InlineEntry]) -> bool:
         """True if the backlog is larger than the log can be. ``rumors_hot_max`` also limits its entries."""
-        return len(backlog) > self._tuning.rumors_hot_max or bytes_of(backlog) > LOG_BYTES_MAX
+        return len(backlog) > self._tuning.rumors_hot_max or bytes_of(backlog) > BACKLOG_BYTES_MAX
 
     # -- sending
 
@@ -260,11 +258,6 @@ class LogReplay:
         # Assume a slow link, or use the delay that the congestion window has measured if that is longer.
         transit_ms = max(size // SLOW_BYTES_PER_MS, self._window.delay_ms)
         return REPLAY_MARKER._replace(wait_ms=self._tuning.rumor_timeout_ms + transit_ms)
-
-
-def bytes_of(entries: Iterable[InlineEntry]) -> int:
-    """Return the total size of the keys and the data. Each entry is a ``(key, data)`` tuple."""
-    return sum(map(len, chain.from_iterable(entries)))
 
 
 # -- the receiving side

@@ -4,7 +4,15 @@ import pytest
 
 from kvgossip.model.ids import ReplicaId
 from kvgossip.wire.messages import InlineEntry
-from tests.protocol.gossip.test_replication_log import FIRST, A, B, LogDriver, Sent, busy_driver, summarize
+from tests.protocol.replication_log.test_replication_log import (
+    FIRST,
+    A,
+    B,
+    LogDriver,
+    Sent,
+    busy_driver,
+    summarize,
+)
 from tests.protocol.stores import kv
 
 

@@ -1,8 +1,8 @@
 """How the log treats a peer that stops acknowledging, and for how long it keeps anti-entropy waiting."""
 
-from kvgossip.protocol.gossip.log_replay import is_replay_marker
-from kvgossip.protocol.gossip.log_sender import BURST_MS_MAX
-from tests.protocol.gossip.test_replication_log import A, B, LogDriver, Sent, summarize
+from kvgossip.protocol.gossip.pushes import BURST_MS_MAX
+from kvgossip.protocol.replication_log.log_replay import is_replay_marker
+from tests.protocol.replication_log.test_replication_log import A, B, LogDriver, Sent, summarize
 
 
 def run(driver: LogDriver, start_ms: int, end_ms: int, step_ms: int = 10) -> Sent:

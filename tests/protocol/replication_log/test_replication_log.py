@@ -7,14 +7,10 @@ import pytest
 from kvgossip.config import FEATURES
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
-from kvgossip.protocol.gossip.log_sender import (
-    BURST_MS_MAX,
-    PARTIAL_BATCH_DELAY_MS,
-    WAIT_ROUND_TRIPS,
-    LogPeer,
-)
-from kvgossip.protocol.gossip.replication_log import ReplicationLog
+from kvgossip.protocol.gossip.pushes import BURST_MS_MAX, PARTIAL_BATCH_DELAY_MS, WAIT_ROUND_TRIPS
 from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.replication_log.log import ReplicationLog
+from kvgossip.protocol.replication_log.log_sender import LogPeer
 from kvgossip.wire.messages import (
     NOT_ALL_REACHABLE,
     DeliveryConfirmation,

@@ -7,20 +7,16 @@ For example, nine members form the groups ABC, DEF and GHI. B sends its writes t
 and H, which pass them on to D and F, and to G and I. C uses F and I as its relays, so that the work is
 shared. No node sends a write to more than four peers.
 
-The same order gives each node its *successors*, which make rumor mongering complete (Voulgaris and van Steen,
-"Hybrid Dissemination", 2007). Random contacts alone now and then miss a node. If each node that spreads a
-rumor also makes sure that the next members of its group have it, and one member of the next group, none is
-missed.
+The groups also give each node the successors of its rumors (``gossip/ring.py``): the next members of its own
+group, and one member of the next group.
 """
 
-from collections.abc import Collection, Container, Sequence
+from collections.abc import Collection
 from itertools import pairwise
 from math import ceil, sqrt
-from typing import NamedTuple
-
-from xxhash import xxh3_64_intdigest
 
 from kvgossip.model.ids import Address
+from kvgossip.protocol.gossip.ring import Successors, in_ring_order
 
 Groups = list[list[Address]]
 
@@ -37,30 +33,6 @@ def split_into_groups(members: Collection[Address], fanout_max: int) -> Groups |
     ordered = in_ring_order(members)
     bounds = [index * count // group_count for index in range(group_count + 1)]
     return [ordered[start:end] for start, end in pairwise(bounds)]
-
-
-def in_ring_order(members: Collection[Address]) -> list[Address]:
-    """Order members by a hash, because nodes with adjacent addresses tend to fail together."""
-    return sorted(members, key=lambda address: (xxh3_64_intdigest(address.encode()), address))
-
-
-class Successors(NamedTuple):
-    """The peers of one node, in the order in which it turns to them."""
-
-    in_group: Sequence[Address] = ()
-    """The other members of its group, starting with the one that follows it."""
-    other_groups: Sequence[Sequence[Address]] = ()
-    """Each other group, starting with the next. Each begins with the member that this node prefers as its
-    relay, and is empty if none is left."""
-
-    def among(self, peers: Container[Address]) -> "Successors":
-        return Successors(
-            [address for address in self.in_group if address in peers],
-            [[address for address in group if address in peers] for group in self.other_groups],
-        )
-
-
-NO_SUCCESSORS = Successors()
 
 
 def successors_of(local: Address, groups: Groups) -> Successors:

@@ -15,7 +15,7 @@ Only the *pacing* peers, which are responsive and can store entries, limit what 
 
 Anti-entropy always follows a return, so the log may safely be truncated, or lost in a restart.
 
-Invariants: the log has at most ``LOG_BYTES_MAX`` bytes and ``rumors_hot_max`` entries. For the cursor of each
+Invariants: the log has at most ``BACKLOG_BYTES_MAX`` bytes and ``rumors_hot_max`` entries. For the cursor of each
 live peer, ``start <= acked <= sent <= end``.
 """
 
@@ -27,11 +27,11 @@ from kvgossip.config import FRAME_BYTES_MAX, Tuning
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Key, ReplicaId, StartNumber
 from kvgossip.protocol.flow_control.retransmission import PushTimer
-from kvgossip.protocol.gossip.log_buffer import LogBuffer, LogPacer
-from kvgossip.protocol.gossip.log_replay import CONNECT_GRACE_MS, LOG_BYTES_MAX, LogReplay
-from kvgossip.protocol.gossip.log_sender import LogCursor, LogPeer, LogSender
-from kvgossip.protocol.gossip.pushes import Coalescer
+from kvgossip.protocol.gossip.pushes import BACKLOG_BYTES_MAX, Coalescer
+from kvgossip.protocol.gossip.write_buffer import WriteBuffer, WritePacer
 from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.replication_log.log_replay import CONNECT_GRACE_MS, LogReplay
+from kvgossip.protocol.replication_log.log_sender import LogCursor, LogPeer, LogSender
 from kvgossip.wire.messages import NOT_ALL_REACHABLE, InlineEntry, RelayReport, RumorAnswer
 from kvgossip.wire.push_kinds import (
     LOG_SEQUENCE_BASE,
@@ -51,7 +51,7 @@ STRAGGLER_MS = 100
 """A peer is a *straggler* if it takes this much longer to acknowledge than twice the fastest peer does."""
 
 
-class LogRoom(NamedTuple):
+class Room(NamedTuple):
     """What the log can take now without delaying later writes to any pacing peer."""
 
     free_bytes: int
@@ -82,7 +82,7 @@ class ReplicationLog:
         # ``start_number`` is a random 64-bit ID of this process. Cutting it to 61 bits keeps the positions
         # well below ``REPLAY_SEQUENCE_BASE``. An acknowledgment for an earlier process matches none of them.
         process_offset = start_number >> 3
-        self._buffer = LogBuffer(tuning, LOG_SEQUENCE_BASE + process_offset)
+        self._buffer = WriteBuffer(tuning, LOG_SEQUENCE_BASE + process_offset)
         self._replay_sequences = count(REPLAY_SEQUENCE_BASE + process_offset)
         self._cursors: dict[Address, LogCursor] = {}
         self._down_positions: dict[ReplicaId, int] = {}
@@ -92,7 +92,7 @@ class ReplicationLog:
         self.may_replay = True
         """If False, what a returning peer has missed is left to anti-entropy."""
         self._coalescer = Coalescer(tuning)
-        self._pacer = LogPacer(tuning)
+        self._pacer = WritePacer(tuning)
         self._sender = LogSender(tuning, outbox, self._buffer, self._pacer)
         self.peers_to_sync: list[Address] = []
         """Live peers that have skipped entries and need anti-entropy. Drained by ``take_peers_to_sync``."""
@@ -132,18 +132,18 @@ class ReplicationLog:
         replayed = sum(cursor.replay.sent_count for cursor in self._cursors.values())
         return self._sender.sent_count + replayed + self._replayed_to_former_peers
 
-    def room(self, now_ms: int) -> LogRoom:
+    def room(self, now_ms: int) -> Room:
         buffer, tuning = self._buffer, self._tuning
-        free_bytes, entry_bytes_max = LOG_BYTES_MAX // 2, min(tuning.batch_bytes_max, ENTRY_BYTES_MAX)
+        free_bytes, entry_bytes_max = BACKLOG_BYTES_MAX // 2, min(tuning.batch_bytes_max, ENTRY_BYTES_MAX)
         cursors = self._pacing_cursors()
         if not cursors:
-            return LogRoom(free_bytes, entry_bytes_max=0, backlog_start=buffer.end)
+            return Room(free_bytes, entry_bytes_max=0, backlog_start=buffer.end)
         for cursor in cursors:
             allowance = cursor.allowance.size(now_ms)
             free_bytes = min(free_bytes, allowance - buffer.bytes_from(cursor.acked))
             entry_bytes_max = min(entry_bytes_max, allowance)
         backlog_start = min([cursor.acked for cursor in cursors])
-        return LogRoom(free_bytes, max(entry_bytes_max, tuning.inline_bytes_max), backlog_start)
+        return Room(free_bytes, max(entry_bytes_max, tuning.inline_bytes_max), backlog_start)
 
     def patience_ms(self, now_ms: int) -> int | None:
         """Return how much longer entries may wait for room, at the expense of the peers that have room now.
@@ -159,7 +159,7 @@ class ReplicationLog:
             return None
         return max(STRAGGLER_MS + 2 * min(with_room_ms) - min(without_room_ms), 0)
 
-    def is_in_backlog(self, key: Key, room: LogRoom) -> bool:
+    def is_in_backlog(self, key: Key, room: Room) -> bool:
         """Return True if some pacing peer has yet to acknowledge an earlier version of ``key``."""
         return self._buffer.has_key_from(room.backlog_start, key)
 

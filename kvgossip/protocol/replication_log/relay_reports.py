@@ -15,8 +15,8 @@ from dataclasses import dataclass
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
-from kvgossip.protocol.gossip.replication_log import ReplicationLog
 from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.replication_log.log import ReplicationLog
 from kvgossip.wire.messages import RelayReport
 
 

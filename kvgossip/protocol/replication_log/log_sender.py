@@ -1,6 +1,6 @@
 """Sends the entries of the replication log, and retransmits lost ones, much as TCP does.
 
-``LogBuffer`` stores the entries, and each peer has a ``LogCursor`` with three positions in it::
+``WriteBuffer`` stores the entries, and each peer has a ``LogCursor`` with three positions in it::
 
     ... skipped ... | acknowledged | in flight | unsent ...
                   start          acked        sent
@@ -13,7 +13,7 @@ All peers share one send timer. When it fires, a *round* sends every peer the en
 Three delays let writes share a push:
 
 * A round starts at once after a write, but 2 ms later on a busy node (``Coalescer``).
-* If writes are frequent and peers respond slowly, ``LogPacer`` pauses between rounds.
+* If writes are frequent and peers respond slowly, ``WritePacer`` pauses between rounds.
 * While a push is in flight, entries that do not fill another one wait until ``PARTIAL_BATCH_DELAY_MS`` after
   it was sent, much as in Nagle's algorithm.
 
@@ -33,10 +33,22 @@ from kvgossip.protocol.flow_control.allowance import Allowance
 from kvgossip.protocol.flow_control.congestion_window import CongestionWindow
 from kvgossip.protocol.flow_control.repair_batch import HIGH_LATENCY_BATCHES_MAX
 from kvgossip.protocol.flow_control.retransmission import PushTimer
-from kvgossip.protocol.gossip.log_buffer import LogBuffer, LogPacer
-from kvgossip.protocol.gossip.log_replay import WINDOW_BYTES_MAX, LogReplay, bytes_of
-from kvgossip.protocol.gossip.pushes import BUSY_DELAY_MS, PUSHES_MAX, TIMEOUTS_MAX, encode_superseded
+from kvgossip.protocol.gossip.pushes import (
+    BURST_MS_MAX,
+    BUSY_DELAY_MS,
+    PARTIAL_BATCH_DELAY_MS,
+    PROBE_INTERVAL_MS,
+    PROBES_MAX,
+    PUSHES_MAX,
+    TIMEOUTS_MAX,
+    WAIT_ROUND_TRIPS,
+    WINDOW_BYTES_MAX,
+    bytes_of,
+    encode_superseded,
+)
+from kvgossip.protocol.gossip.write_buffer import WriteBuffer, WritePacer
 from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.replication_log.log_replay import LogReplay
 from kvgossip.wire.messages import (
     NOT_ALL_REACHABLE,
     DeliveryConfirmation,
@@ -47,19 +59,12 @@ from kvgossip.wire.messages import (
 )
 from kvgossip.wire.push_kinds import NO_ACK_SEQUENCE
 
-PARTIAL_BATCH_DELAY_MS = 20
-"""Keeps a steady stream of writes from filling a peer's window with tiny pushes."""
-PROBE_INTERVAL_MS = 200
-PROBES_MAX = 30
-"""After a timeout, stalled peers are probed this many times, so that all writers notice a heal together."""
-WAIT_ROUND_TRIPS = 4
-"""Peers are asked to wait for a delivery confirmation for this many round trips to the slowest peer."""
 CONFIRM_DELAY_DIVISOR = 5
 """A confirmation waits ``rumor_interval_ms`` divided by this for a push to piggyback on."""
 
 
 class LogSender:
-    def __init__(self, tuning: Tuning, outbox: Outbox, buffer: LogBuffer, pacer: LogPacer) -> None:
+    def __init__(self, tuning: Tuning, outbox: Outbox, buffer: WriteBuffer, pacer: WritePacer) -> None:
         self._tuning = tuning
         self._outbox = outbox
         self._buffer = buffer
@@ -248,8 +253,6 @@ class LogSender:
 
 SLOW_LINK_MS = 500
 """A link is slow if acknowledgments take this long, whatever its base latency."""
-BURST_MS_MAX = 60_000
-"""A burst of writes postpones anti-entropy with a slow peer for at most this long."""
 
 
 class LogPeer(NamedTuple):

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.ids import Address
-from kvgossip.protocol.gossip.deferred_rumors import DeferredRumors
+from kvgossip.protocol.replication_log.deferred_rumors import DeferredRumors
 from kvgossip.wire.messages import NOT_ALL_REACHABLE, DeliveryConfirmation
 from tests.protocol.stores import with_tuning
 

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from kvgossip.model.ids import Address
-from kvgossip.protocol.gossip.groups import split_into_groups, successors_of
+from kvgossip.protocol.replication_log.groups import split_into_groups, successors_of
 
 
 def members(count: int) -> list[Address]:

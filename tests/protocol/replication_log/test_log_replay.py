@@ -7,14 +7,14 @@ import pytest
 from kvgossip.config import BACKLOG_SINCE, FEATURES
 from kvgossip.model.ids import Address
 from kvgossip.protocol.flow_control.repair_batch import BATCHES_IN_FLIGHT_MAX
-from kvgossip.protocol.gossip.log_replay import (
+from kvgossip.protocol.gossip.pushes import BACKLOG_BYTES_MAX
+from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.replication_log.log_replay import (
     CONNECT_GRACE_MS,
-    LOG_BYTES_MAX,
     REPLAY_GRACE_MS,
     TRIES_MAX,
     LogReplay,
 )
-from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import REPLAY_MARKER, InlineEntry, RumorAnswer, RumorPush
 from kvgossip.wire.push_kinds import NO_ACK_SEQUENCE, REPLAY_SEQUENCE_BASE
 from tests.protocol.stores import kv, with_tuning
@@ -228,7 +228,7 @@ def test_under_a_bandwidth_limit_only_a_small_backlog_is_replayed(missed: tuple,
 
 
 def test_the_backlog_of_a_flapping_peer_does_not_outgrow_the_log() -> None:
-    driver, data = ReplayDriver(), bytes(LOG_BYTES_MAX // 10)
+    driver, data = ReplayDriver(), bytes(BACKLOG_BYTES_MAX // 10)
     assert driver.begin(entries("abcdef", data))
     assert (driver.begin(entries("uvwxyz", data), 500), len(driver.replay)) == ([], 0)
 

@@ -2,11 +2,11 @@
 
 from kvgossip.config import FEATURES, Tuning
 from kvgossip.model.ids import Address, Key, ReplicaId, StartNumber
-from kvgossip.protocol.gossip.deferred_rumors import DeferredRumors
-from kvgossip.protocol.gossip.log_replay import LOG_BYTES_MAX
-from kvgossip.protocol.gossip.log_sender import LogPeer
-from kvgossip.protocol.gossip.replication_log import ReplicationLog
+from kvgossip.protocol.gossip.pushes import BACKLOG_BYTES_MAX
 from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.replication_log.deferred_rumors import DeferredRumors
+from kvgossip.protocol.replication_log.log import ReplicationLog
+from kvgossip.protocol.replication_log.log_sender import LogPeer
 from kvgossip.wire.messages import DeliveryConfirmation, InlineEntry
 
 PEER = Address("n2:1")
@@ -16,7 +16,7 @@ def test_oversized_log_leaves_its_peer_to_anti_entropy() -> None:
     log = ReplicationLog(Tuning(), Outbox(), StartNumber(1))
     log.set_peers([LogPeer(PEER, ReplicaId(2), FEATURES)], down=(), members=7, now_ms=0, is_confirming=False)
     entry = InlineEntry(Key(b"\1k"), bytes(4_094))
-    log.add([entry] * (LOG_BYTES_MAX // 4_096), {}, 0)
+    log.add([entry] * (BACKLOG_BYTES_MAX // 4_096), {}, 0)
     assert log.take_peers_to_sync() == []
     log.add([entry], {}, 0)
     assert (log.take_peers_to_sync(), log.hot_count) == ([PEER], 0)
