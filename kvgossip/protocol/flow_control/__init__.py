@@ -4,6 +4,7 @@ The state machines cannot see a link's queues, so they infer its speed from the 
 measurement, they assume a *slow link* of 256 kbit/s.
 
 * ``allowance``: a peer's *allowance*, which is how much data may be ahead of a new write on the way to it.
+* ``fair_queue``: lets small writes and renewals overtake an import.
 * ``congestion_window``: a delay-based limit on the bytes in flight.
 * ``retransmission``: timers that distinguish a slow link from a lost message.
 * ``token_bucket``: the bandwidth limit for repair traffic.

@@ -1,6 +1,6 @@
 """An in-memory replication log, which a node sends to each of a few peers, in order.
 
-Rumor mongering tracks each update for each peer. The log keeps only one position per peer, which
+A single-key rumor is tracked for each peer. The log keeps only one position per peer, which
 acknowledgments advance, so the bookkeeping per write does not grow with the number of peers. Only the number
 of frames does.
 
@@ -11,23 +11,23 @@ For example, the log holds the positions 10 to 19:
 * When C returns, it resumes at 20, and 10 to 19 are replayed alongside new writes (``log_replay.py``).
 * If the log grows too large first, C's entries are dropped.
 
-Only the *pacing* peers, which are responsive and can store entries, limit what the log takes.
+It is a ``WriteSender``, so only its pacing peers limit what it takes (``gossip/backpressure.py``).
 
 Anti-entropy always follows a return, so the log may safely be truncated, or lost in a restart.
 
-Invariants: the log has at most ``BACKLOG_BYTES_MAX`` bytes and ``rumors_hot_max`` entries. For the cursor of each
-live peer, ``start <= acked <= sent <= end``.
+Invariants: the log has at most ``BACKLOG_BYTES_MAX`` bytes and ``rumors_hot_max`` entries. For the cursor of
+each live peer, ``start <= acked <= sent <= end``.
 """
 
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from itertools import count
-from typing import NamedTuple
 
-from kvgossip.config import FRAME_BYTES_MAX, Tuning
+from kvgossip.config import Tuning
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Key, ReplicaId, StartNumber
 from kvgossip.protocol.flow_control.retransmission import PushTimer
-from kvgossip.protocol.gossip.pushes import BACKLOG_BYTES_MAX, Coalescer
+from kvgossip.protocol.gossip.backpressure import Recipient, Room, measure_room
+from kvgossip.protocol.gossip.pushes import Coalescer
 from kvgossip.protocol.gossip.write_buffer import WriteBuffer, WritePacer
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.replication_log.log_replay import CONNECT_GRACE_MS, LogReplay
@@ -40,26 +40,10 @@ from kvgossip.wire.push_kinds import (
     push_kind,
 )
 
-ENTRY_BYTES_MAX = FRAME_BYTES_MAX // 4
-"""The largest entry that the log ever sends. It still fits into a frame behind a full batch."""
 HEAL_INTERVAL_MS = 3 * CONNECT_GRACE_MS
 """Anti-entropy waits for stalled peers at most this often, so a flapping link cannot starve it."""
 ORIGIN_GRACE_MS = 500
 """How long anti-entropy waits for other writers to start their replays to a returning peer."""
-
-STRAGGLER_MS = 100
-"""A peer is a *straggler* if it takes this much longer to acknowledge than twice the fastest peer does."""
-
-
-class Room(NamedTuple):
-    """What the log can take now without delaying later writes to any pacing peer."""
-
-    free_bytes: int
-    """The smallest unused allowance of a peer. The last entry may exceed it, or none would fit."""
-    entry_bytes_max: int
-    """A larger entry would occupy some link for too long on its own. It is 0 without a pacing peer."""
-    backlog_start: int
-    """The position from which some pacing peer has not acknowledged the log."""
 
 
 class ReplicationLog:
@@ -133,34 +117,15 @@ class ReplicationLog:
         return self._sender.sent_count + replayed + self._replayed_to_former_peers
 
     def room(self, now_ms: int) -> Room:
-        buffer, tuning = self._buffer, self._tuning
-        free_bytes, entry_bytes_max = BACKLOG_BYTES_MAX // 2, min(tuning.batch_bytes_max, ENTRY_BYTES_MAX)
-        cursors = self._pacing_cursors()
-        if not cursors:
-            return Room(free_bytes, entry_bytes_max=0, backlog_start=buffer.end)
-        for cursor in cursors:
-            allowance = cursor.allowance.size(now_ms)
-            free_bytes = min(free_bytes, allowance - buffer.bytes_from(cursor.acked))
-            entry_bytes_max = min(entry_bytes_max, allowance)
-        backlog_start = min([cursor.acked for cursor in cursors])
-        return Room(free_bytes, max(entry_bytes_max, tuning.inline_bytes_max), backlog_start)
-
-    def patience_ms(self, now_ms: int) -> int | None:
-        """Return how much longer entries may wait for room, at the expense of the peers that have room now.
-
-        It is 0 once only stragglers lack room, and None if all pacing peers have room or none has.
-        """
-        with_room_ms: list[int] = []
-        without_room_ms: list[int] = []
-        for cursor in self._pacing_cursors():
-            has_room = self._buffer.bytes_from(cursor.acked) < cursor.allowance.size(now_ms)
-            (with_room_ms if has_room else without_room_ms).append(cursor.delay_ms(now_ms))
-        if not with_room_ms or not without_room_ms:
-            return None
-        return max(STRAGGLER_MS + 2 * min(with_room_ms) - min(without_room_ms), 0)
+        buffer, cursors = self._buffer, self._pacing_cursors()
+        backlogs = [
+            (cursor.allowance.size(now_ms), buffer.bytes_from(cursor.acked), cursor.delay_ms(now_ms))
+            for cursor in cursors
+        ]
+        backlog_start = min([cursor.acked for cursor in cursors], default=buffer.end)
+        return measure_room(backlogs, backlog_start, self._tuning)
 
     def is_in_backlog(self, key: Key, room: Room) -> bool:
-        """Return True if some pacing peer has yet to acknowledge an earlier version of ``key``."""
         return self._buffer.has_key_from(room.backlog_start, key)
 
     def is_acked_by_any(self, start: int, end: int) -> bool:
@@ -171,9 +136,12 @@ class ReplicationLog:
     def is_skipped_by_all(self, position: int) -> bool:
         return all(cursor.start > position for cursor in self._cursors.values())
 
-    def cursors_lacking(self, position: int) -> list[LogCursor]:
-        """Return the pacing peers that have yet to acknowledge ``position``."""
-        return [cursor for cursor in self._pacing_cursors() if cursor.acked <= position]
+    def recipients_lacking(self, position: int) -> list[Recipient]:
+        return [
+            Recipient(cursor.peer.address, cursor.peer.replica, cursor.round_trip_ms)
+            for cursor in self._pacing_cursors()
+            if cursor.acked <= position
+        ]
 
     def has_lost_pushes(self, address: Address) -> bool:
         """Return True if the latest pushes to one of the peers were given up as lost."""
@@ -258,6 +226,9 @@ class ReplicationLog:
             address for address, cursor in self._cursors.items() if cursor.acked < self._buffer.end
         ]
         self.set_peers((), down=(), members=NOT_ALL_REACHABLE, now_ms=now_ms, is_confirming=False)
+
+    def request_repair(self) -> None:
+        self.peers_to_sync += self._cursors
 
     def take_peers_to_sync(self) -> list[Address]:
         taken, self.peers_to_sync = self.peers_to_sync, []

@@ -36,6 +36,8 @@ class FrameContents:
     """The message itself, if the frame is a push or its acknowledgment."""
     relay_to: tuple[str, ...] = ()
     """The zones to which the receiver is asked to forward the entries."""
+    batch_ids: tuple[int, ...] = ()
+    """The batches that the sender claims to have, other than by an acknowledgment."""
 
 
 def read_frame(oracle: DiskOracle, data: bytes) -> FrameContents:
@@ -62,6 +64,10 @@ def read_frame(oracle: DiskOracle, data: bytes) -> FrameContents:
             return FrameContents(name, entries, digests, dots=dots, gossip=push, relay_to=relay_to)
         case messages.RumorAnswer():
             return FrameContents(name, gossip=message)
+        case messages.RumorIds():
+            return FrameContents(name, batch_ids=tuple(rumor.id for rumor in message.rumors))
+        case messages.RumorFeedback():
+            return FrameContents(name, batch_ids=message.had)
         # Part of a large entry. Empty data means that the sender no longer has the entry with this digest.
         case messages.Chunk():
             return FrameContents(name, digests=((message.key, message.digest),) if message.data else ())
