@@ -85,4 +85,4 @@ def test_an_inline_entry_that_does_not_fit_keeps_its_place_and_uses_no_allowance
     queue = queue_of(entries, Tuning(batch_bytes_max=2_000))
     batches = [queue.take_batch(queue.small_window, 0) for _ in entries]
     assert [batch.entries for batch in batches] == [(entry,) for entry in entries]
-    assert [batch.medium_size for batch in batches] == [0, 5_000, 0]
+    assert [batch.size for batch in batches] == [len(entry.key) + len(entry.data) for entry in entries]
