@@ -42,6 +42,8 @@ class Sites:
         self.messages: Counter[str] = Counter()
         """All messages that were delivered, by type."""
         self.bytes_per_ms = bytes_per_ms
+        self.bytes_per_ms_by_zone: dict[str, int] = {}
+        """Overrides ``bytes_per_ms`` for the links into a zone."""
         self._tuning = tuning
         self._seed = names.split()[0]
         self._starts = count(1)
@@ -143,9 +145,10 @@ class Sites:
         if (sender, receiver) in self.blocked_links:
             return at_ms
         if link[0] != link[1]:
+            bytes_per_ms = self.bytes_per_ms_by_zone.get(link[1], self.bytes_per_ms)
             for queue in [(*link, lane) for lane in Lane if lane >= send.lane]:
                 begins_ms = max(self._free_ms.get(queue, 0), self.ms)
-                self._free_ms[queue] = begins_ms + len(send.data) / self.bytes_per_ms
+                self._free_ms[queue] = begins_ms + len(send.data) / bytes_per_ms
             at_ms = self.delay_ms + int(self._free_ms[*link, send.lane])
         heapq.heappush(self._frames, (at_ms, next(self._order), sender, receiver, send.data))
         return at_ms
