@@ -67,7 +67,7 @@ def have(nodes: list[ManualReplica], name: str) -> list[bool]:
 )
 @pytest.mark.parametrize("body_bytes", [1, 20_000])
 def test_every_node_receives_each_write_once(zones: str, own_fanout: int, body_bytes: int) -> None:
-    nodes = cluster(zones, own_fanout)
+    nodes = cluster(zones, own_fanout, mechanism=Mechanism.LOG)
     for writer in nodes:
         before = [total([node], "log_entries_sent") for node in nodes]
         writer.write(kv(writer.address), bytes(body_bytes))
@@ -78,6 +78,18 @@ def test_every_node_receives_each_write_once(zones: str, own_fanout: int, body_b
     run(nodes, 1_500)
     assert duplicate_count(nodes) == total(nodes, "entries_by_exchange") == 0
     assert total(nodes, "rumors_sent") == len(nodes) * (len(set(zones)) - 1)
+
+
+@pytest.mark.parametrize("body_bytes", [1, 20_000])
+def test_gossip_delivers_each_write_once_across_zones(body_bytes: int) -> None:
+    nodes = cluster("aabbb", -1)
+    for writer in nodes:
+        writer.write(kv(writer.address), bytes(body_bytes))
+        run(nodes, 10)
+        assert all(have(nodes, writer.address))
+    run(nodes, 1_500)
+    assert duplicate_count(nodes) == total(nodes, "entries_by_exchange") == 0
+    assert total(nodes, "log_entries_sent") == 0
 
 
 @pytest.mark.sampled(1)
@@ -95,7 +107,7 @@ def test_write_that_loses_to_a_concurrent_one_still_reaches_every_node_clock(
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(("zones", "own_fanout"), [("aa", 32), ("aaaa", 2), ("aabb", 32)])
 def test_hot_key_returns_to_the_log_after_a_large_version(zones: str, own_fanout: int) -> None:
-    nodes = cluster(zones, own_fanout)
+    nodes = cluster(zones, own_fanout, mechanism=Mechanism.LOG)
     dots = [nodes[0].write(kv("a"), bytes(300_000)).dot]
     for _ in range(10):
         run(nodes, 1)
@@ -106,7 +118,7 @@ def test_hot_key_returns_to_the_log_after_a_large_version(zones: str, own_fanout
 
 
 def test_relay_passes_on_a_write_that_it_already_had() -> None:
-    nodes = cluster("aaaa", 2)
+    nodes = cluster("aaaa", 2, mechanism=Mechanism.LOG)
     nodes[0].write(kv("a"), b"1")
     [relay] = relays_of(nodes[0], nodes)
     push = pushes_of(nodes[0])[relay.address]
@@ -118,7 +130,7 @@ def test_relay_passes_on_a_write_that_it_already_had() -> None:
 
 @pytest.mark.long
 def test_burst_of_medium_values_waits_at_the_relays_instead_of_becoming_rumors() -> None:
-    nodes = cluster("a" * 9, 4)
+    nodes = cluster("a" * 9, 4, mechanism=Mechanism.LOG)
     for node in nodes:
         node.replica.write(
             [Write(kv(f"{node.address} {n}"), Value(bytes(10_000))) for n in range(20)], node.now
@@ -135,7 +147,7 @@ def test_writers_spread_their_pushes_over_the_members_of_a_large_zone() -> None:
     receivers: Counter[Address] = Counter()
     for writer in nodes[:8]:
         writer.write(kv(writer.address), b"1")
-        receivers.update(to for to, push in pushes_of(writer).items() if push.confirmation is None)
+        receivers.update(pushes_of(writer).keys() & {node.address for node in nodes[8:]})
     assert receivers.total() == 8
     assert max(receivers.values()) <= 4
 
@@ -197,7 +209,7 @@ def test_busy_node_sends_several_writes_in_one_push(zones: str, own_fanout: int)
 
 
 def test_write_reaches_the_group_of_a_relay_that_dies_after_its_acknowledgment() -> None:
-    nodes = cluster("aaaa", 2)
+    nodes = cluster("aaaa", 2, mechanism=Mechanism.LOG)
     nodes[0].write(kv("a"), b"1")
     [relay] = relays_of(nodes[0], nodes)
     relay.receive(nodes[0], pushes_of(nodes[0])[relay.address])
@@ -223,7 +235,7 @@ def test_lost_writes_reach_every_node_clock_past_a_frozen_node(zones: str, own_f
 
 
 def test_silent_relay_is_replaced_until_it_responds_again() -> None:
-    writer = (nodes := cluster("aaaa", 2))[0]
+    writer = (nodes := cluster("aaaa", 2, mechanism=Mechanism.LOG))[0]
     writer.write(kv("a"), b"1")
     [relay] = relays_of(writer, nodes)
     others = [node for node in nodes if node is not relay]
@@ -240,7 +252,9 @@ def test_silent_relay_is_replaced_until_it_responds_again() -> None:
 
 @pytest.mark.long
 def test_a_member_that_is_down_changes_no_group() -> None:
-    *others, _ = nodes = cluster("a" * 7, 4)  # three groups; six members would form two
+    *others, _ = nodes = cluster(
+        "a" * 7, 4, mechanism=Mechanism.LOG
+    )  # three groups; six members would form two
 
     def relay_counts() -> list[int]:
         counts = []
@@ -269,7 +283,7 @@ def test_a_member_that_is_down_changes_no_group() -> None:
     ids=["too large for two hops", "own_fanout 1", "rumors only"],
 )
 def test_writes_are_rumors(zones: str, own_fanout: int, changes: dict) -> None:
-    nodes = cluster(zones, own_fanout, **changes)
+    nodes = cluster(zones, own_fanout, **{"mechanism": Mechanism.LOG, **changes})
     nodes[0].write(kv("a"), b"1")
     run(nodes, 500)
     assert all(have(nodes, "a"))
@@ -279,7 +293,7 @@ def test_writes_are_rumors(zones: str, own_fanout: int, changes: dict) -> None:
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(("zones", "own_fanout"), [("aaaa", 2), ("aaab", 32)])
 def test_zone_uses_rumors_until_its_last_member_is_upgraded(zones: str, own_fanout: int) -> None:
-    nodes = cluster(zones, own_fanout)
+    nodes = cluster(zones, own_fanout, mechanism=Mechanism.LOG)
     for features, log_entry_count in ((GROUPS_SINCE - 1, 0), (FEATURES, zones.count("a") - 1)):
         announce(nodes[1], features=features)
         run(nodes, 2_000)
