@@ -53,14 +53,13 @@ _WAN_TUNING = replace(Tuning.of(Profile.WAN), rumor_timeout_ms=1_000, exchange_t
 """The WAN profile's infrequent probes, with shorter timeouts that suit 100 ms links."""
 SETTINGS = {
     "default": Tuning(),
-    "batched": replace(_WAN_TUNING, rumor_coalesce_ms=60, fanout=3, own_fanout=0),
+    "batched": replace(_WAN_TUNING, rumor_coalesce_ms=60, fanout=3),
     "mail": replace(_WAN_TUNING, rumor_targets=RumorTargets.MAIL, rumor_coalesce_ms=295),
 }
 """``default`` and ``batched`` forward rumors. ``mail`` (direct mail) meets the challenge's targets.
 
-With direct mail, the node that accepts a write sends it to every peer itself. ``own_fanout=0`` turns off
-the wider first round in which that node normally gossips its own writes. ``rumor_coalesce_ms`` is how long a
-write waits to share a message with others, which trades latency for fewer messages.
+With direct mail, the node that accepts a write sends it to every peer itself. ``rumor_coalesce_ms`` is how
+long a write waits to share a message with others, which trades latency for fewer messages.
 """
 
 
@@ -403,7 +402,7 @@ def _derived(score: Score) -> dict[str, float]:
 
 def _row(score: Score) -> tuple[str, ...]:
     operations = _operations(score)
-    rumors = score.messages.get("RumorPush", 0) + score.messages.get("RumorAnswer", 0)
+    rumors = sum(count for name, count in score.messages.items() if name.startswith("Rumor"))
     return (
         f"`{score.game.setting}`",
         str(score.game.seed),

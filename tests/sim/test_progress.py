@@ -19,7 +19,16 @@ pytestmark = pytest.mark.long
 
 @pytest.mark.parametrize(
     ("route", "seed"),
-    [("log", 2), ("groups", 2), ("rumors", 2), ("gateways", 3), ("relays", 1), ("anti_entropy", 1)],
+    [
+        ("gossip", 3),
+        ("arcs", 0),
+        ("log", 2),
+        ("groups", 2),
+        ("rumors", 2),
+        ("gateways", 3),
+        ("relays", 1),
+        ("anti_entropy", 1),
+    ],
 )
 def test_keys_advance_over_every_route(route: str, seed: int) -> None:
     outcome = run_experiment(route, seed)
@@ -29,7 +38,7 @@ def test_keys_advance_over_every_route(route: str, seed: int) -> None:
 
 @pytest.mark.parametrize(
     "fault",
-    [fault.__name__ for fault in (*single_faults.FAULTS, *ring_faults.FAULTS, ring_faults.contended_key)],
+    [*(fault.__name__ for fault in single_faults.FAULTS), *ring_faults.EXPERIMENTS],
 )
 def test_rumors_repair_a_single_fault(fault: str) -> None:
     for seed in sorted({0, 1, *(mutant.first_seed for mutant in MUTANTS if mutant.experiment == fault)}):

@@ -39,6 +39,7 @@ class Harness:
         zones: Sequence[str] = (),
         wan_link: WanLink | None = None,
         checkers: Sequence[type[Checker]] = (),
+        warmup_ms: int = WARMUP_MS,
     ) -> None:
         """``zones`` optionally gives each node's zone, and ``wan_link`` connects any two zones."""
         self._seed = seed
@@ -62,7 +63,7 @@ class Harness:
                 f"seed {seed}: {node_count} nodes did not form a cluster within {JOIN_MS_MAX // 1_000}"
                 " simulated seconds; check the tuning"
             )
-        self.run(WARMUP_MS)
+        self.run(warmup_ms)
 
     def run(self, duration_ms: int) -> None:
         self.scheduler.run_until(self.scheduler.now_us + duration_ms * MS)

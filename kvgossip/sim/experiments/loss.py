@@ -31,8 +31,8 @@ def tasks(nodes: Sequence[int], seeds: int) -> list[Task]:
 def run(setting: Setting, seed: int) -> Measurement:
     harness = Harness(int(setting["nodes"]), seed)
     harness.network.quality.loss = int(setting["loss, %"]) / 100
-    sent_before, count = _count_sent(harness), len(harness.nodes)
-    by_rumor_before = _count_delivered(harness)
+    sent_before, count = harness.count("rumors_sent"), len(harness.nodes)
+    by_rumor_before = harness.count("entries_by_rumor")
     started_us, origin = harness.scheduler.now_us, harness.rng.choice(harness.nodes)
     key = harness.write(origin, "a write")
     missing, reached_ms, missing_curve = list(harness.nodes), [], [1.0]
@@ -45,11 +45,11 @@ def run(setting: Setting, seed: int) -> Measurement:
         missing_curve.append(len(missing) / count)
         assert elapsed_ms < LIMIT_MS, f"seed {seed}: not converged"
     harness.run(max(RUMOR_MS - int(reached_ms[-1]), 0))
-    # The nodes reached are the origin (the 1) and those that got the entry from the log or a rumor.
+    # The nodes reached are the origin (the 1) and those that got the entry by rumor.
     measurement = Measurement(
         {
-            "residue of the rumor": 1 - (1 + _count_delivered(harness) - by_rumor_before) / count,
-            "traffic": (_count_sent(harness) - sent_before) / count,
+            "residue of the rumor": 1 - (1 + harness.count("entries_by_rumor") - by_rumor_before) / count,
+            "traffic": (harness.count("rumors_sent") - sent_before) / count,
             "t_avg, ms": sum(reached_ms) / count,
             "t_last, ms": reached_ms[-1],
         },
@@ -61,11 +61,3 @@ def run(setting: Setting, seed: int) -> Measurement:
         harness.wait(lambda: harness.injected[Fault.LOSS] > 0, FIRST_LOSS_MS_MAX)
         assert harness.injected[Fault.LOSS], f"seed {seed}: the network loses no frames"
     return measurement
-
-
-def _count_sent(harness: Harness) -> int:
-    return harness.count("log_entries_sent") + harness.count("rumors_sent")
-
-
-def _count_delivered(harness: Harness) -> int:
-    return harness.count("entries_by_log") + harness.count("entries_by_rumor")

@@ -28,8 +28,7 @@ _MEANINGS = {
     "keys": "the number of keys to transfer in the heal and in the first copy",
     "seeds": "the number of runs, each with its own random seed",
     "residue": "the fraction of nodes that the rumor never reached",
-    "residue of the rumor": "the fraction of nodes that the replication log and rumors missed, and that"
-    " anti-entropy had to repair",
+    "residue of the rumor": "the fraction of nodes that rumors missed, and that anti-entropy had to repair",
     "traffic": "the number of times that the update was sent, per node",
     "t_avg": "the mean number of rounds until a node received the rumor, among those that did",
     "t_last": "the number of rounds until the last of those nodes received it",

@@ -92,8 +92,8 @@ def spread_section(fanout_2: Result) -> str:
     return f"""## Spread
 
 One update is gossiped among 10 to 100,000 nodes. In each round, every node that is spreading it sends it to
-`fanout` others. As in the literature, that includes the origin (`own_fanout = 0`). By default, the origin
-sends a write to 32 peers at once, which is faster. There are two stopping rules:
+`fanout` others. As in the literature, they are chosen purely at random. By default, nodes also follow a ring,
+which avoids both duplicates and missed nodes. There are two stopping rules:
 
 * With the default `rumor_k`, a node stops forwarding (*loses interest*) after **2** consecutive contacts with
   nodes that already have the update. In a real cluster, anti-entropy reaches the nodes that were missed.

@@ -1,9 +1,14 @@
-"""The scenarios of ``single_faults.py`` for the mechanism ``rumors``, in which the ring must miss no node."""
+"""The scenarios of ``single_faults.py`` for gossip, in which the ring must miss no node."""
 
+from collections.abc import Callable
+from functools import partial
+
+from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
-from kvgossip.sim.checkers.dissemination import REPAIR_US_MAX
+from kvgossip.sim.checkers.dissemination import REPAIR_US_MAX, ValuesArriveOnce
 from kvgossip.sim.experiments.harness import SEED_COUNT
+from kvgossip.sim.spread import single_faults
 from kvgossip.sim.spread.single_faults import Scenario
 from kvgossip.sim.swim.experiments import Metrics
 from kvgossip.sim.world.checker import Violation
@@ -15,12 +20,15 @@ LOSSES = (0.1, 0.3, 0.6)
 CONTENDED_ROUNDS = (20, 200)
 """With the larger number, a key has more overwritten writes than its lineage can hold."""
 CONTENDED_GAPS_MS = (1, 5, 30)
-CONTENDED_BYTES = (10, 10, 5_000)
-"""The largest value is only offered."""
+MEDIUM_BYTES = 5_000
+CONTENDED_BYTES = (10, 10, MEDIUM_BYTES)
+SMALL_BATCHES = Tuning(batch_bytes_max=4 << 10, inline_bytes_max=4 << 10)
+"""With these limits, a value of ``MEDIUM_BYTES`` is a single-key rumor, which is cheap to simulate."""
 
 
 def healthy_ring(scenario: Scenario) -> None:
-    """Nothing fails."""
+    """Nothing fails, so no value may be sent twice."""
+    scenario.cluster.checkers.append(ValuesArriveOnce(scenario.cluster, scenario.writer.tuning.fanout))
 
 
 def dead_member(scenario: Scenario) -> None:
@@ -54,18 +62,21 @@ def mute_member(scenario: Scenario) -> None:
     scenario.passes = passes
 
 
-FAULTS = (healthy_ring, dead_member, frozen_member, hung_member, lossy_member, mute_member)
+def mute_member_large_values(scenario: Scenario) -> None:
+    mute_member(scenario)
+    single_faults.large_values(scenario)
 
 
-def contended_key(seed: int) -> Metrics:
+def contended_key(seed: int, *, is_large: bool = False) -> Metrics:
     """Nodes overwrite each other's writes, and every node clock must cover all of them, even the losers.
 
     Sessions and ``copies`` wait for that. Raises ``Violation``.
     """
-    scenario = Scenario(seed, uses_ring=True)
+    scenario = Scenario(seed, SMALL_BATCHES if is_large else Tuning())
     harness, rng = scenario.harness, scenario.rng
     key = make_key(rng.choice((Kind.KV, Kind.KV, Kind.MV)), b"contended")
-    gap_ms, value_bytes = rng.choice(CONTENDED_GAPS_MS), rng.choice(CONTENDED_BYTES)
+    gap_ms = rng.choice(CONTENDED_GAPS_MS)
+    value_bytes = MEDIUM_BYTES if is_large else rng.choice(CONTENDED_BYTES)
     round_count = rng.choice(CONTENDED_ROUNDS) if key[0] == Kind.KV else CONTENDED_ROUNDS[0]
     for number in range(round_count):
         for node in rng.sample(harness.nodes, 2):
@@ -78,6 +89,26 @@ def contended_key(seed: int) -> Metrics:
             raise Violation("DotsReachAll", f"the clock of {node.name} still lacks {missing}")
     scenario.cluster.check_components()
     return {"versions": 2 * round_count}
+
+
+_FAULTS = {
+    "healthy_ring": healthy_ring,
+    "dead_member": dead_member,
+    "frozen_member": frozen_member,
+    "hung_member": hung_member,
+    "lossy_member": lossy_member,
+    "mute_member": mute_member,
+    "mute_member_large_values": mute_member_large_values,
+    "ring_dead_writer": single_faults.dead_writer,
+    "ring_lost_frames": single_faults.lost_frames,
+    "ring_stale_view": single_faults.stale_view,
+    "ring_large_values": single_faults.large_values,
+}
+EXPERIMENTS: dict[str, Callable[[int], Metrics]] = {
+    **{name: partial(single_faults.run, fault, tuning=Tuning()) for name, fault in _FAULTS.items()},
+    "contended_key": contended_key,
+    "contended_large_key": partial(contended_key, is_large=True),
+}
 
 
 def _choose_victim(scenario: Scenario) -> SimNode:

@@ -11,6 +11,7 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.history import is_non_register
+from kvgossip.sim.world.oracle.clock_difference import newly_covered_dots
 from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 from kvgossip.sim.world.registers import Register
 from kvgossip.wire import messages
@@ -64,8 +65,13 @@ def read_frame(oracle: DiskOracle, data: bytes) -> FrameContents:
             return FrameContents(name, entries, digests, dots=dots, gossip=push, relay_to=relay_to)
         case messages.RumorAnswer():
             return FrameContents(name, gossip=message)
+        # These dots describe a batch, and not the sender's node clock, which may have had no room for them.
         case messages.RumorIds():
-            return FrameContents(name, batch_ids=tuple(rumor.id for rumor in message.rumors))
+            announced = [decode_clock(rumor.dots) for rumor in message.rumors if rumor.dots]
+            dots = tuple(dot for clock in announced for dot in newly_covered_dots(NodeClock(), clock))
+            return FrameContents(
+                name, referenced_dots=dots, batch_ids=tuple(rumor.id for rumor in message.rumors)
+            )
         case messages.RumorFeedback():
             return FrameContents(name, batch_ids=message.had)
         # Part of a large entry. Empty data means that the sender no longer has the entry with this digest.

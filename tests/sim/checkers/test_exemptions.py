@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.config import Tuning
+from kvgossip.config import Mechanism, Tuning
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
@@ -154,6 +154,6 @@ def test_groups_omit_a_suspect_member_only_if_the_zone_is_too_large_with_it() ->
     zone = [MemberStatus(member(n), "alive", 0, None, 0.0, None, is_self=n == 1) for n in range(1, 6)]
     zone[-1] = suspect = replace(zone[-1], state="suspect")
     for fanout, does_fit in ((2, False), (3, True)):
-        groups = _groups_of(zone, Tuning(own_fanout=fanout))
+        groups = _groups_of(zone, Tuning(mechanism=Mechanism.LOG, own_fanout=fanout))
         assert len(groups) == 2, "the zone has no groups"
         assert any(suspect.member.peer in group for group in groups) == does_fit
