@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.config import Tuning
+from kvgossip.config import LOG_FANOUT
 from tests.docker.cluster import NODES, Cluster, wait_value
 from tests.docker.engine import BUILD_TIMEOUT_S, ROOT, attempt, base_image, cannot_run, run
 from tests.docs.markdown import is_shown, read, scripts, section, steps
@@ -173,7 +173,7 @@ def test_one_variable_switches_to_the_log_and_tuning_variables_reach_the_nodes(t
     (switch,) = scripts(section(PAGE, "Gossip or the replication log"))
     trial.api("n1").put("kept", "yes")
     trial.paste(f"export KVGOSSIP_TUNING_FANOUT=3\n{switch.replace('up --wait', 'up --wait --no-build')}")
-    assert trial.replication() == {("default", 3, Tuning().own_fanout)}
+    assert trial.replication() == {("default", 3, LOG_FANOUT)}
     assert trial.api("n5").value("kept") == "yes"
 
 

@@ -26,7 +26,7 @@ from kvgossip.runtime.event_loop import run
 NODE_COUNT = 5
 FANOUT = 2
 TUNING = {"mechanism": "rumors", "fanout": FANOUT, "own_fanout": FANOUT}
-"""Gossip, as with ``serve --fanout``. The default, the replication log, would deliver nearly every entry."""
+"""As with ``serve --fanout``. With the default fan-out, a writer would reach so few nodes by itself."""
 POLL_INTERVAL_S = 0.1
 WAIT_TIMEOUT_S = 120.0
 """The longest wait for the nodes to start, discover each other or converge."""

@@ -35,7 +35,7 @@ def test_ready_line_shows_the_bound_port() -> None:
     with command("serve", *EPHEMERAL_PORTS, "--node", "n1") as process:
         line = read_until(process, "n1 is ready: API http://127.0.0.1:")
         assert not url_of(line).endswith(":0")
-        assert line.endswith("data in memory only\n")
+        assert line.endswith(", gossip with fan-out 4, data in memory only\n")
         assert main(["members", "--url", url_of(line)]) == ExitCode.OK
 
 

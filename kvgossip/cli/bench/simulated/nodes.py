@@ -10,7 +10,6 @@ from kvgossip.cli.bench.clock import SimulatedLoop
 from kvgossip.cli.bench.node_client import NodeStatus
 from kvgossip.cli.bench.simulated.network import Network
 from kvgossip.cli.bench.workload import Digests, PlannedWrite, TypedKey, digests_of
-from kvgossip.cli.flags.tuning import REPORTED_TUNING
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import Dot
@@ -26,6 +25,7 @@ from kvgossip.node.interface.effects import Commit, Done, Now, Send
 from kvgossip.node.interface.results import Rejected, Result, Ticket, WriteOutcomes, Written
 from kvgossip.node.replica import NodeProfile, Replica
 from kvgossip.node.write_path.operations import Write
+from kvgossip.runtime.settings import reported_tuning
 from kvgossip.sim.world.disk import SimDisk
 from kvgossip.sim.world.fault import FaultCounts
 from kvgossip.sim.world.node import EPOCH_MS
@@ -49,7 +49,7 @@ class SimulatedNode:
         self.cluster: Sequence[SimulatedNode] = (self,)
         self.is_committing = False
         self._loaded_count = 0
-        self._tuning = {name: getattr(profile.tuning, name) for name in REPORTED_TUNING}
+        self._tuning = reported_tuning(profile.tuning)
         self._loop = loop
         self._scheduler = loop.scheduler
         self._network = network
