@@ -1,8 +1,8 @@
 """Measures how long a node takes to catch up by anti-entropy, by the share of its keys that are outdated.
 
 Two durable nodes run on loopback. The first case is a first copy to an empty node. For each further case, the
-second node is stopped, keys are overwritten at the first, and that node is restarted, which empties its
-replication log. A time runs from the opening of the second node's port until the Merkle roots are equal.
+second node is stopped, keys are overwritten at the first, and that node is restarted, which ends its
+rumors. A time runs from the opening of the second node's port until the Merkle roots are equal.
 A Redis replica copies the same number of keys in the same run.
 """
 

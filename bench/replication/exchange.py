@@ -110,8 +110,8 @@ class Pair(InstantCluster):
         if self.is_partitioned:
             return False
         message = codec.decode(frame)
-        if isinstance(message, messages.RumorPush):
-            return False  # or the replication log would repair the differences before anti-entropy does
+        if isinstance(message, messages.RumorPush | messages.RumorIds):
+            return False  # or gossip would repair the differences before anti-entropy does
         if isinstance(message, EXCHANGE):
             self.traffic.count(message, len(frame))
             self._exchange_frames += 1

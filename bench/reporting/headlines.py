@@ -3,8 +3,8 @@
 They are medians. The method, the hardware and the variation are in docs/reference/benchmarks.md.
 """
 
-from bench.harness.environment import Result
-from bench.reporting.comparisons import THREE_LOG_NODES, cluster_loads, format_rate, is_limited
+from bench.harness.environment import Result, mechanism_of
+from bench.reporting.comparisons import cluster_loads, format_rate, is_limited, three_nodes
 from bench.reporting.heal import describe_writers, format_time, median_time
 from bench.reporting.visibility import CASES, format_ms, render_table
 
@@ -33,9 +33,10 @@ def render_heal_summary(heal: Result, short: Result) -> str:
     short_times = [
         format_time(short_heals[store], timeout_s) if store in short_heals else "–" for store in stores
     ]
+    note = "" if mechanism_of(short) == mechanism_of(heal) else f" ({mechanism_of(short)})"
     rows = [
-        [THREE_LOG_NODES, *stores],
-        [f"{short_s:g} s partition, {short['points'][0]['parameters']['keys']:,} keys", *short_times],
+        [three_nodes(heal), *stores],
+        [f"{short_s:g} s partition, {short['points'][0]['parameters']['keys']:,} keys{note}", *short_times],
     ]
     for keys, points in sizes.items():
         times = [format_time(points[store]["median"]["heal_s"], timeout_s) for store in stores]
@@ -46,7 +47,7 @@ def render_heal_summary(heal: Result, short: Result) -> str:
 
 def render_sites(sites: Result) -> str:
     medians = sites["points"][0]["median"]
-    rows = [[THREE_LOG_NODES, "acknowledged", "visible at another site"]]
+    rows = [[three_nodes(sites), "acknowledged", "visible at another site"]]
     for case, title in CASES.items():
         rows.append([title, *(format_ms(medians[f"{case}_{at}_p50_ms"]) for at in ("ack", "first"))])
     return render_table(rows)
@@ -55,7 +56,7 @@ def render_sites(sites: Result) -> str:
 def render_cluster_summary(cluster: Result) -> str:
     """Render the median rates of both clusters, and their CPU time per request."""
     servers, version = ("kvgossip", "etcd"), cluster["parameters"]["versions"]["etcd"]
-    rows = [[f"{THREE_LOG_NODES} unless stated", "kvgossip", f"etcd {version}"]]
+    rows = [[f"{three_nodes(cluster)} unless stated", "kvgossip", f"etcd {version}"]]
     for load, title in cluster_loads(cluster).items():
         if load in _OMITTED_LOADS:
             continue

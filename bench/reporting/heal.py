@@ -7,8 +7,8 @@ from pathlib import Path
 from textwrap import fill
 from typing import TYPE_CHECKING
 
-from bench.harness.environment import Result, describe_machine
-from bench.reporting.comparisons import THREE_LOG_NODES
+from bench.harness.environment import Result, describe_machine, mechanism_of
+from bench.reporting.comparisons import three_nodes
 from bench.reporting.visibility import render_table
 
 if TYPE_CHECKING:
@@ -41,7 +41,8 @@ def render_heal(result: Result) -> str:
     """Render the times, the method, each store's version and settings, and the limits of the comparison."""
     parameters = result["parameters"]
     times = [
-        f"| {THREE_LOG_NODES} | changed keys | accepts writes | median heal | range | all values read by |",
+        f"| {three_nodes(result)} | changed keys | accepts writes | median heal | range"
+        " | all values read by |",
         "|---|--:|---|--:|--:|--:|",
         *(_row(point, parameters["timeout_s"]) for point in result["points"]),
     ]
@@ -55,7 +56,7 @@ def render_short_heals(result: Result) -> str:
     """Render each store's median heal by the length of the partition."""
     parameters, points = result["parameters"], result["points"]
     lengths = sorted(set(parameters["partitions_s"]))
-    rows = [[THREE_LOG_NODES, *(f"after {seconds:g} s" for seconds in lengths)]]
+    rows = [[three_nodes(result), *(f"after {seconds:g} s" for seconds in lengths)]]
     trials = {point["parameters"]["store"]: point["trials"] for point in points}
     for store, heals in trials.items():
         times = [[each["heal_s"] for each in heals if each["planned_s"] == seconds] for seconds in lengths]
@@ -71,7 +72,7 @@ def render_short_heals(result: Result) -> str:
 def render_agreement(result: Result) -> str:
     """Render the median heal by length and method, and how far each prediction is from iptables."""
     parameters, points = result["parameters"], result["points"]
-    rows = [[f"partition ({THREE_LOG_NODES})", *_METHODS.values()]]
+    rows = [[f"partition ({three_nodes(result)})", *_METHODS.values()]]
     largest_s = 0.0
     for point in points:
         real_s, *predicted = (round(point["median"][f"{method}_s"], 2) for method in _METHODS)
@@ -123,8 +124,8 @@ def draw_heal(result: Result, path: Path) -> None:
         fontsize=11,
     )
     caption = (
-        f"Three nodes, one cut off by iptables for {_lengths(result)}; default settings, so kvgossip uses"
-        " its replication log;"
+        f"Three nodes, one cut off by iptables for {_lengths(result)}; default settings"
+        f" (kvgossip: {mechanism_of(result)});"
         f" {parameters['value_bytes']}-byte values. Dots are partitions, bars are medians, and arrows are"
         f" timeouts ({timeout_s:g} s, dotted). {describe_machine(result['environment'])}."
     )

@@ -5,7 +5,7 @@ Memory rises and falls as memtables are flushed, so a row shows the peaks of a p
 
 from math import ceil
 
-from bench.harness.environment import Result
+from bench.harness.environment import Result, mechanism_of
 
 PERIODS = 6
 _COLUMNS = {
@@ -19,7 +19,7 @@ def render_soak(result: Result) -> str:
     minutes = result["parameters"]["minutes"]
     period = ceil(minutes / PERIODS)
     lines = [
-        f"| minutes (two nodes, replication log) | {' | '.join(_COLUMNS.values())} |",
+        f"| minutes (two nodes, {mechanism_of(result)}) | {' | '.join(_COLUMNS.values())} |",
         "|---" + "|--:" * len(_COLUMNS) + "|",
     ]
     periods = {"at the start": range(1)}

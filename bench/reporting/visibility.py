@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from bench.harness.environment import Result
+from bench.harness.environment import Result, mechanism_of
 
 CASES = {
     "kvgossip": "kvgossip",
@@ -14,7 +14,8 @@ CASES = {
 
 def render_visibility(result: Result) -> str:
     """Render the median and the p99 of each case and cluster size."""
-    rows = [["write (kvgossip: replication log)", "nodes", "acknowledged", "at another node", "at all nodes"]]
+    heading = f"write (kvgossip: {mechanism_of(result)})"
+    rows = [[heading, "nodes", "acknowledged", "at another node", "at all nodes"]]
     for point in result["points"]:
         for case, title in CASES.items():
             if f"{case}_ack_p50_ms" in point["median"]:
