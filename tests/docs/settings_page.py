@@ -131,7 +131,7 @@ def flags() -> Iterator[str]:
         help_text, _, default = str(action.help).rstrip(")").partition(" (default: ")
         if action.dest in OPERATOR_SETTINGS:
             text = f"Sets the tuning setting [`{action.dest}`](#tuning)."
-            text += " [Implies `--mechanism rumors`](#choosing-the-mechanism)." * (action.dest == "fanout")
+            text += " [Implies `--mechanism gossip`](#choosing-the-mechanism)." * (action.dest == "fanout")
         else:  # an invitation is used once, so it has no field in Settings
             text = texts.get(action.dest) or f"{help_text[0].upper()}{help_text[1:]}."
         value = "" if action.nargs == 0 else f" {'|'.join(action.choices or ()) or action.metavar}"
