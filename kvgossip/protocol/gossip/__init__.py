@@ -1,46 +1,44 @@
-"""Fast dissemination of new writes within a zone. Anti-entropy repairs whatever it misses.
+"""Rumor mongering, which spreads new writes within a zone. Anti-entropy repairs whatever it misses.
 
-A write enters a zone at its *origin* (or *writer*): the node that accepted it from a client or from another
-zone. The replication log takes it to every member once, and rumor mongering takes over where that fails.
+It follows Demers, Greene, Hauser, Irish, Larson, Shenker, Sturgis, Swinehart, Terry, "Epidemic Algorithms for
+Replicated Database Maintenance" (1987), section 1.4. A *rumor* starts at its *origin* (or *writer*): the node
+that accepted a write from a client or from another zone. It is *hot* while a node spreads it. In each
+*round*, the node contacts up to ``fanout`` peers, and a peer to which the rumor is new makes it hot in turn.
+A contact with a peer that already had it is *useless*, and a node stops after ``rumor_k`` of those.
 
-**The replication log** is an in-memory queue of entries, which a node sends to a fixed set of peers in order.
-A *position* is the serial number of a log entry. In a small zone, the origin's log goes to all its peers. A
-larger zone is split into *groups*, and the log goes to the origin's own group and to one *relay* in each
-other group. The relay passes the entries on to its group from a second log, and *reports* that to the origin.
+We depart from the paper in five ways:
 
-The receivers *defer* their gossip, and drop it once the sender's *confirmation* says that those positions
-have been delivered. In a cluster with a single group, a peer that returns from an outage gets what it missed
-in a *replay*.
+* **A rumor is a batch** of writes with one ID, by which a duplicate is dropped before it is decoded.
+* **The first round is a random tree.** The members lie on a *ring*, and each push names the *arc* in which
+  its receiver chooses its own peers. It starts as soon as the batch is durable, and not on a timer.
+* **Later rounds carry only IDs.** A node *announces* a batch, and the peer's *feedback* says that it had it,
+  or *requests* it. The values thus reach each node once. A batch that is delayed, or for which a link has no
+  room, is announced even in its first round, which is called an *offer*.
+* **No node is left to chance.** A rumor also lasts until the node's two *successors* on the ring have it.
+* **The writer reaches a small cluster by itself:** up to ``fanout`` peers, so five nodes by default. Once all
+  have acknowledged a batch, its *confirmation* ends their rumors. They pass the batch on only if that fails
+  to arrive.
 
-**Rumor mongering** follows Demers, Greene, Hauser, Irish, Larson, Shenker, Sturgis, Swinehart, Terry,
-"Epidemic Algorithms for Replicated Database Maintenance" (1987), section 1.4. A *rumor* is one version of a
-key's entry, and is *hot* while this node spreads it. In each *round*, a hot rumor is sent to ``fanout``
-random peers, or to ``own_fanout`` in the origin's first round. A peer to which the version is new makes it
-hot in turn. A delivery to a peer that already had it is *useless*, and by default a node retires a rumor
-after ``rumor_k`` of those in a row.
+For example, A pushes a batch to B, but dies before it pushes to C. No confirmation comes, so a round later, B
+announces the ID to C, which requests the batch and then announces it to its own successors.
 
-For example, with ``rumor_k`` = 2, A sends a rumor to B, which lacked it and now spreads it too. A then sends
-it to C and D, which both had it already, so A stops. A node also stops when every reachable peer is known to
-have the rumor, when a newer version replaces it, or when it is the oldest of too many.
+A *single-key rumor* is one version of one key, which every round sends again, as in the paper. It carries
+large entries, which peers fetch once, and keys that are rewritten faster than a peer can take them. With a
+fan-out of 1 and in the paper's other variants, it carries all writes, and there is no ring.
 
-Random contacts can miss a node, so each node also makes sure that its *successors*, the next members in a
-fixed order, have the rumor. Rumors carry unconfirmed writes, large entries, and all writes of a zone that is
-too large for two hops. With the mechanism ``rumors``, there is no log, and the successors form one *ring*.
-
-Both send *pushes*: batches of inline entries and offers. The acknowledgment of a push has one byte per item
-(``was_new``), which is 1 if the peer lacked it. A *loss probe*, the only kind of probe in this package,
-is an empty push that tells a loss from a slow link. A peer responds in order, so if the probe is acknowledged
-before an earlier push, that push was lost, unless its offers are still being fetched.
+Both kinds travel in *pushes*. The acknowledgment of a push has one byte per item (``was_new``), which is 1 if
+the peer lacked it. A *position* is the serial number of an entry among its origin's writes. A *probe* is an
+empty push or announcement, which tells a loss from a slow link, because a peer responds in order.
 
 A version may be overwritten before it is sent. If write 8 overwrites write 7 and only 8 is pushed, the peer's
 node clock would have a gap at 7 until the next anti-entropy exchange. The push therefore lists the dot of 7
 as *superseded*, and the peer marks both as applied. A version's *lineage* holds these dots and its own
 (``model/version_lineage.py``).
 
-In reading order: ``groups`` divides a zone. ``replication_log`` keeps a log in a ``log_buffer``,
-``log_sender`` and ``log_replay`` send it, and ``relay_reports`` and ``deferred_rumors`` are the receivers'
-side. ``rumor_mongering`` spreads and retires rumors, ``hot_rumors`` schedules their rounds and has the
-paper's variants, and ``rumor_sender`` delivers them. ``pushes`` has what all senders share.
-``node/replication/disseminator.py`` feeds committed writes to these state machines, and
-``protocol/cross_zone/`` carries them to other zones.
+In reading order: ``batch_rumors`` runs the rounds of a ``batch``, among the ``batch_peers`` on the ``ring``.
+``batch_link`` sends to one peer, and ``batch_inbox`` is the receiving side. ``batch_origin`` forms batches in
+a ``write_buffer``, as far as ``backpressure`` allows. ``rumor_mongering`` spreads single-key rumors,
+``hot_rumors`` schedules them and has the paper's variants, and ``rumor_sender`` delivers them. ``pushes`` has
+what all senders share. ``node/replication/disseminator.py`` feeds committed writes to these state machines,
+and ``protocol/cross_zone/`` carries them to other zones.
 """

@@ -332,6 +332,7 @@ class ReplicationLog:
 
     def check_invariants(self) -> None:
         self._buffer.check_invariants()
+        assert not self._buffer.is_oversized
         assert all(
             self._buffer.first <= position <= self._buffer.end for position in self._down_positions.values()
         )
