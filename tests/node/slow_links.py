@@ -34,6 +34,8 @@ class SlowLinks:
             for other in nodes
             if sender is not other
         }
+        self.fast_nodes: set[Address] = set()
+        """The links among these are a hundred times as fast."""
         self.entries: Counter[Address] = Counter()
         self.chunk_bytes: Counter[Address] = Counter()
         self.frame_bytes: Counter[Address] = Counter()
@@ -55,6 +57,9 @@ class SlowLinks:
         for _ in range(ms // self._step_ms):
             self._step()
 
+    def _rate(self, sender: ManualReplica, to: Address) -> float:
+        return self._bytes_per_ms * (100 if {sender.address, to} <= self.fast_nodes else 1)
+
     def _step(self) -> None:
         for node in self._nodes.values():
             node.advance(self._step_ms)
@@ -63,8 +68,8 @@ class SlowLinks:
             for send in sends:
                 direction = self._directions[node, send.to]
                 assert direction.queue.push(send.data, send.lane)
-                direction.drained_ms = (
-                    max(direction.drained_ms, node.ms) + len(send.data) / self._bytes_per_ms
+                direction.drained_ms = max(direction.drained_ms, node.ms) + len(send.data) / self._rate(
+                    node, send.to
                 )
                 self.queued_ms_max = max(self.queued_ms_max, direction.drained_ms - node.ms)
                 self.frame_bytes[send.to] += len(send.data)
@@ -72,7 +77,7 @@ class SlowLinks:
             while (
                 direction.free_ms < sender.ms + self._step_ms and (frame := direction.queue.pop()) is not None
             ):
-                direction.free_ms = max(direction.free_ms, sender.ms) + len(frame) / self._bytes_per_ms
+                direction.free_ms = max(direction.free_ms, sender.ms) + len(frame) / self._rate(sender, to)
                 direction.in_flight.append((direction.free_ms + self._delay_ms, frame))
                 message = codec.decode(frame)
                 self.entries[to] += len(getattr(message, "entries", ()))

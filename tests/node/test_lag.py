@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.config import Tuning
+from kvgossip.config import Mechanism, Tuning
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.value import Value
@@ -27,7 +27,7 @@ from tests.suites import long
 
 STEP_MS = 20
 SMALL_BATCHES = {"batch_rows_max": 64}
-WITH_LOG = with_tuning(**SMALL_BATCHES)
+WITH_LOG = with_tuning(**SMALL_BATCHES, mechanism=Mechanism.LOG)
 WITHOUT_LOG = with_tuning(**SMALL_BATCHES, rumors_hot_max=10)
 
 

@@ -13,6 +13,7 @@ from kvgossip.node.health import Vitals
 from kvgossip.node.interface.effects import Send
 from kvgossip.node.write_path.metadata import META_UNINDEXED
 from kvgossip.node.write_path.operations import Touch, Write
+from kvgossip.protocol.gossip.batch_inbox import REMEMBERED_MAX
 from kvgossip.store.interface import StoredRow
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec, messages
@@ -198,6 +199,8 @@ def test_message_delayed_past_gc_resurrects_nothing(key: Key) -> None:
     n1.write(key, None, context=context)
     run(nodes, 12_000)
     assert is_collected(n2, key)
+    for batch_id in range(2 * REMEMBERED_MAX):  # or it would drop the push because of its ID alone
+        n2.replica._components.batches.inbox.record_stored(batch_id)
     for send in late:
         if send.to == n2.address:
             n2.receive_bytes(n1, send.data)

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.config import FEATURES, GROUPS_SINCE, Mechanism
+from kvgossip.config import AUTOMATIC_FANOUT, BATCHES_SINCE, FEATURES, GROUPS_SINCE, Mechanism
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.results import LeaveResult
@@ -82,7 +82,7 @@ def test_every_node_receives_each_write_once(zones: str, own_fanout: int, body_b
 
 @pytest.mark.parametrize("body_bytes", [1, 20_000])
 def test_gossip_delivers_each_write_once_across_zones(body_bytes: int) -> None:
-    nodes = cluster("aabbb", -1)
+    nodes = cluster("aabbb", AUTOMATIC_FANOUT)
     for writer in nodes:
         writer.write(kv(writer.address), bytes(body_bytes))
         run(nodes, 10)
@@ -94,10 +94,11 @@ def test_gossip_delivers_each_write_once_across_zones(body_bytes: int) -> None:
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(("zones", "own_fanout"), [("aaaa", 2), ("aabb", 32), ("a" * 9, 4)])
+@pytest.mark.parametrize("mechanism", ["gossip", "log"])
 def test_write_that_loses_to_a_concurrent_one_still_reaches_every_node_clock(
-    zones: str, own_fanout: int
+    mechanism: str, zones: str, own_fanout: int
 ) -> None:
-    nodes = cluster(zones, own_fanout)
+    nodes = cluster(zones, own_fanout, mechanism=Mechanism(mechanism))
     dots = [node.write(kv("a"), node.address.encode()).dot for node in nodes]
     run(nodes, 50)
     assert all(node.replica.clock.covers(dot) for node in nodes for dot in dots)
@@ -152,8 +153,9 @@ def test_writers_spread_their_pushes_over_the_members_of_a_large_zone() -> None:
     assert max(receivers.values()) <= 4
 
 
-def test_all_copies_are_reported_in_a_zone_with_groups() -> None:
-    nodes = cluster("aaaa", 2)
+@pytest.mark.parametrize("mechanism", ["gossip", "log"])
+def test_all_copies_are_reported_in_a_zone_with_groups(mechanism: str) -> None:
+    nodes = cluster("aaaa", 2, mechanism=Mechanism(mechanism))
     dot = nodes[0].write(kv("a"), b"1").dot
     ticket = nodes[0].replica.find_copies(dot, nodes[0].now, goal=AckGoal(Quorum.ALL), wait_ms=1_000)
     nodes[0].pump()
@@ -161,8 +163,9 @@ def test_all_copies_are_reported_in_a_zone_with_groups() -> None:
     assert nodes[0].results[ticket].count == 4
 
 
-def test_leaving_node_hands_its_writes_over_to_every_group() -> None:
-    leaving, *others = nodes = cluster("aaaa", 2)
+@pytest.mark.parametrize("mechanism", ["gossip", "log"])
+def test_leaving_node_hands_its_writes_over_to_every_group(mechanism: str) -> None:
+    leaving, *others = nodes = cluster("aaaa", 2, mechanism=Mechanism(mechanism))
     leaving.write(kv("a"), b"1")
     ticket = leaving.replica.leave(leaving.now)
     leaving.pump()
@@ -179,10 +182,13 @@ def test_leaving_node_hands_its_writes_over_to_every_group() -> None:
 @pytest.mark.parametrize(
     ("zones", "own_fanout"), [("aa", 32), ("aa", 0), ("ab", 32)], ids=["log", "rumor", "zone"]
 )
+@pytest.mark.parametrize("mechanism", ["gossip", "log"])
 def test_commit_sends_the_write_unless_a_delay_is_set(
-    zones: str, own_fanout: int, rumor_coalesce_ms: int
+    mechanism: str, zones: str, own_fanout: int, rumor_coalesce_ms: int
 ) -> None:
-    writer, peer = cluster(zones, own_fanout, rumor_coalesce_ms=rumor_coalesce_ms)
+    writer, peer = cluster(
+        zones, own_fanout, rumor_coalesce_ms=rumor_coalesce_ms, mechanism=Mechanism(mechanism)
+    )
     writer.put(kv("a"), b"1")
     assert not pushes_of(writer), "it is not durable yet"
     writer.commit()
@@ -194,8 +200,9 @@ def test_commit_sends_the_write_unless_a_delay_is_set(
 @pytest.mark.parametrize(
     ("zones", "own_fanout"), [("aa", 32), ("aa", 0), ("ab", 32)], ids=["log", "rumor", "zone"]
 )
-def test_busy_node_sends_several_writes_in_one_push(zones: str, own_fanout: int) -> None:
-    writer, peer = nodes = cluster(zones, own_fanout)
+@pytest.mark.parametrize("mechanism", ["gossip", "log"])
+def test_busy_node_sends_several_writes_in_one_push(mechanism: str, zones: str, own_fanout: int) -> None:
+    writer, peer = nodes = cluster(zones, own_fanout, mechanism=Mechanism(mechanism))
     writer.write(kv("a"), b"1")
     run(nodes, 2)
     for name in "bc":
@@ -223,8 +230,11 @@ def test_write_reaches_the_group_of_a_relay_that_dies_after_its_acknowledgment()
 
 @pytest.mark.long
 @pytest.mark.parametrize(("zones", "own_fanout"), [("a" * 6, 3), ("aaaabbbb", 32)])
-def test_lost_writes_reach_every_node_clock_past_a_frozen_node(zones: str, own_fanout: int) -> None:
-    nodes = cluster(zones, own_fanout)
+@pytest.mark.parametrize("mechanism", ["gossip", "log"])
+def test_lost_writes_reach_every_node_clock_past_a_frozen_node(
+    mechanism: str, zones: str, own_fanout: int
+) -> None:
+    nodes = cluster(zones, own_fanout, mechanism=Mechanism(mechanism))
     for frozen in nodes:
         others = [node for node in nodes if node is not frozen]
         dots = [node.write(kv(frozen.address), node.address.encode()).dot for node in others]
@@ -252,9 +262,8 @@ def test_silent_relay_is_replaced_until_it_responds_again() -> None:
 
 @pytest.mark.long
 def test_a_member_that_is_down_changes_no_group() -> None:
-    *others, _ = nodes = cluster(
-        "a" * 7, 4, mechanism=Mechanism.LOG
-    )  # three groups; six members would form two
+    # Seven members form three groups, and six would form two.
+    *others, _ = nodes = cluster("a" * 7, 4, mechanism=Mechanism.LOG)
 
     def relay_counts() -> list[int]:
         counts = []
@@ -301,3 +310,14 @@ def test_zone_uses_rumors_until_its_last_member_is_upgraded(zones: str, own_fano
         run(nodes, 500)
         assert all(have(nodes, f"k{features}"))
         assert total(nodes, "log_entries_sent") == log_entry_count
+
+
+def test_gossiping_nodes_use_the_log_only_while_their_zone_has_an_older_member() -> None:
+    nodes = cluster("aaa", AUTOMATIC_FANOUT)
+    for features, counter in ((BATCHES_SINCE - 1, "log_entries_sent"), (FEATURES, "rumors_sent")):
+        announce(nodes[1], features=features)
+        run(nodes, 2_000)
+        nodes[0].write(kv(counter), b"1")
+        run(nodes, 10)
+        assert all(have(nodes, counter))
+        assert total(nodes[:1], counter) == 2

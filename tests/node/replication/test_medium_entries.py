@@ -1,8 +1,10 @@
-"""Entries of 4 to 256 KiB use the replication log, but neither they nor a hot key delay other writes."""
+"""Entries of 4 to 256 KiB are pushed inline, but neither they nor a hot key delay other writes."""
+
+from dataclasses import replace
 
 import pytest
 
-from kvgossip.config import Tuning
+from kvgossip.config import Mechanism, Tuning
 from kvgossip.model.ids import Key
 from kvgossip.node.write_path.metadata import read_clock
 from kvgossip.wire.messages import InlineEntry
@@ -46,19 +48,23 @@ def write_and_wait(nodes: list[ManualReplica], links: SlowLinks, key: Key, size:
     links.run_until(lambda: all(node.bodies(key) for node in nodes), ms_max)
 
 
-def test_each_peer_gets_one_copy_and_fetches_nothing() -> None:
-    nodes = idle_cluster(3)
+@pytest.mark.parametrize(
+    ("mechanism", "used", "unused"),
+    [("gossip", "rumors_sent", "log_entries_sent"), ("log", "log_entries_sent", "rumors_sent")],
+)
+def test_each_peer_gets_one_copy_and_fetches_nothing(mechanism: str, used: str, unused: str) -> None:
+    nodes = idle_cluster(3, mechanism=Mechanism(mechanism))
     for size in (5_000, SIZE, 200_000):
         nodes[0].write(kv(str(size)), bytes(size))
         run(nodes, 300)
     assert len(roots(nodes)) == 1
     assert counter_values(nodes, "transfer_messages_sent") == [0, 0, 0]
-    assert counter_values(nodes, "log_entries_sent") == [6, 0, 0]
-    assert counter_values(nodes, "rumors_sent") == [0, 0, 0]
+    assert counter_values(nodes, used) == [6, 0, 0]
+    assert counter_values(nodes, unused) == [0, 0, 0]
 
 
 @pytest.mark.parametrize("round_trip_ms", [0, 150])
-def test_burst_on_a_fast_link_waits_for_the_log_instead_of_being_gossiped(round_trip_ms: int) -> None:
+def test_burst_on_a_fast_link_waits_for_room_instead_of_being_offered(round_trip_ms: int) -> None:
     nodes, links = linked(2, mbit=100, round_trip_ms=round_trip_ms)
     for index in range(20):
         nodes[0].write(kv(str(index)), bytes(SIZE))
@@ -179,7 +185,8 @@ def test_hot_key_advances_and_starves_no_other_key(
     size: int, writes_per_step: int, is_replaying: bool
 ) -> None:
     """The key is rewritten at two to four times the rate of the link."""
-    nodes, links = linked(2, mbit=1, tuning=NO_ANTI_ENTROPY)
+    mechanism = Mechanism.LOG if is_replaying else Mechanism.GOSSIP
+    nodes, links = linked(2, mbit=1, tuning=replace(NO_ANTI_ENTROPY, mechanism=mechanism))
     writer, peer = nodes
     if is_replaying:
         for index in range(150):

@@ -10,6 +10,7 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import ReplicaId
+from kvgossip.protocol.gossip.batch_peers import REDRAW_MS
 from kvgossip.protocol.gossip.ring import in_ring_order
 from kvgossip.sim.experiments.harness import Harness
 from kvgossip.wire.codec import decode
@@ -40,7 +41,7 @@ def first_targets(harness: Harness, name: str) -> list[int]:
     harness.write(writer, name)
     harness.run(50)
     harness.network.on_frame = None
-    harness.run(500)
+    harness.run(REDRAW_MS)
     return sorted(targets)
 
 

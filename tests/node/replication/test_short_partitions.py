@@ -1,13 +1,20 @@
 """After a partition, even one too short for the members to be declared down, each entry crosses once."""
 
+from dataclasses import replace
+
 import pytest
 
-from kvgossip.config import Tuning
+from kvgossip.config import Mechanism, Tuning
 from kvgossip.node.replication import anti_entropy
 from kvgossip.sim.experiments.harness import Harness
 
 pytestmark = pytest.mark.long
 WRITE_COUNT = 200
+
+
+@pytest.fixture(params=["gossip", "log"])
+def tuning(request):
+    return Tuning(mechanism=Mechanism(request.param))
 
 
 def write_while_partitioned(harness, writers, duration_ms):
@@ -33,8 +40,9 @@ def have_all(harness, keys):
 @pytest.mark.parametrize(
     ("writers", "duration_ms"), [((0, 1, 2, 3), 1_000), ((0, 1, 2, 3), 2_200), ((0,), 1_500), ((0,), 3_000)]
 )
-def test_a_heal_sends_little_more_than_the_missing_entries(writers, duration_ms):
-    harness = Harness(4, seed=1)
+@pytest.mark.every_case
+def test_a_heal_sends_little_more_than_the_missing_entries(tuning, writers, duration_ms):
+    harness = Harness(4, seed=1, tuning=tuning)
     keys, heal = write_while_partitioned(harness, writers, duration_ms)
     heal()
     bytes_before = harness.network.byte_count
@@ -45,8 +53,8 @@ def test_a_heal_sends_little_more_than_the_missing_entries(writers, duration_ms)
 
 
 @pytest.mark.parametrize("duration_ms", [2_000, 20_000])
-def test_small_backlogs_of_many_writers_are_sent_once(duration_ms):
-    harness = Harness(6, seed=1)
+def test_small_backlogs_of_many_writers_are_sent_once(tuning, duration_ms):
+    harness = Harness(6, seed=1, tuning=tuning)
     heal = harness.partition(harness.nodes[:3], harness.nodes[3:])
     keys = []
     for number in range(60):
@@ -60,10 +68,10 @@ def test_small_backlogs_of_many_writers_are_sent_once(duration_ms):
     assert count_duplicates(harness) - duplicates_before < 0.5 * missing_count
 
 
-def test_a_few_repaired_entries_are_not_gossiped_after_a_large_partition(monkeypatch):
+def test_a_few_repaired_entries_are_not_gossiped_after_a_large_partition(tuning, monkeypatch):
     """Scaled down from 64 nodes: the cluster is too large for the log, and every node syncs at the heal."""
     monkeypatch.setattr(anti_entropy, "JOIN_EXCHANGES_MAX", 5)
-    harness = Harness(12, seed=1, tuning=Tuning(own_fanout=5))
+    harness = Harness(12, seed=1, tuning=replace(tuning, own_fanout=5))
     heal = harness.partition(harness.nodes[:6], harness.nodes[6:])
     keys = [harness.write(node, f"k{node.name}") for node in harness.nodes]
     harness.run(15_000)
@@ -75,8 +83,8 @@ def test_a_few_repaired_entries_are_not_gossiped_after_a_large_partition(monkeyp
 
 
 @pytest.mark.parametrize("duration_ms", [500, 1_500, 3_000])
-def test_writes_spread_although_their_writer_stays_cut_off(duration_ms):
-    harness = Harness(4, seed=1)
+def test_writes_spread_although_their_writer_stays_cut_off(tuning, duration_ms):
+    harness = Harness(4, seed=1, tuning=tuning)
     keys, heal = write_while_partitioned(harness, (0,), duration_ms)
     harness.partition(harness.nodes[:1], harness.nodes[1:])
     heal()
