@@ -6,7 +6,7 @@ Each scenario has one checker. In ``sim check``, the situation is rare or anothe
 from collections.abc import Mapping
 from random import Random
 
-from kvgossip.config import Mechanism, Tuning
+from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
 from kvgossip.sim.checkers.durability import DurableBeforeSeen
@@ -141,7 +141,8 @@ def write_during_exchange(seed: int) -> None:
 
 def rewritten_rumor(seed: int) -> None:
     """A key is rewritten while its rumor waits to be sent. Raises ``Violation``."""
-    harness = Harness(NODE_COUNT, seed, Tuning(mechanism=Mechanism.RUMORS), checkers=[DurableBeforeSeen])
+    tuning = Tuning(fanout=1)  # unlike a batch, a single-key rumor reads its row when it is sent
+    harness = Harness(NODE_COUNT, seed, tuning, checkers=[DurableBeforeSeen])
     writer = harness.rng.choice(harness.nodes)
     for _ in range(50):
         harness.write(writer, "rewritten")

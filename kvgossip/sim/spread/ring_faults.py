@@ -17,8 +17,8 @@ from kvgossip.sim.world.scheduler import MS, SECOND
 from kvgossip.wire import messages
 
 LOSSES = (0.1, 0.3, 0.6)
-CONTENDED_ROUNDS = (20, 200)
-"""With the larger number, a key has more overwritten writes than its lineage can hold."""
+CONTENDED_ROUNDS = (200, 20)
+"""For even and odd seeds. With the larger number, a key has more overwritten writes than its lineage can hold."""
 CONTENDED_GAPS_MS = (1, 5, 30)
 MEDIUM_BYTES = 5_000
 CONTENDED_BYTES = (10, 10, MEDIUM_BYTES)
@@ -77,7 +77,7 @@ def contended_key(seed: int, *, is_large: bool = False) -> Metrics:
     key = make_key(rng.choice((Kind.KV, Kind.KV, Kind.MV)), b"contended")
     gap_ms = rng.choice(CONTENDED_GAPS_MS)
     value_bytes = MEDIUM_BYTES if is_large else rng.choice(CONTENDED_BYTES)
-    round_count = rng.choice(CONTENDED_ROUNDS) if key[0] == Kind.KV else CONTENDED_ROUNDS[0]
+    round_count = CONTENDED_ROUNDS[seed % 2] if key[0] == Kind.KV else min(CONTENDED_ROUNDS)
     for number in range(round_count):
         for node in rng.sample(harness.nodes, 2):
             value = Value(b"%d %s" % (number, node.name.encode()) + bytes(value_bytes))
