@@ -17,6 +17,7 @@ from tests.sim import test_false_alarms as false_alarms
 from tests.sim import test_watch_clients as watch_clients
 from tests.sim.checkers import test_exemptions as exemptions
 from tests.sim.faults import test_split_clusters as split_clusters
+from tests.sim.world import test_connections as connections
 
 ROOT = Path(__file__).parents[2]
 CAUGHT_BY: dict[Mutant, Callable[[], None]] = {
@@ -125,6 +126,13 @@ CAUGHT_BY: dict[Mutant, Callable[[], None]] = {
         "# collecting",
         "no cleanup",
     ): false_alarms.test_final_check_waits_for_the_history_cleanup_after_the_last_collection,
+    Mutant(
+        "late-timeout-closes-the-new-connection",
+        "sim/world/cluster.py",
+        "self._failing[link] = False",
+        "pass",
+        "not one reconnection",
+    ): connections.test_a_late_timeout_spares_the_connection_that_replaced_the_failed_one,
 }
 """Here, a mutant's ``invariant`` is the checker that fails, or the message of the assertion that does."""
 

@@ -18,7 +18,7 @@ from kvgossip.wire import messages
 
 LOSSES = (0.1, 0.3, 0.6)
 CONTENDED_ROUNDS = (200, 20)
-"""For even and odd seeds. With the larger number, a key has more overwritten writes than its lineage can hold."""
+"""For even and odd seeds. With 200, a key has more overwritten writes than its lineage can hold."""
 CONTENDED_GAPS_MS = (1, 5, 30)
 MEDIUM_BYTES = 5_000
 CONTENDED_BYTES = (10, 10, MEDIUM_BYTES)

@@ -36,11 +36,13 @@ from kvgossip.sim.checkers.sessions import MonotonicReads, ReadYourWrites, Watch
 from kvgossip.sim.checkers.writes import NoUnseenLoss, PreconditionsHold, WritesSupersede
 from kvgossip.sim.checkers.wrong_clocks_are_corrected import WrongClocksAreCorrected
 from kvgossip.sim.world.checker import ClockSample, NodeState, SessionRead, Violation, WatchedEntry
-from kvgossip.sim.world.frames import FrameContents
+from kvgossip.sim.world.frames import FrameContents, read_frame
 from kvgossip.sim.world.history import ClientWrite
 from kvgossip.sim.world.oracle.disk_view import CLOCK_RECORD, CORRECTION_RECORD
 from kvgossip.sim.world.scheduler import SECOND
 from kvgossip.store.interface import Batch
+from kvgossip.wire.codec import encode
+from kvgossip.wire.messages import RumorId, RumorIds
 from tests.protocol.swim.tables import member
 from tests.sim.scripted_history import KV, MV, ScriptedHistory, clock, dot, kv, mv, seen
 
@@ -433,6 +435,16 @@ def test_frame_may_contain_only_data_that_has_been_durable() -> None:
     ):
         with expect_violation("DurableBeforeSeen"):
             script.checker.on_sent("n1", contents, "n2")
+
+
+def test_announcement_may_name_only_dots_that_are_durable_at_their_issuer() -> None:
+    script = ScriptedHistory(DurableBeforeSeen)
+    script.persist(1, {KV: kv(A1, 10, b"a")}, A1)
+    frame = encode(RumorIds(1, (RumorId(1, 10, False, encode_clock(clock(A1, A2))),)))
+    with expect_violation("DurableBeforeSeen"):
+        script.checker.on_sent("n1", read_frame(script.oracle, frame), "n2")
+    script.persist(1, {KV: kv(A2, 20, b"b")}, A2)
+    script.checker.on_sent("n1", read_frame(script.oracle, frame), "n2")
 
 
 def test_read_of_a_staged_write_is_a_violation() -> None:

@@ -21,3 +21,19 @@ def test_only_the_same_two_processes_reconnect(monkeypatch, fault: str, count: i
     heal()
     assert harness.wait(lambda: harness.has_key(second, key), 20_000) is not None
     assert len(calls) == count
+
+
+def test_a_late_timeout_spares_the_connection_that_replaced_the_failed_one() -> None:
+    harness = Harness(2, 1)
+    first, second = harness.nodes
+    events: list[str] = []
+    harness.cluster.log = lambda _node, message: events.append(message)
+    heal = harness.partition([first], [second])
+    for node in harness.nodes:
+        harness.write(node, node.name)
+        harness.run(200)
+    heal()
+    for number in range(100):  # these reconnect between the timeouts of the two ends
+        harness.write(first, f"k{number}")
+        harness.run(10)
+    assert sum(event.startswith("reconnected") for event in events) == 1, "not one reconnection"
