@@ -23,7 +23,7 @@ pytestmark = pytest.mark.long
         ("gossip", 3),
         ("arcs", 0),
         ("log", 2),
-        ("groups", 2),
+        ("groups", 1),
         ("rumors", 2),
         ("gateways", 3),
         ("relays", 1),
