@@ -7,7 +7,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.node.write_path.operations import Write
 from tests.node.manual_replica import kv, roots, run
 from tests.node.replication.test_disseminator import idle_cluster
-from tests.node.replication.test_medium_entries import linked
+from tests.node.replication.test_medium_entries import NO_ANTI_ENTROPY, linked
 
 IMPORT_BYTES = 900_000
 """Over seven seconds at 1 Mbit/s."""
@@ -68,3 +68,20 @@ def test_import_beyond_the_limit_of_the_queue_is_left_to_anti_entropy():
     run(nodes, 500)
     assert len(roots(nodes)) == 1
     assert peer.replica.status().counters["entries_by_exchange"] > 20
+
+
+def have_all_dots(nodes):
+    return all(node.replica.clock.includes(nodes[0].replica.clock) for node in nodes)
+
+
+@pytest.mark.long
+@pytest.mark.every_case
+@pytest.mark.parametrize(("rows_per_commit", "within_ms"), [(500, 0), (8, 600)])
+def test_dots_of_an_import_with_mixed_sizes_need_no_periodic_exchange(rows_per_commit, within_ms):
+    """Sessions and ``copies`` wait for them, but a node clock drops dots that arrive far out of order."""
+    nodes, links = linked(2, mbit=10, tuning=NO_ANTI_ENTROPY)
+    for start in range(0, 2_000, rows_per_commit):
+        commit(nodes[0], {f"bulk/{n}": (30, 600)[n % 2] for n in range(start, start + rows_per_commit)})
+    links.run_until(lambda: len(roots(nodes)) == 1, 5_000)
+    links.run(within_ms)
+    assert have_all_dots(nodes)
