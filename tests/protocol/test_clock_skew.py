@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.ids import ReplicaId
-from kvgossip.protocol.clock_skew import ClockOffsets
+from kvgossip.protocol.clock_skew import VOTERS_SOUGHT, ClockOffsets
 
 DAY_MS = 86_400_000
 HOUR_MS = 3_600_000
@@ -218,3 +218,22 @@ def test_departed_node_does_not_vote() -> None:
     assert host.offsets.offset_ms(ReplicaId(1)) == DAY_MS
     assert host.offsets.offset_ms(ReplicaId(2)) is None
     assert host.offsets.voter_count == 2
+
+
+@pytest.mark.parametrize("skew_ms", [0, -HOUR_MS], ids=["confirmed", "corrected"])
+def test_disagreement_makes_a_node_ask_each_missing_voter_once(skew_ms: int) -> None:
+    host, live = Host(), [ReplicaId(number) for number in range(1, 5)]
+    host.sample_peers(0, 0)
+    assert host.offsets.take_missing_voters(live) == [], "without a disagreement, regular probes suffice"
+    host.sample_peers(-HOUR_MS, skew_ms)
+    assert host.offsets.take_missing_voters(live) == [3, 4]
+    assert host.offsets.take_missing_voters(live) == []
+    assert host.offsets.take_missing_voters(live[:3]) == []
+    assert host.offsets.take_missing_voters(live) == [4], "a member that returns is asked again"
+
+
+def test_node_asks_only_a_few_members_of_a_large_cluster() -> None:
+    host, live = Host(), [ReplicaId(number) for number in range(1, 300)]
+    host.sample_peers(-HOUR_MS, -HOUR_MS)
+    assert len(host.offsets.take_missing_voters(live)) == VOTERS_SOUGHT - 3
+    assert host.offsets.take_missing_voters(live) == []
