@@ -6,7 +6,7 @@ One such repair is an *exchange*, also called a *session*. The *initiator* drive
     request        response         purpose
     ExchangeOpen   ExchangeOpened   compare the roots; if they are equal, there is nothing to repair
     DeltaOpen      DeltaOpened      if very many rows differ, first send what each node clock lacks
-    Compare        Compared         descend where the trees differ, with many ranges and levels in flight
+    Compare        Compared         find recent changes in the journals, and descend where the trees differ
     Fetch          Fetched          pull the entries that the initiator lacks
     Give           Given            push the entries that the responder lacks
     ClockShare     ClockShared      swap node clocks, once every difference is repaired
@@ -34,10 +34,11 @@ node's GC horizon, also checks for deleted values.
 
 To follow one repair, read ``initiator`` (the phases), ``hash_ranges`` (the descriptions), ``merkle_diff``
 (from responses to work), ``repair_queue`` (from work to requests), ``response_builder`` (the responses) and
-``clock_swap``. ``delta_transfer`` and ``delta_scan`` are the shortcut for a large repair.
-Around these, ``scheduler`` decides when to run an exchange and with whom, ``responder``
-admits sessions, ``in_flight`` detects loss, ``request_window`` controls congestion, and ``full_disk_filter``
-withholds values from a full disk. ``root_check`` only compares the roots of all members.
+``clock_swap``. Two shortcuts precede the descent, which then only confirms their result: ``journal_diff``
+finds recent changes in memory, and ``delta_transfer`` and ``delta_scan`` serve a node that is far behind.
+Around these, ``scheduler`` decides when to run an exchange and with whom, ``responder`` admits sessions,
+``in_flight`` detects loss, ``request_window`` controls congestion, ``full_disk_filter`` withholds values from
+a full disk, and ``repair_log`` reports repairs. ``root_check`` only compares the roots of all members.
 ``node/replication/anti_entropy.py`` connects exchanges to the replica, which merges the received entries.
 
 Sources: Demers et al. 1987, section 1.3 (anti-entropy); Merkle 1987 (hash trees).

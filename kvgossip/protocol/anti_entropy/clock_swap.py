@@ -79,6 +79,10 @@ class ClockSwap:
         return self._may_adopt_clock
 
     @property
+    def may_send_clock(self) -> bool:
+        return self._may_send_clock
+
+    @property
     def is_possible(self) -> bool:
         return self._may_adopt_clock or self._may_send_clock
 

@@ -1,0 +1,79 @@
+"""Counts the entries that each exchange transfers, and decides which exchanges are logged.
+
+Under load, two nodes always differ by the writes that gossip is still delivering, so nearly every periodic
+exchange transfers a few entries. Such *routine* repairs are logged at a low rate. A repair that follows a
+peer's return, or is large, is always logged.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import StrEnum
+from math import inf
+
+from kvgossip.model.ids import Address
+from kvgossip.wire.messages import Compared, Fetched, Give
+
+LARGE_REPAIR_ENTRIES = 1_000
+HEAL_MS = 10_000
+"""A repair that starts within this time of a peer's return belongs to the heal, whoever its peer is."""
+ROUTINE_BURST = 3
+ROUTINE_INTERVAL_MS = 600_000
+
+
+class Outcome(StrEnum):
+    COMPLETE = "complete"
+    INCOMPLETE = "incomplete"
+    """The exchange broke off, or an entry was rejected or withheld."""
+    UNKNOWN = "unknown"
+    """If the node clocks are equal, the responder is not told whether the initiator has succeeded."""
+
+
+@dataclass(slots=True)
+class RepairTally:
+    """What one side of an exchange has transferred. An entry counts whether or not it changed anything."""
+
+    peer: Address
+    started_ms: int
+    received_count: int = 0
+    sent_count: int = 0
+
+    def record_received(self, message: Compared | Fetched | Give) -> None:
+        self.received_count += len(message.entries) + len(message.offers)
+
+    def record_sent(self, message: Compared | Fetched | Give) -> None:
+        self.sent_count += len(message.entries) + len(message.offers)
+
+
+OnRepairEnded = Callable[[RepairTally, Outcome, int], None]
+"""Called once per exchange and role, with the time at which the exchange ended."""
+
+
+class RepairLog:
+    def __init__(self, log: Callable[..., None]) -> None:
+        """``log`` takes the name of an event, and its fields as keyword arguments."""
+        self._log = log
+        self._heal_until_ms = -inf
+        self._routine_paid_until_ms = -inf
+        """Each routine line moves this an interval ahead, and it may lead the present by the burst."""
+
+    def handle_peer_returned(self, now_ms: int) -> None:
+        self._heal_until_ms = now_ms + HEAL_MS
+
+    def record(self, tally: RepairTally, outcome: Outcome, ended_ms: int) -> None:
+        entry_count = tally.received_count + tally.sent_count
+        if not entry_count:
+            return
+        is_routine = entry_count < LARGE_REPAIR_ENTRIES and tally.started_ms > self._heal_until_ms
+        if is_routine:
+            paid_until_ms = max(self._routine_paid_until_ms, ended_ms) + ROUTINE_INTERVAL_MS
+            if paid_until_ms > ended_ms + ROUTINE_BURST * ROUTINE_INTERVAL_MS:
+                return
+            self._routine_paid_until_ms = paid_until_ms
+        self._log(
+            "repair-ended",
+            peer=tally.peer,
+            entries_received=tally.received_count,
+            entries_sent=tally.sent_count,
+            duration_ms=ended_ms - tally.started_ms,
+            outcome=outcome.value,
+        )
