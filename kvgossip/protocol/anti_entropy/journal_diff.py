@@ -51,12 +51,13 @@ _SUM = struct.Struct(">I")
 _CHANGE = struct.Struct(">QI")
 
 
-def is_worth_comparing(*, differing_children: int, row_count: int, rows_min: int) -> bool:
-    """Return False if descending is as cheap: few children differ, or they are small enough to be listed.
+def is_worth_comparing(*, differing_children: int, row_count: int, rows_min: int, is_lan: bool) -> bool:
+    """Return False if descending is as fast, because few children differ or the store is small.
 
-    ``rows_min`` is 4,096 except in the simulator, whose stores are small.
+    On other links than a LAN, round trips matter more than reads, and listings need fewer of them if much of
+    a small store differs. ``rows_min`` is 4,096 except in the simulator, whose stores are small.
     """
-    return differing_children > rows_min // 256 and row_count > 2 * rows_min
+    return differing_children > rows_min // 256 and row_count > (2 if is_lan else 8) * rows_min
 
 
 class _Attempt(Enum):

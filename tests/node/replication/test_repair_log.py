@@ -1,0 +1,80 @@
+"""Both nodes log a repair once, and routine exchanges under load do not flood the log."""
+
+import pytest
+
+from kvgossip.config import Mechanism, Tuning
+from kvgossip.protocol.anti_entropy.repair_log import HEAL_MS, LARGE_REPAIR_ENTRIES, ROUTINE_BURST
+from kvgossip.wire import codec, messages
+from tests.node.manual_replica import ManualReplica, kv, roots, run
+from tests.node.replication.test_delta_transfer import write
+
+TUNING = Tuning(mechanism=Mechanism.ANTI_ENTROPY, exchange_interval_ms=3_600_000)
+
+
+@pytest.fixture
+def nodes():
+    nodes = [ManualReplica("n1", tuning=TUNING), ManualReplica("n2", seeds=("n1",), start=2, tuning=TUNING)]
+    run(nodes, HEAL_MS + 3_000)
+    return nodes
+
+
+def take_repairs(node):
+    repairs = [event.fields for event in node.events if event.name == "repair-ended"]
+    node.events.clear()
+    return repairs
+
+
+def sync(nodes, drops=lambda _: False, ms=100):
+    nodes[0].replica._exchanges.scheduler.request(nodes[1].address, nodes[0].now.monotonic_ms)
+    nodes[0].pump()
+    run(nodes, ms, drops=lambda send: drops(codec.decode(send.data)))
+
+
+def use_up_routine_lines(nodes):
+    for number in range(ROUTINE_BURST + 5):
+        nodes[0].write(kv(f"routine {number}"), b"v")
+        sync(nodes)
+    assert len(roots(nodes)) == 1
+    return [len(take_repairs(node)) for node in nodes]
+
+
+def test_each_node_logs_the_peer_both_directions_and_the_duration(nodes):
+    first, second = nodes
+    write(first, [kv(f"a{n}") for n in range(3)], b"v")
+    write(second, [kv(f"b{n}") for n in range(5)], b"v")
+    sync(nodes)
+    run(nodes, 31_000)  # the responder's session expires
+    for node, peer, received, sent in (first, second, 5, 3), (second, first, 3, 5):
+        [repair] = take_repairs(node)
+        assert 0 <= repair.pop("duration_ms") <= 100
+        expected = {"entries_received": received, "entries_sent": sent, "outcome": "complete"}
+        assert repair == {"peer": peer.address, **expected}
+
+
+def test_an_exchange_without_entries_is_not_logged(nodes):
+    sync(nodes)
+    assert [take_repairs(node) for node in nodes] == [[], []]
+
+
+def test_routine_repairs_are_limited_but_a_large_one_is_logged(nodes):
+    assert use_up_routine_lines(nodes) == [ROUTINE_BURST] * 2
+    write(nodes[0], [kv(f"k{n}") for n in range(LARGE_REPAIR_ENTRIES)], b"v")
+    sync(nodes, ms=500)
+    assert [len(take_repairs(node)) for node in nodes] == [1, 1]
+
+
+def test_a_small_repair_after_a_partition_is_logged_despite_routine_ones(nodes):
+    use_up_routine_lines(nodes)
+    nodes[0].write(kv("during the partition"), b"v")
+    run(nodes, 30_000, drops=lambda _: True)
+    run(nodes, 15_000)
+    assert len(roots(nodes)) == 1
+    assert [len(take_repairs(node)) for node in nodes] == [1, 1]
+
+
+def test_a_repair_that_breaks_off_is_logged_as_incomplete(nodes):
+    write(nodes[0], [kv("k")], b"v")
+    sync(nodes, drops=lambda message: isinstance(message, messages.Given))
+    nodes[0].replica._exchanges.abort()
+    run(nodes, 200)
+    assert [take_repairs(node)[0]["outcome"] for node in nodes] == ["incomplete"] * 2
