@@ -3,6 +3,7 @@
 import pytest
 
 from kvgossip.config import Mechanism, Tuning
+from kvgossip.node.replica import REFRESH_MS
 from kvgossip.protocol.anti_entropy.repair_log import HEAL_MS, LARGE_REPAIR_ENTRIES, ROUTINE_BURST
 from kvgossip.wire import codec, messages
 from tests.node.manual_replica import ManualReplica, kv, roots, run
@@ -24,10 +25,12 @@ def take_repairs(node):
     return repairs
 
 
-def sync(nodes, drops=lambda _: False, ms=100):
-    nodes[0].replica._exchanges.scheduler.request(nodes[1].address, nodes[0].now.monotonic_ms)
+def sync(nodes, drops=lambda _: False, ms=50):
+    run(nodes, REFRESH_MS)
+    nodes[0].replica.request_anti_entropy(nodes[0].now)
     nodes[0].pump()
-    run(nodes, ms, drops=lambda send: drops(codec.decode(send.data)))
+    for _ in range(ms):
+        run(nodes, 1, drops=lambda send: drops(codec.decode(send.data)))
 
 
 def use_up_routine_lines(nodes):
@@ -46,7 +49,7 @@ def test_each_node_logs_the_peer_both_directions_and_the_duration(nodes):
     run(nodes, 31_000)  # the responder's session expires
     for node, peer, received, sent in (first, second, 5, 3), (second, first, 3, 5):
         [repair] = take_repairs(node)
-        assert 0 <= repair.pop("duration_ms") <= 100
+        assert 0 < repair.pop("duration_ms") <= 50
         expected = {"entries_received": received, "entries_sent": sent, "outcome": "complete"}
         assert repair == {"peer": peer.address, **expected}
 
@@ -59,7 +62,7 @@ def test_an_exchange_without_entries_is_not_logged(nodes):
 def test_routine_repairs_are_limited_but_a_large_one_is_logged(nodes):
     assert use_up_routine_lines(nodes) == [ROUTINE_BURST] * 2
     write(nodes[0], [kv(f"k{n}") for n in range(LARGE_REPAIR_ENTRIES)], b"v")
-    sync(nodes, ms=500)
+    sync(nodes, ms=100)
     assert [len(take_repairs(node)) for node in nodes] == [1, 1]
 
 
@@ -76,5 +79,5 @@ def test_a_repair_that_breaks_off_is_logged_as_incomplete(nodes):
     write(nodes[0], [kv("k")], b"v")
     sync(nodes, drops=lambda message: isinstance(message, messages.Given))
     nodes[0].replica._exchanges.abort()
-    run(nodes, 200)
+    run(nodes, 2_000, drops=lambda send: isinstance(codec.decode(send.data), messages.ExchangeOpen))
     assert [take_repairs(node)[0]["outcome"] for node in nodes] == ["incomplete"] * 2
