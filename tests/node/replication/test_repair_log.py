@@ -5,9 +5,11 @@ import pytest
 from kvgossip.config import Mechanism, Tuning
 from kvgossip.node.replica import REFRESH_MS
 from kvgossip.protocol.anti_entropy.repair_log import HEAL_MS, LARGE_REPAIR_ENTRIES, ROUTINE_BURST
+from kvgossip.protocol.anti_entropy.responder import ExchangeResponder
 from kvgossip.wire import codec, messages
 from tests.node.manual_replica import ManualReplica, kv, roots, run
 from tests.node.replication.test_delta_transfer import write
+from tests.protocol.stores import ExchangePeer, exchange_once
 
 TUNING = Tuning(mechanism=Mechanism.ANTI_ENTROPY, exchange_interval_ms=3_600_000)
 
@@ -81,3 +83,33 @@ def test_a_repair_that_breaks_off_is_logged_as_incomplete(nodes):
     nodes[0].replica._exchanges.abort()
     run(nodes, 2_000, drops=lambda send: isinstance(codec.decode(send.data), messages.ExchangeOpen))
     assert [take_repairs(node)[0]["outcome"] for node in nodes] == ["incomplete"] * 2
+
+
+@pytest.mark.parametrize(
+    ("fault", "at_initiator", "at_responder"),
+    [
+        ("empty initiator", "complete", "complete"),
+        ("rejected push", "incomplete", "incomplete"),
+        ("full initiator", "incomplete", "incomplete"),
+        ("equal clocks", "complete", "unknown"),
+    ],
+)
+def test_the_outcome_says_whether_both_directions_were_repaired(fault, at_initiator, at_responder):
+    a, b, outcomes = ExchangePeer(1), ExchangePeer(2), []
+    b.responder = ExchangeResponder(
+        store=b.store,
+        load=b.load,
+        read_clock=b.read_clock,
+        tuning=b.tuning,
+        outbox=b.outbox,
+        has_full_disk=lambda _: fault == "full initiator",
+        on_ended=lambda _tally, outcome, _ms: outcomes.append(outcome),
+    )
+    b.put_many(["b1", "b2", "b3"])
+    if fault != "empty initiator":
+        a.put("a")
+    if fault == "equal clocks":
+        a.clock = b.clock = a.clock.join(b.clock)
+    b.rejects = lambda _: fault == "rejected push"
+    exchange_once(a, b)
+    assert (a.exchange.outcome, outcomes) == (at_initiator, [at_responder])
