@@ -5,10 +5,10 @@ import pytest
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import encode_clock
-from kvgossip.model.ids import ReplicaId
-from kvgossip.protocol.anti_entropy.clock_swap import ClockSwap
+from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.protocol.anti_entropy.clock_swap import ClockSwap, PeerClocks
 from kvgossip.wire.messages import ClockShared
-from tests.protocol.stores import ExchangePeer, exchange_once
+from tests.protocol.stores import ExchangePeer, exchange_once, synced_pair
 
 
 @pytest.mark.parametrize("is_behind", [False, True])
@@ -20,12 +20,46 @@ def test_undelivered_push_prevents_adoption_only_on_a_node_that_is_behind(is_beh
 
 
 @pytest.mark.parametrize("is_full", [False, True])
-def test_responder_that_withholds_values_withholds_its_clock(
-    monkeypatch: pytest.MonkeyPatch, is_full: bool
-) -> None:
+def test_responder_that_withholds_values_withholds_its_clock(is_full: bool) -> None:
     a, b = ExchangePeer(1), ExchangePeer(2)
     b.put_many(["k1", "k2"])
-    monkeypatch.setattr(b.responder, "_has_full_disk", lambda initiator: is_full)
+    b.full_disks = {a.address} if is_full else set()
     exchange_once(a, b)
     assert len(a.rows()) == (1 if is_full else 2), "a full disk gets one value as a probe"
     assert a.clock.includes(b.clock) != is_full
+
+
+def test_initiator_whose_push_is_rejected_still_adopts_the_clock_of_the_peer() -> None:
+    a, b = synced_pair(3)
+    rejected = a.put("rejected")
+    b.put("x", b"1")
+    overwritten = b.put("x", b"2")
+    b.put("x", b"3")
+    b.rejects = lambda key: True
+    exchange_once(a, b)
+    assert a.clock.covers(overwritten)
+    assert not b.clock.covers(rejected)
+
+
+def test_clock_swap_is_no_proof_that_the_peer_has_a_write() -> None:
+    """A leaving node relies on the common clock, and stops once a peer has all its writes."""
+    a, b = synced_pair(3)
+    dot = a.put("x")
+    b.rejects = lambda key: True
+    exchange_once(a, b)
+    assert a.exchange is not None
+    assert a.exchange.common_clock is None
+    b.rejects = lambda key: False
+    for session in (2, 3):
+        exchange_once(a, b, session=session)
+    common_clock = a.exchange.common_clock
+    assert common_clock is not None
+    assert common_clock.covers(dot)
+
+
+def test_only_a_recent_exchange_tells_the_current_clock_of_a_peer() -> None:
+    clocks, peer, clock = PeerClocks(), Address("peer:1"), NodeClock().with_dots([Dot(ReplicaId(2), 1)])
+    assert clocks.get_if_updated_since(peer, 0) is None
+    clocks.record(peer, clock, 100)
+    assert clocks.get_if_updated_since(peer, 100) == clock
+    assert clocks.get_if_updated_since(peer, 101) is None

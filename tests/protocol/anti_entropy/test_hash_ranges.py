@@ -167,3 +167,16 @@ def test_row_listing_round_trips(bits: int) -> None:
 def test_truncated_row_listing_is_rejected() -> None:
     with pytest.raises(RemoteError, match="rows of 16 bytes"):
         unpack_rows(HashRange(1, 16), bytes(33))
+
+
+def test_single_hash_that_is_described_by_a_fingerprint_is_rejected() -> None:
+    """It would be its own child, so the descent would never end."""
+    with pytest.raises(RemoteError, match="children"):
+        view(filled(1)).differing_children([RangeChildren(5, HASH_BITS, bytes(4))])
+
+
+def test_large_repair_lists_every_range_that_it_can_so_as_to_read_its_rows_only_once() -> None:
+    side = ExchangePeer(1, hash_key=lambda key: key[1] << 56 | true_hash(key) >> 8)
+    side.put_many([*(f"a{i}" for i in range(16)), *(f"b{i}" for i in range(17))])
+    ranges = [HashRange(ord("a"), 8), HashRange(ord("b"), 8)]
+    assert [len(rows) for rows in view(side).describe(ranges, is_large=True).listed] == [16]

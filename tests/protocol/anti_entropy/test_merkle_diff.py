@@ -10,11 +10,26 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_at
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
-from kvgossip.protocol.anti_entropy.hash_ranges import LONG_LISTING_FACTOR, HashRange, RangeView, unpack_rows
+from kvgossip.protocol.anti_entropy.hash_ranges import (
+    LONG_LISTING_FACTOR,
+    HashRange,
+    RangeView,
+    pack_rows,
+    unpack_rows,
+)
+from kvgossip.protocol.anti_entropy.initiator import ExchangePhase
 from kvgossip.protocol.anti_entropy.response_builder import ResponseBuilder
 from kvgossip.wire import messages
 from tests.protocol.anti_entropy.test_initiator import decoded
-from tests.protocol.stores import ExchangePeer, Wire, assert_converged, exchange_once, kv, with_tuning
+from tests.protocol.stores import (
+    ExchangePeer,
+    Wire,
+    assert_converged,
+    exchange_once,
+    kv,
+    true_hash,
+    with_tuning,
+)
 
 ROWS_LISTED_MAX = 2
 
@@ -91,3 +106,25 @@ def test_other_links_get_only_the_standard_descriptions(row_count: int, differin
     wire = repair(a, b)
     assert fan_outs(wire) == {16}
     assert longest_listing(wire) <= ROWS_LISTED_MAX
+
+
+def test_small_repair_is_not_compared_at_the_leaves() -> None:
+    """That would take more bytes, and save little CPU time."""
+    wire = repair(*pair(3_072, 20))
+    assert fan_outs(wire) == {16}
+
+
+def test_listing_that_repeats_a_row_with_an_earlier_timestamp_does_not_break_the_session() -> None:
+    a, b = ExchangePeer(1), ExchangePeer(2)
+    write(a, [0], ms=5, body=b"a")
+    write(b, [0], ms=5, body=b"b")
+    exchange, wire = a.open(b, salt=7), Wire(a, b)
+    wire.step()
+    wire.step()
+    [(_, compare)] = a.outbox.take()
+    assert isinstance(compare, messages.Compare)
+    hash_range = HashRange(true_hash(kv("k0")) >> 56, 8)
+    [row] = unpack_rows(hash_range, compare.rows[0].rows)
+    listing = messages.RangeRows(*hash_range, pack_rows(hash_range, [row, row - 1]))
+    exchange.handle_response(messages.Compared(1, compare.sequence, (), (listing,), (), (), b"", b""), 0)
+    assert wire.run(exchange) is ExchangePhase.COMPLETE
