@@ -37,6 +37,15 @@ READ_MUTANTS = (
     ),
     # A node vouches for a clock that has dropped the dots of stored writes for lack of room.
     Mutant("cut-clock-is-vouched-for", _COMMIT, "not self._omissions.ranges and ", "", _CHECKER, "cut_clock"),
+    # An exchange counts as proof of having the peer's writes, although one of them was rejected.
+    Mutant(
+        "incomplete-exchange-counts-for-a-read",
+        "protocol/anti_entropy/initiator.py",
+        "return self.phase is ExchangePhase.COMPLETE and (is_repaired or not self.found_difference)",
+        "return True",
+        _CHECKER,
+        "incomplete_exchange",
+    ),
     # A node vouches for its clock while it is rebuilding that from its rows.
     Mutant(
         "half-rebuilt-clock-is-vouched-for",

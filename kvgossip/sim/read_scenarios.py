@@ -9,7 +9,7 @@ from functools import partial
 from kvgossip.config import CLOCK_RANGES_MAX, Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.idempotency_record import idempotency_record_key
-from kvgossip.model.ids import Address, Kind, make_key
+from kvgossip.model.ids import Address, Key, Kind, make_key
 from kvgossip.node.gc.scanner import STEP_ROWS
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import Condition, Increment, Touch, Write
@@ -62,22 +62,25 @@ def overlapping_reads(seed: int) -> None:
 def cut_clock(seed: int) -> None:
     """Two nodes receive every other write. One then stores a write for which its clock has no range left."""
     scenario = _Scenario(seed)
-    harness, writer = scenario.harness, scenario.writer
-    harness.partition([writer], [scenario.responder, scenario.reader])
-    scenario.lose(RumorPush, ExchangeOpen)
-    keys = [harness.write(writer, f"k{number}") for number in range(2 * CLOCK_RANGES_MAX + 8)]
-    harness.run(REPLICATION_MS)
-    entries = [InlineEntry(key, writer.disk.store.get(key) or b"") for key in keys]
-    for node, received in (
-        (scenario.reader, entries[::2]),
-        (scenario.responder, [*entries[::2], entries[-5]]),
-    ):
-        harness.cluster.deliver(writer.address, node.address, encode(RumorPush(1, tuple(received), ())))
-    harness.run(REPLICATION_MS)
-    has_same_clock = scenario.reader.running.clock == scenario.responder.running.clock
-    if not has_same_clock or not harness.has_key(scenario.responder, keys[-5]):
-        raise Violation("Shape", "no node clock omits a stored write")
+    scenario.write_beyond_clock()
     scenario.lose(RumorPush)
+    scenario.read_until_success()
+
+
+def incomplete_exchange(seed: int) -> None:
+    """As in ``cut_clock``, but the reader's disk is full, so its exchanges complete without that write."""
+    scenario = _Scenario(seed)
+    harness, reader = scenario.harness, scenario.reader
+    key = scenario.write_beyond_clock()
+    reader.disk.store.full_reason = "simulated: no space is left"
+    scenario.lose(RumorPush)
+    completed_count = harness.count("exchanges_completed")
+    for _ in range(READS_MAX):
+        scenario.requests.read(reader)
+        harness.run(WAIT_MS // 4)
+    if harness.count("exchanges_completed") == completed_count or harness.has_key(reader, key):
+        raise Violation("Shape", "no exchange has completed without the write")
+    reader.disk.store.full_reason = None
     scenario.read_until_success()
 
 
@@ -220,6 +223,22 @@ class _Scenario:
         )
         self.harness.write(self.writer, "unrelated")
         self.harness.run(REPLICATION_MS)
+
+    def write_beyond_clock(self) -> Key:
+        """Cut the writer off, and return the key of a write that the responder has but its clock omits."""
+        harness, writer = self.harness, self.writer
+        harness.partition([writer], [self.responder, self.reader])
+        self.lose(RumorPush, ExchangeOpen)
+        keys = [harness.write(writer, f"k{number}") for number in range(2 * CLOCK_RANGES_MAX + 8)]
+        harness.run(REPLICATION_MS)
+        entries = [InlineEntry(key, writer.disk.store.get(key) or b"") for key in keys]
+        for node, received in ((self.reader, entries[::2]), (self.responder, [*entries[::2], entries[-5]])):
+            harness.cluster.deliver(writer.address, node.address, encode(RumorPush(1, tuple(received), ())))
+        harness.run(REPLICATION_MS)
+        has_same_clock = self.reader.running.clock == self.responder.running.clock
+        if not has_same_clock or not harness.has_key(self.responder, keys[-5]):
+            raise Violation("Shape", "no node clock omits a stored write")
+        return keys[-5]
 
     def require_success(self, begin: Callable[[Callable[[QuorumRead], None]], None]) -> None:
         """Make one request, which must reach its goal although the reader stays behind."""
