@@ -31,6 +31,8 @@ DIFFERING_CHILDREN_MIN = 254
 """If more of the root's 256 children are equal, hardly more than a thousand rows differ."""
 USELESS_DIVISOR = 8
 """A pull stops once more than this fraction of its entries, plus a batch, have changed nothing."""
+LEFTOVER_SHARE_MAX = 0.02
+"""If a transfer leaves a larger share of the differing dots, a journal comparison follows."""
 
 
 class DeltaRequest(NamedTuple):
@@ -138,6 +140,16 @@ class DeltaTransfer:
         """The number of entries in each response that awaits its merge, by sequence number."""
         self.expected_count = 0
         """About how many entries the transfer moves. It stays 0 if neither node sends any."""
+        self._differing_dot_count = 0
+        """How many dots are in only one of the two clocks."""
+
+    @property
+    def has_covered_both_clocks(self) -> bool:
+        """True if the transfer was to move nearly as many entries as there are differing dots.
+
+        Otherwise a direction may have been too small for a scan, and is left for the journals to find.
+        """
+        return self.expected_count > self._differing_dot_count * (1 - LEFTOVER_SHARE_MAX)
 
     @property
     def has_requests(self) -> bool:
@@ -147,6 +159,11 @@ class DeltaTransfer:
         return DeltaOpen(self._session, sequence, *self._state.request(self._clock))
 
     def handle_opened(self, opened: DeltaOpened) -> None:
+        """Raises ``EncodingError`` if the peer's clock is malformed."""
+        peer_clock = decode_clock(opened.clock) if opened.clock else NodeClock()
+        self._differing_dot_count = self._clock.count_beyond(peer_clock) + peer_clock.count_beyond(
+            self._clock
+        )
         self.expected_count = opened.entry_count
         self._fetches_left = self._peer_row_count if opened.entry_count else 0
         self._peer_request = None if self._is_behind else DeltaRequest(opened.clock, opened.after)

@@ -30,6 +30,21 @@ def gives(queue: RepairQueue, *, bytes_max: int = 1 << 20) -> list[Give]:
     return [request for request in requests(queue, bytes_max=bytes_max) if isinstance(request, Give)]
 
 
+def test_pushes_and_fetches_take_turns_unless_the_bandwidth_limit_forbids_a_fetch() -> None:
+    side = ExchangePeer(1)
+    side.put_many(["a", "b", "c", "d"], bytes(100))
+    queue = queue_of(side)
+    queue.pushes.add_keys([kv(name) for name in "abcd"])
+    for key_hash in range(2):
+        queue.fetch(key_hash, key_hash)
+    throttled = [
+        queue.next_request(1, is_comparing=False, message_bytes_max=100, may_push=True, may_pull=False)
+        for _ in range(2)
+    ]
+    assert [type(request) for request, _ in throttled] == [Give, Give]
+    assert [type(request) for request in requests(queue, bytes_max=100)] == [Fetch, Give, Fetch, Give]
+
+
 # -- the length of the queue
 
 
