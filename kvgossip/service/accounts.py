@@ -1,13 +1,13 @@
 """Changes a replicated account, and finds out which members enforce the change."""
 
-from time import monotonic
+from contextlib import nullcontext
 
 from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.runtime.accounts.ledger_rows import ChangeId, id_of, write_of
 from kvgossip.runtime.clock import wait_until
 from kvgossip.runtime.health import explain_incomplete
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.writes.abandoned_writes import SETTLE_S, Origin, waiting
+from kvgossip.runtime.writes.abandoned_writes import SETTLE_S, Origin, waiting, waiting_for_commit
 from kvgossip.runtime.writes.write_batcher import ABANDONED
 from kvgossip.security.auth.ledger import AccountChange, Edit, EditError, NotFoundError
 from kvgossip.service import operations
@@ -45,10 +45,11 @@ async def edit_account(
 
 
 async def _make_change(node: Node, edit: Edit, permit: Permit, origin: Origin | None, poll: Poll) -> None:
-    accounts, started_s = node.accounts, monotonic()
-    async with accounts.edit_lock:
-        if origin is not None:
-            origin.record_wait(monotonic() - started_s)
+    accounts = node.accounts
+    # Whoever holds the lock is waiting for a commit.
+    with waiting_for_commit(origin) if accounts.edit_lock.locked() else nullcontext():
+        await accounts.edit_lock.acquire()
+    try:
         check_replicated(node)
         # A clone may have no secret, and must still be able to repeat the revocations that its backup lacks.
         if node.settings.secret_file is None and not edit.is_revocation:
@@ -64,6 +65,8 @@ async def _make_change(node: Node, edit: Edit, permit: Permit, origin: Origin | 
         author = permit.account_name
         if change is not None:
             poll.change = await _apply(node, change, author, origin)
+    finally:
+        accounts.edit_lock.release()
 
 
 async def _apply(node: Node, change: AccountChange, author: str, origin: Origin | None) -> ChangeId:
@@ -76,6 +79,7 @@ async def _apply(node: Node, change: AccountChange, author: str, origin: Origin 
         if rejection is None:
             await operations.write(caller, write)
     elif origin is not None and not origin.may_stage():
+        node.abandoned_writes.record_rejected(origin)
         rejection = ABANDONED
     else:
         node.ledger_sync.hold([body])

@@ -19,6 +19,7 @@ from kvgossip.model.permissions import Action
 from kvgossip.node.interface.results import Written
 from kvgossip.node.read_path.range_delete import CollectionDelete, PrefixDelete, RangeDelete
 from kvgossip.node.read_path.scan import Scan
+from kvgossip.runtime.writes.abandoned_writes import holding
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason, partly_applied
@@ -78,7 +79,8 @@ async def _delete_in_batches(caller: Caller, deletion: RangeDelete, replicas: Re
                 if isinstance(outcome, Exception) and not _was_key_rewritten(outcome):
                     raise outcome
             if replicas is not None:
-                await replicas.confirm_in_background()
+                with holding(caller.origin):
+                    await replicas.confirm_in_background()
         await asyncio.sleep(0)
 
 

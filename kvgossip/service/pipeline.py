@@ -17,7 +17,6 @@ from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import takewhile
-from time import monotonic
 from typing import Generic, NamedTuple, TypeVar
 
 from kvgossip.model.ids import Key, collection_of, is_element
@@ -25,7 +24,7 @@ from kvgossip.node.interface.results import NoChange, Written
 from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.read_path.view import View
 from kvgossip.node.write_path.operations import Change, Write
-from kvgossip.runtime.writes.abandoned_writes import CoroutineOrigin
+from kvgossip.runtime.writes.abandoned_writes import CoroutineOrigin, holding
 from kvgossip.runtime.writes.write_batcher import STAGING_GROUP_SIZE
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
@@ -182,10 +181,8 @@ class Pipeline(Generic[R]):
 
     async def _wait_for_progress(self) -> None:
         self._has_progress.clear()
-        started_s = monotonic()
-        await self._has_progress.wait()
-        if self._caller.origin is not None:
-            self._caller.origin.record_hold(monotonic() - started_s)
+        with holding(self._caller.origin):
+            await self._has_progress.wait()
 
     async def _read_run(self, run: list[_Slot[R]]) -> None:
         if self._replicas is not None and self._replicas.has_failed_to_catch_up:

@@ -28,8 +28,6 @@ async def post_many(caller: Caller, request: Request, prefix: Key, query: Query)
     if "prefix" not in query:
         detail = "the prefix is missing, so nothing was reverted; an empty prefix stands for all keys"
         raise ProblemError(Problem.BAD_PARAMETER, detail)
-    # A page can take a while, so stop working on it if the client hangs up.
-    request.connection.cancel_on_client_eof()
     to, cursor, is_dry_run = query.get("to", ""), query.get("cursor"), read_flag(query, "dry-run")
     result = await revert.revert_prefix(caller, prefix, to, cursor=cursor, is_dry_run=is_dry_run)
     return compact_json_response(result.to_json())

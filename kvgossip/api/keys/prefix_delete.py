@@ -28,7 +28,6 @@ async def delete(caller: Caller, request: Request, prefix: Key, query: Query) ->
         if name in request.headers:
             detail = f"{name} applies only to a single key, so nothing was deleted; remove the header"
             raise ProblemError(Problem.BAD_PRECONDITION, detail)
-    request.connection.cancel_on_client_eof()
     scan = ranges.scan_keys(caller, kind, name_of(prefix))
     result = await bulk_delete.delete_range(caller, scan, request.replicas)
     unrecorded = {"unrecorded": result.unrecorded} if result.unrecorded else {}

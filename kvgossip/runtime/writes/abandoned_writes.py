@@ -9,11 +9,14 @@ and a canceled coroutine prove that. A FIN does not, because the client may only
 side. It counts once the origin is *overdue*, which means that it has waited for more than ``GRACE_S``.
 
 An origin is *delayed* from a wait until all its input has been answered, so the writes that are pipelined
-behind a wait share its fate. There are three kinds of waits:
+behind a wait share its fate. There are four kinds of waits:
 
 * A wait for peers, a session or a login is made inside ``waiting``. Such waits add up.
-* A *hold* is a stay in the write queue, or behind an earlier request of the same connection. Holds do not add
+* A *hold* is a stay behind the write lock, or behind earlier work of the same connection. Holds do not add
   up, because a long pipeline or batch consists of many short ones.
+* A *commit wait* is the rest of the time from submitting a write to its result. Every import consists of
+  them, and healthy disks have slow syncs, so they are left out of holds. Only a reset or a cancellation
+  abandons a write after one. If the disk is reported as stalled, the origins in a commit wait become overdue.
 * A pause of the node makes every origin with unanswered input overdue, even if its connection is still in the
   accept queue.
 
@@ -28,8 +31,9 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from math import inf
 from time import monotonic
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
+from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.pause_detector import Pause, PauseDetector
 from kvgossip.runtime.transport import tcp
 
@@ -44,8 +48,42 @@ STREAMING_S = 2.0
 """A connection that is never idle stops being delayed once its writes have been staged for this long."""
 ACCEPT_S_MAX = 60.0
 """How long after a pause a new connection may still date from it."""
+LOG_INTERVAL_S = 10.0
+"""Abandoned writes are logged at most this often, with their number."""
 _KERNEL_TICK_S = 0.01
 """The coarsest resolution of the kernel's TCP timestamps."""
+
+
+class Stopwatch:
+    """Totals the time in which any of several overlapping activities is in progress."""
+
+    __slots__ = ("_total_s", "running_count")
+
+    def __init__(self) -> None:
+        self.running_count = 0
+        self._total_s = 0.0
+        """While the stopwatch runs, the time of its start is subtracted from this."""
+
+    def start(self) -> None:
+        if not self.running_count:
+            self._total_s -= monotonic()
+        self.running_count += 1
+
+    def stop(self) -> None:
+        self.running_count -= 1
+        if not self.running_count:
+            self._total_s += monotonic()
+
+    def read_s(self) -> float:
+        return self._total_s + monotonic() if self.running_count else self._total_s
+
+
+class Hold(NamedTuple):
+    """The time, and the readings of the stopwatches, at the start of a hold."""
+
+    started_s: float
+    commit_wait_s: float
+    write_lock_s: float
 
 
 class WriteSource(Protocol):
@@ -53,9 +91,16 @@ class WriteSource(Protocol):
 
     is_delayed: bool
     """False if its writes need no check, unless the queue holds them."""
+    commit_wait: Stopwatch
+    """Runs from the submission of each write to its result."""
+    client: str
+    """Names the client in the log."""
 
-    def may_stage(self, held_s: float = 0.0) -> bool:
-        """Return False if a write is abandoned. It is about to be staged, after ``held_s`` in the queue."""
+    def may_stage(self, locked_s: float | None = None) -> bool:
+        """Return False if a write that is about to be staged is abandoned.
+
+        If the queue has held it, ``locked_s`` is the part of that stay in which the write lock was taken.
+        """
         ...
 
     def receive_backlog(self) -> None:
@@ -66,13 +111,15 @@ class WriteSource(Protocol):
 class CoroutineOrigin:
     """A coroutine as a source of writes. It has gone once ``future`` is canceled."""
 
-    __slots__ = ("_is_canceled", "is_delayed")
+    __slots__ = ("_is_canceled", "client", "commit_wait", "is_delayed")
 
     def __init__(self, future: "asyncio.Future[Any]") -> None:
         self.is_delayed = True  # the check costs less than tracking the waits would
+        self.commit_wait = Stopwatch()
+        self.client = "embedded"
         self._is_canceled = future.cancelled
 
-    def may_stage(self, held_s: float = 0.0) -> bool:
+    def may_stage(self, locked_s: float | None = None) -> bool:
         return not self._is_canceled()
 
     def receive_backlog(self) -> None:
@@ -83,26 +130,35 @@ class Origin:
     """A client connection as a source of writes. ``has_input`` says whether any input is unanswered."""
 
     __slots__ = (
+        "_has_ended_tls",
         "_has_input",
         "_is_closed",
         "_is_lost",
         "_staged_s",
         "_transport",
         "_waited_s",
+        "_write_lock",
+        "client",
+        "commit_wait",
         "is_delayed",
-        "is_waiting",
     )
 
-    def __init__(self, transport: asyncio.Transport, has_input: Callable[[], bool]) -> None:
+    def __init__(
+        self, transport: asyncio.Transport, has_input: Callable[[], bool], write_lock: Stopwatch
+    ) -> None:
         self.is_delayed = False
-        self.is_waiting = False
-        """True inside ``waiting``."""
+        self.commit_wait = Stopwatch()
+        peer = transport.get_extra_info("peername")
+        self.client = str(peer[0]) if peer else ""
+        self._write_lock = write_lock
         self._transport = transport
         self._has_input = has_input
         self._is_closed = False
+        self._has_ended_tls = False
+        """True if the client has closed a TLS connection, as opposed to resetting it."""
         self._is_lost = False
         self._waited_s = 0.0
-        """The total of the waits during this delay."""
+        """The total of the waits during this delay, without the commit waits."""
         self._staged_s = inf
         """When the first write was staged during this delay, or after its latest long wait."""
 
@@ -110,12 +166,16 @@ class Origin:
     def is_abandoned(self) -> bool:
         if not self.is_delayed:
             return False
+        if self._has_ended_tls:
+            return self._waited_s > 0
         is_overdue = self._waited_s > GRACE_S
         return self._has_gone or (is_overdue and (self._is_closed or tcp.has_peer_closed(self._socket)))
 
-    def may_stage(self, held_s: float = 0.0) -> bool:
-        if held_s and (self._waited_s + held_s > GRACE_S or self._has_gone):
+    def may_stage(self, locked_s: float | None = None) -> bool:
+        if locked_s and (self._waited_s + locked_s > GRACE_S or self._has_gone):
             self.delay()
+        elif locked_s is not None and self._has_gone:
+            self.is_delayed = True
         if self.is_abandoned:
             return False
         if self.is_delayed:
@@ -130,13 +190,12 @@ class Origin:
     @contextmanager
     def waiting(self) -> Iterator[None]:
         """Count the time in this block as a wait. A connection makes one at a time."""
-        started_s, self.is_waiting = monotonic(), True
+        started_s = monotonic()
         timer = asyncio.get_running_loop().call_later(BACKLOG_AFTER_S, self.receive_backlog)
         try:
             yield
         finally:
             timer.cancel()
-            self.is_waiting = False
             self.record_wait(monotonic() - started_s)
 
     def record_wait(self, duration_s: float) -> None:
@@ -147,10 +206,18 @@ class Origin:
             self.is_delayed = True
             self._waited_s += duration_s
 
-    def record_hold(self, duration_s: float) -> None:
-        """Record that input has been behind earlier work of this connection for so long."""
+    def begin_hold(self) -> Hold:
+        """Call this when input starts to wait behind earlier work of this connection."""
+        return Hold(monotonic(), self.commit_wait.read_s(), self._write_lock.read_s())
+
+    def end_hold(self, hold: Hold) -> None:
+        duration_s = monotonic() - hold.started_s
         if duration_s > GRACE_S:
-            self.delay()
+            self.is_delayed = True
+            commit_wait_s = self.commit_wait.read_s() - hold.commit_wait_s
+            locked_s = self._write_lock.read_s() - hold.write_lock_s
+            if max(duration_s - commit_wait_s, locked_s) > GRACE_S:
+                self.delay()
 
     def delay(self) -> None:
         """Make the origin overdue."""
@@ -163,7 +230,9 @@ class Origin:
 
     def handle_closed(self) -> None:
         """Record that the client has closed its sending side."""
-        self._is_closed = True
+        if not self._is_lost:
+            self._is_closed = True
+            self._has_ended_tls = not self._transport.can_write_eof()
 
     def handle_lost(self) -> None:
         self._is_closed = self._is_lost = True
@@ -201,8 +270,33 @@ def waiting(origin: Origin | None) -> AbstractContextManager[None]:
     return nullcontext() if origin is None else origin.waiting()
 
 
+@contextmanager
+def holding(origin: Origin | None) -> Iterator[None]:
+    """Count the time in this block as a hold, if the client has a connection."""
+    if origin is None:
+        yield
+        return
+    hold = origin.begin_hold()
+    yield
+    origin.end_hold(hold)
+
+
+@contextmanager
+def waiting_for_commit(origin: Origin | None) -> Iterator[None]:
+    """Count the time in this block as a commit wait, although the origin has submitted no write yet."""
+    if origin is None:
+        yield
+        return
+    origin.is_delayed = True
+    origin.commit_wait.start()
+    try:
+        yield
+    finally:
+        origin.commit_wait.stop()
+
+
 class AbandonedWrites:
-    """Tracks the origins of both client ports."""
+    """Tracks the origins of both client ports, and reports the writes that they abandon."""
 
     def __init__(self, pauses: PauseDetector) -> None:
         self.pauses = pauses
@@ -210,6 +304,12 @@ class AbandonedWrites:
         self.is_settling = False
         """True while no write may be staged, because the close of a delayed origin may be on its way."""
         self.on_settled: Callable[[], None] = lambda: None
+        self.log: Callable[[Event], None] = lambda event: None
+        self.write_lock = Stopwatch()
+        """Runs while a suspended transaction keeps other writes from being staged."""
+        self._logged_count = 0
+        self._last_client = ""
+        self._log_timer: asyncio.TimerHandle | None = None
         self._origins: set[Origin] = set()
         self._settling: list[Origin] = []
         self._pause_ended_s = -inf
@@ -218,7 +318,7 @@ class AbandonedWrites:
     def open(self, transport: asyncio.Transport, has_input: Callable[[], bool]) -> Origin:
         """Register a new connection. Call ``close`` when it is lost."""
         self.pauses.observe()
-        origin = Origin(transport, has_input)
+        origin = Origin(transport, has_input, self.write_lock)
         self._origins.add(origin)
         since_pause_s = monotonic() - self._pause_ended_s
         if since_pause_s < ACCEPT_S_MAX:
@@ -232,6 +332,29 @@ class AbandonedWrites:
     def close(self, origin: Origin) -> None:
         origin.handle_lost()
         self._origins.discard(origin)
+
+    def handle_disk_stalled(self) -> None:
+        for origin in self._origins:
+            if origin.commit_wait.running_count:
+                origin.delay()
+
+    def record_rejected(self, origin: WriteSource, count: int = 1) -> None:
+        self.rejected_count += count
+        self._last_client = origin.client
+        if self._log_timer is None:
+            self._log_periodically()
+
+    def flush_log(self) -> None:
+        """Log the rejected writes that no line has counted yet."""
+        count, self._logged_count = self.rejected_count - self._logged_count, self.rejected_count
+        if count:
+            self.log(Event("writes-abandoned", {"count": count, "client": self._last_client}))
+
+    def _log_periodically(self) -> None:
+        self._log_timer = None
+        if self.rejected_count > self._logged_count:
+            self.flush_log()
+            self._log_timer = asyncio.get_running_loop().call_later(LOG_INTERVAL_S, self._log_periodically)
 
     def _handle_pause(self, pause: Pause) -> None:
         self._pause_ended_s = pause.ended.monotonic_ms / 1_000
