@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.transport import websocket
+from kvgossip.runtime.transport import link_opener
 from kvgossip.runtime.transport.rejection_messages import TLS_DOWNGRADED
 from kvgossip.security.tls.certificate import CertificateFiles
 from kvgossip.security.tls.contexts import PortTls, ReloadableTls
@@ -194,7 +194,7 @@ def test_decrypting_relay_is_rejected_and_logged_on_both_sides(tmp_path: Path) -
 def test_dropped_tls_traffic_opens_no_link_and_suggests_a_firewall(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(websocket, "CONNECT_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", 0.5)
 
     async def main() -> None:
         async with (
