@@ -1,8 +1,8 @@
 """Counts the entries that each exchange transfers, and decides which exchanges are logged.
 
 Under load, two nodes always differ by the writes that gossip is still delivering, so nearly every periodic
-exchange transfers a few entries. Such *routine* repairs are logged at a low rate. A repair that follows a
-peer's return, or is large, is always logged.
+exchange transfers a few entries. A repair that follows a peer's return is always logged, and all others at a
+limited rate. Each kind has a limit of its own, so that frequent ones cannot hide the rare ones.
 """
 
 from collections.abc import Callable
@@ -16,8 +16,10 @@ from kvgossip.wire.messages import Compared, Fetched, Give
 LARGE_REPAIR_ENTRIES = 1_000
 HEAL_MS = 10_000
 """A repair that starts within this time of a peer's return belongs to the heal, whoever its peer is."""
-ROUTINE_BURST = 3
-ROUTINE_INTERVAL_MS = 600_000
+BURST = 3
+INTERVAL_MS = 600_000
+LARGE_INTERVAL_MS = 60_000
+"""After a burst of lines, a kind of repair gets one per interval."""
 
 
 class Outcome(StrEnum):
@@ -36,6 +38,7 @@ class RepairTally:
     started_ms: int
     received_count: int = 0
     sent_count: int = 0
+    has_changed_rows: bool = False
 
     def record_received(self, message: Compared | Fetched | Give) -> None:
         self.received_count += len(message.entries) + len(message.offers)
@@ -53,8 +56,8 @@ class RepairLog:
         """``log`` takes the name of an event, and its fields as keyword arguments."""
         self._log = log
         self._heal_until_ms = -inf
-        self._routine_paid_until_ms = -inf
-        """Each routine line moves this an interval ahead, and it may lead the present by the burst."""
+        self._paid_until_ms: dict[tuple[bool, bool, Outcome], int] = {}
+        """For each kind of repair, a time that each line moves an interval ahead."""
 
     def handle_peer_returned(self, now_ms: int) -> None:
         self._heal_until_ms = now_ms + HEAL_MS
@@ -63,12 +66,14 @@ class RepairLog:
         entry_count = tally.received_count + tally.sent_count
         if not entry_count:
             return
-        is_routine = entry_count < LARGE_REPAIR_ENTRIES and tally.started_ms > self._heal_until_ms
-        if is_routine:
-            paid_until_ms = max(self._routine_paid_until_ms, ended_ms) + ROUTINE_INTERVAL_MS
-            if paid_until_ms > ended_ms + ROUTINE_BURST * ROUTINE_INTERVAL_MS:
+        if tally.started_ms > self._heal_until_ms:
+            is_large = entry_count >= LARGE_REPAIR_ENTRIES
+            kind = is_large, tally.has_changed_rows, outcome
+            interval_ms = LARGE_INTERVAL_MS if is_large else INTERVAL_MS
+            paid_until_ms = max(self._paid_until_ms.get(kind, ended_ms), ended_ms) + interval_ms
+            if paid_until_ms > ended_ms + BURST * interval_ms:
                 return
-            self._routine_paid_until_ms = paid_until_ms
+            self._paid_until_ms[kind] = paid_until_ms
         self._log(
             "repair-ended",
             peer=tally.peer,

@@ -4,7 +4,14 @@ import pytest
 
 from kvgossip.config import Mechanism, Tuning
 from kvgossip.node.replica import REFRESH_MS
-from kvgossip.protocol.anti_entropy.repair_log import HEAL_MS, LARGE_REPAIR_ENTRIES, ROUTINE_BURST
+from kvgossip.protocol.anti_entropy.repair_log import (
+    BURST,
+    HEAL_MS,
+    LARGE_REPAIR_ENTRIES,
+    Outcome,
+    RepairLog,
+    RepairTally,
+)
 from kvgossip.protocol.anti_entropy.responder import ExchangeResponder
 from kvgossip.wire import codec, messages
 from tests.node.manual_replica import ManualReplica, kv, roots, run
@@ -36,7 +43,7 @@ def sync(nodes, drops=lambda _: False, ms=50):
 
 
 def use_up_routine_lines(nodes):
-    for number in range(ROUTINE_BURST + 5):
+    for number in range(BURST + 5):
         nodes[0].write(kv(f"routine {number}"), b"v")
         sync(nodes)
     assert len(roots(nodes)) == 1
@@ -62,10 +69,27 @@ def test_an_exchange_without_entries_is_not_logged(nodes):
 
 
 def test_routine_repairs_are_limited_but_a_large_one_is_logged(nodes):
-    assert use_up_routine_lines(nodes) == [ROUTINE_BURST] * 2
+    assert use_up_routine_lines(nodes) == [BURST] * 2
     write(nodes[0], [kv(f"k{n}") for n in range(LARGE_REPAIR_ENTRIES)], b"v")
     sync(nodes, ms=100)
     assert [len(take_repairs(node)) for node in nodes] == [1, 1]
+
+
+def test_rounds_that_changed_nothing_here_do_not_hide_one_that_did(nodes):
+    use_up_routine_lines(nodes)
+    nodes[1].write(kv("missed"), b"v")
+    sync(nodes)
+    assert [len(take_repairs(node)) for node in nodes] == [1, 1]
+
+
+def test_even_large_repairs_are_limited_and_the_limit_recovers():
+    lines = []
+    log = RepairLog(lambda *_, **fields: lines.append(fields))
+    for second in range(600):
+        log.record(
+            RepairTally("n2:1", second * 1_000, LARGE_REPAIR_ENTRIES), Outcome.COMPLETE, second * 1_000
+        )
+    assert len(lines) == BURST + 9
 
 
 def test_a_small_repair_after_a_partition_is_logged_despite_routine_ones(nodes):
