@@ -55,27 +55,20 @@ _KERNEL_TICK_S = 0.01
 
 
 class Stopwatch:
-    """Totals the time in which any of several overlapping activities is in progress."""
-
-    __slots__ = ("_total_s", "running_count")
+    __slots__ = ("_is_running", "_total_s")
 
     def __init__(self) -> None:
-        self.running_count = 0
+        self._is_running = False
         self._total_s = 0.0
         """While the stopwatch runs, the time of its start is subtracted from this."""
 
-    def start(self) -> None:
-        if not self.running_count:
-            self._total_s -= monotonic()
-        self.running_count += 1
-
-    def stop(self) -> None:
-        self.running_count -= 1
-        if not self.running_count:
-            self._total_s += monotonic()
+    def set_running(self, *, is_running: bool) -> None:
+        if is_running != self._is_running:
+            self._is_running = is_running
+            self._total_s += -monotonic() if is_running else monotonic()
 
     def read_s(self) -> float:
-        return self._total_s + monotonic() if self.running_count else self._total_s
+        return self._total_s + monotonic() if self._is_running else self._total_s
 
 
 class Hold(NamedTuple):
@@ -91,8 +84,10 @@ class WriteSource(Protocol):
 
     is_delayed: bool
     """False if its writes need no check, unless the queue holds them."""
-    commit_wait: Stopwatch
-    """Runs from the submission of each write to its result."""
+    submitted_count: int
+    """Its requests that the write batcher has taken and not answered. With any, it is in a commit wait."""
+    commit_wait: Stopwatch | None
+    """Times the commit waits, from the first hold on. Most clients never have one, and save the cost."""
     client: str
     """Names the client in the log."""
 
@@ -111,11 +106,12 @@ class WriteSource(Protocol):
 class CoroutineOrigin:
     """A coroutine as a source of writes. It has gone once ``future`` is canceled."""
 
-    __slots__ = ("_is_canceled", "client", "commit_wait", "is_delayed")
+    __slots__ = ("_is_canceled", "client", "commit_wait", "is_delayed", "submitted_count")
 
     def __init__(self, future: "asyncio.Future[Any]") -> None:
         self.is_delayed = True  # the check costs less than tracking the waits would
-        self.commit_wait = Stopwatch()
+        self.submitted_count = 0
+        self.commit_wait: Stopwatch | None = None
         self.client = "embedded"
         self._is_canceled = future.cancelled
 
@@ -141,13 +137,15 @@ class Origin:
         "client",
         "commit_wait",
         "is_delayed",
+        "submitted_count",
     )
 
     def __init__(
         self, transport: asyncio.Transport, has_input: Callable[[], bool], write_lock: Stopwatch
     ) -> None:
         self.is_delayed = False
-        self.commit_wait = Stopwatch()
+        self.submitted_count = 0
+        self.commit_wait: Stopwatch | None = None
         peer = transport.get_extra_info("peername")
         self.client = str(peer[0]) if peer else ""
         self._write_lock = write_lock
@@ -208,12 +206,16 @@ class Origin:
 
     def begin_hold(self) -> Hold:
         """Call this when input starts to wait behind earlier work of this connection."""
+        if self.commit_wait is None:
+            self.commit_wait = Stopwatch()
+            self.commit_wait.set_running(is_running=self.submitted_count > 0)
         return Hold(monotonic(), self.commit_wait.read_s(), self._write_lock.read_s())
 
     def end_hold(self, hold: Hold) -> None:
         duration_s = monotonic() - hold.started_s
         if duration_s > GRACE_S:
             self.is_delayed = True
+            assert self.commit_wait is not None
             commit_wait_s = self.commit_wait.read_s() - hold.commit_wait_s
             locked_s = self._write_lock.read_s() - hold.write_lock_s
             if max(duration_s - commit_wait_s, locked_s) > GRACE_S:
@@ -288,11 +290,17 @@ def waiting_for_commit(origin: Origin | None) -> Iterator[None]:
         yield
         return
     origin.is_delayed = True
-    origin.commit_wait.start()
+    count_submitted(origin, 1)
     try:
         yield
     finally:
-        origin.commit_wait.stop()
+        count_submitted(origin, -1)
+
+
+def count_submitted(origin: WriteSource, change: int) -> None:
+    origin.submitted_count += change
+    if origin.commit_wait is not None:
+        origin.commit_wait.set_running(is_running=origin.submitted_count > 0)
 
 
 class AbandonedWrites:
@@ -335,7 +343,7 @@ class AbandonedWrites:
 
     def handle_disk_stalled(self) -> None:
         for origin in self._origins:
-            if origin.commit_wait.running_count:
+            if origin.submitted_count:
                 origin.delay()
 
     def record_rejected(self, origin: WriteSource, count: int = 1) -> None:
