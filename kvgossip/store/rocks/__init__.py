@@ -10,8 +10,10 @@ serves reads from it until the batch is published. The index by key hash, the GC
 *derived data*, which a start can rebuild from the rows.
 
 In reading order: ``schema`` has the key layout, ``store`` the commit, and ``reads`` the views and scans.
-``database`` opens a data directory, with the help of ``files`` and ``errors``, and ``wal_checks`` detects
-lost writes after a crash. ``startup`` checks the format, and loads or rebuilds the derived data.
+``database`` opens a data directory, with the help of ``directory``, ``files``, ``errors`` and ``progress``.
+After a crash, ``manifest`` and ``wal_checks`` remove unsynced data and detect lost writes, using
+``log_format`` and ``markers``.
+``startup`` checks the format, and loads or rebuilds the derived data.
 ``live_files`` detects files that are removed while the database is open, and ``file_recovery`` restores them.
 ``limits``, ``disk_space`` and ``compaction`` deal with a nearly full disk.
 ``snapshot_transfer`` exports the records for a new node, and stages them there.

@@ -46,9 +46,7 @@ def read_error(subject: str, reason: str) -> CorruptRowError:
 def open_error(path: Path, reason: str) -> StoreError:
     """Build an error that tells the operator why the database in ``path`` cannot be opened."""
     if "lock hold by current process" in reason:
-        return StoreError(
-            f"{path} is in use by another node in this process: stop it, or use another directory"
-        )
+        return in_use_error(path, is_this_process=True)
     if "While lock file" in reason:
         return _lock_error(path, reason.rpartition(": ")[2])
     if is_no_space(reason):
@@ -59,10 +57,15 @@ def open_error(path: Path, reason: str) -> StoreError:
     return StoreError(f"the data directory {path} cannot be used: {reason}{remedy}")
 
 
+def in_use_error(path: Path, *, is_this_process: bool) -> StoreError:
+    user = "node in this process: stop it" if is_this_process else "process: stop that process"
+    return StoreError(f"{path} is in use by another {user}, or use another directory")
+
+
 def _lock_error(path: Path, cause: str) -> StoreError:
     """``cause`` is the C library's message for the error."""
     if cause in map(os.strerror, _LOCK_HELD):
-        return StoreError(f"{path} is in use by another process: stop that process, or use another directory")
+        return in_use_error(path, is_this_process=False)
     if cause in map(os.strerror, _NO_LOCKS):
         return StoreError(
             f"{path} cannot be locked, because its file system offers no locks ({cause}): use a local disk,"

@@ -1,8 +1,9 @@
 """Checks a database that has just been opened, and loads or rebuilds its derived data.
 
 The Merkle tree is stored as leaf records and a header record. A rebuild writes the header last, so an
-interrupted one is repeated at the next start. The WAL preserves the order of writes, so one final sync makes
-them all durable. This module only reads and encodes, and the store writes the batches.
+interrupted one is repeated at the next start. The index records bypass the WAL and are flushed before the
+header, because recovery relies on each batch in the WAL being synced before the next. This module only reads
+and encodes, and the store writes the batches.
 
 A running store also loads its state after it has ingested a snapshot, and rebuilds it for a new digest seed.
 """
@@ -36,6 +37,7 @@ from kvgossip.store.rocks.limits import (
     DISK_BYTES_MIN,
     capacity_bytes,
 )
+from kvgossip.store.rocks.markers import GAP_NOTE
 from kvgossip.store.rocks.schema import (
     FORMAT_KEY,
     FORMATS,
@@ -47,7 +49,6 @@ from kvgossip.store.rocks.schema import (
     encode_header,
     encode_indexes,
 )
-from kvgossip.store.rocks.wal_checks import GAP_NOTE
 
 
 class StoredState(NamedTuple):

@@ -344,7 +344,7 @@ def test_start_on_a_full_disk_fails_if_the_wal_cannot_be_synced(
     monkeypatch.setattr(os, "fsync", fail)
     with pytest.raises(StoreError, match="cannot be synced"):
         RocksStore(small_disk / "data", SEED)
-    assert [Path(name).suffix for name in synced] == [".log"]
+    assert Path(synced[-1]).suffix == ".log"
 
 
 @pytest.mark.long

@@ -156,12 +156,12 @@ def test_interrupted_index_rebuild_is_repeated(tables: Path, monkeypatch: pytest
     original_write = RocksStore._write_with_retry
     writes = 0
 
-    def stop_at_the_fourth(store: RocksStore, encode: Callable[[], WriteBatch]) -> None:
+    def stop_at_the_fourth(store: RocksStore, encode: Callable[[], WriteBatch], **options: bool) -> None:
         nonlocal writes
         writes += 1
         if writes > 3:
             raise KeyboardInterrupt
-        original_write(store, encode)
+        original_write(store, encode, **options)
 
     monkeypatch.setattr(RocksStore, "_write_with_retry", stop_at_the_fourth)
     with pytest.raises(KeyboardInterrupt):

@@ -9,10 +9,10 @@ from kvgossip.errors import CorruptRowError, DamagedError, StoreError
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.ids import Key
 from kvgossip.store.interface import HASH_MAX, Batch, RowChange
+from kvgossip.store.rocks.log_format import repair_headers
 from kvgossip.store.rocks.repair import repair_directory
 from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.store import RocksStore
-from kvgossip.store.rocks.wal_checks import repair_headers
 from tests.store.rows import value
 
 pytestmark = pytest.mark.long

@@ -26,11 +26,12 @@ from kvgossip.store.interface import HASH_MAX, Batch, RowChange
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.rocks import disk_space, snapshot_transfer
 from kvgossip.store.rocks.database import Database
-from kvgossip.store.rocks.files import INCOMING
+from kvgossip.store.rocks.files import INCOMING, LOG_LIST, SYNCED
 from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.snapshot_transfer import RECENT_SYNCS, SLOW_SYNC_S
 from kvgossip.store.rocks.store import RocksStore
 from kvgossip.store.snapshot_stream import SnapshotImport
+from tests.store.images import take_image
 
 SEED = 7
 ROW_COUNT = 900
@@ -101,6 +102,26 @@ def test_the_copy_has_the_rows_and_indexes_but_keeps_its_identity(
     target.check_files()
     assert target.file_problem is None
     assert content_of(target) == content_of(source)
+
+
+@pytest.mark.parametrize("is_older_release", [False, True])
+def test_commits_after_an_ingestion_survive_without_the_sync_marker(
+    source: RocksStore,
+    target: RocksStore,
+    tmp_path: Path,
+    is_older_release: bool,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Ingested files use sequence numbers, which the WAL skips."""
+    if is_older_release:
+        monkeypatch.setattr(Database, "flush", lambda database: None)
+    target.ingest_snapshot(stage(target, stream_of(source)), before=BEFORE, after=AFTER)
+    commit(target, range(ROW_COUNT, ROW_COUNT + 9), {})
+    image = take_image(tmp_path / "target", tmp_path / "image")
+    for name in (SYNCED, LOG_LIST):
+        (image / name).unlink()
+    with closing(RocksStore(image, SEED)) as store:
+        assert (store.data_loss_reason, content_of(store)) == (None, content_of(target))
 
 
 def test_later_commits_are_not_in_a_snapshot(source: RocksStore, target: RocksStore) -> None:

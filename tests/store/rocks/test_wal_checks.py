@@ -8,8 +8,8 @@ from shutil import copytree
 
 import pytest
 
+from kvgossip.store.rocks.log_format import BLOCK_BYTES, has_corrupt_headers, repair_headers
 from kvgossip.store.rocks.store import RocksStore
-from kvgossip.store.rocks.wal_checks import BLOCK_BYTES, has_corrupt_headers, repair_headers
 from tests.store.images import take_image
 from tests.store.logs import check_has_batches, check_loss_is_reported, damaged, log_of, set_synced_size
 from tests.store.rows import SEED, key, put

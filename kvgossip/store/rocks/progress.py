@@ -1,0 +1,17 @@
+"""The steps that a store reports while it opens, so that a slow start can say what it is doing."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+
+class Step(NamedTuple):
+    description: str
+    blocks_threads: bool = False
+    """True if the step is likely to hold the GIL for long, so that it can only be logged in advance."""
+
+
+ReportStep = Callable[[Step], None]
+
+
+def ignore_step(step: Step) -> None:
+    pass
