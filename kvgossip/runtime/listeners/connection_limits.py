@@ -5,8 +5,8 @@ what is left of two resources:
 
 * **File descriptors.** Connections and watches together leave ``RESERVED_FILES``, or more if the rest of the
   process needs it, as an application with an embedded node may.
-* **Memory.** Connections get a share of the memory limit at their typical cost. A TLS connection keeps
-  buffers as large as its largest message, so their number also stops growing when memory is actually scarce.
+* **Memory.** Connections get a share of the memory limit at their typical cost. Their number also stops
+  growing when memory is actually scarce.
 
 When there is no room, a new connection evicts an idle one, from the port that holds the most. A watch has a
 limit of its own, but arrives as a connection, so it displaces idle connections in the same way.
@@ -42,7 +42,7 @@ MEMORY_DIVISOR = 3
 CONNECTION_BYTES = 12 << 10
 """An idle connection takes 2 KiB for HTTP or 8 KiB for Redis, and its socket takes kernel memory."""
 TLS_CONNECTION_BYTES = 64 << 10
-"""With TLS, it takes 48 KiB after small messages."""
+"""With TLS, its buffers stay small whatever its messages were (``security/tls/transport.py``)."""
 SCARCE_MEMORY_SHARE = 0.75
 """Memory is scarce once this share of the limit is resident."""
 

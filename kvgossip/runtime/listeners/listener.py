@@ -125,6 +125,7 @@ async def listen(
             has_room=connections.limits.has_room,
             handshake_timeout_s=HEAD_TIMEOUT_S,
             shutdown_timeout_s=LINGER_S + 2 * UNREAD_TIMEOUT_S,
+            has_small_buffers=True,
         )
 
     return ClientListener(listen_socket, await accept_on(listen_socket), connections, accept_on)

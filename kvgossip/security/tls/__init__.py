@@ -1,7 +1,7 @@
 """TLS for client and peer ports.
 
 In reading order: ``certificate`` loads and tests a certificate, ``contexts`` reloads it for a port, and
-``acceptor`` accepts connections with it. Without one, the peer port of a node with a secret uses
-``self_signed``, whose key reaches OpenSSL through ``pipes``. ``certificate_authority`` issues the
-certificates of a cluster.
+``acceptor`` accepts connections with it. ``transport`` serves those of clients. Without a certificate, the
+peer port of a node with a secret uses ``self_signed``, whose key reaches OpenSSL through ``pipes``.
+``certificate_authority`` issues the certificates of a cluster.
 """

@@ -21,6 +21,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import cast
 
+from kvgossip.security.tls.transport import TlsTransport
+
 TLS_FIRST_BYTE = b"\x16"
 REJECTION_LINGER_S = 1.0
 """How long input from a rejected client is read and discarded after the error response."""
@@ -58,12 +60,14 @@ class TlsAcceptor:
         has_room: Callable[[], bool] = lambda: False,
         handshake_timeout_s: float,
         shutdown_timeout_s: float,
+        has_small_buffers: bool = False,
     ) -> None:
         """Plaintext clients receive ``plaintext_rejection``, or are served normally if it is None.
 
         More than ``pending_max`` connections may be pending while ``has_room`` returns True.
         ``handshake_timeout_s`` applies to the first byte, and again to the TLS handshake.
         ``shutdown_timeout_s`` bounds the graceful close of a TLS connection.
+        ``has_small_buffers`` selects ``TlsTransport`` instead of the event loop's own TLS transport.
         """
         self._listen_socket = listen_socket
         self._make_protocol = make_protocol
@@ -73,6 +77,7 @@ class TlsAcceptor:
         self._has_room = has_room
         self._handshake_timeout_s = handshake_timeout_s
         self._shutdown_timeout_s = shutdown_timeout_s
+        self._has_small_buffers = has_small_buffers
         self._loop = asyncio.get_running_loop()
         self._pending: dict[asyncio.Task[None], socket.socket | None] = {}
         """Setup tasks with their sockets, or with None once a transport owns the socket."""
@@ -158,7 +163,9 @@ class TlsAcceptor:
         task = asyncio.current_task()
         assert task is not None
         self._pending[task] = None
-        if first_byte == TLS_FIRST_BYTE:
+        if first_byte == TLS_FIRST_BYTE and self._has_small_buffers:
+            await self._shake_hands(sock)
+        elif first_byte == TLS_FIRST_BYTE:
             await self._loop.connect_accepted_socket(
                 lambda: _DeferredProtocol(self._make_protocol),
                 sock,
@@ -172,6 +179,12 @@ class TlsAcceptor:
             rejecting = _RejectingProtocol(self._plaintext_rejection)
             await self._loop.connect_accepted_socket(lambda: rejecting, sock)
             await rejecting.closed.wait()
+
+    async def _shake_hands(self, sock: socket.socket) -> None:
+        tls = TlsTransport(self._context(), self._make_protocol, shutdown_timeout_s=self._shutdown_timeout_s)
+        await self._loop.connect_accepted_socket(lambda: tls, sock)
+        async with asyncio.timeout(self._handshake_timeout_s):
+            await tls.wait_for_handshake()
 
     async def _peek(self, sock: socket.socket) -> bytes:
         """Return the first byte without consuming it, or empty bytes if the client has disconnected."""

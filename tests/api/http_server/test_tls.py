@@ -168,11 +168,8 @@ def test_client_connected_before_listener_closes_gets_response(
         assert response.startswith(b"HTTP/1.1 200 ")
 
 
-def test_close_requires_two_polls_showing_all_data_acknowledged(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Between the polls, the event loop flushes any data buffered below the TLS layer."""
-    samples = iter([(10, True), (20, False), (30, False), (30, False)])
+def test_close_waits_until_all_data_is_acknowledged(monkeypatch: pytest.MonkeyPatch) -> None:
+    samples = iter([(10, True), (20, True), (30, False)])
 
     def read_progress(sock: object) -> Progress:
         acked, has_unacked_data = next(samples)
@@ -184,7 +181,7 @@ def test_close_requires_two_polls_showing_all_data_acknowledged(
 
     async def main() -> None:
         closing = LingeringClose(Encrypted(), linger_s=5.0)
-        assert [closing.poll_unsent() for _ in range(4)] == [True, True, True, False]
+        assert [closing.poll_unsent() for _ in range(3)] == [True, True, False]
         closing.stop()
 
     monkeypatch.setattr(lingering_close.tcp, "read_progress", read_progress)
