@@ -34,17 +34,25 @@ class MemoryBudget(Generic[C]):
         self._overdraft_holder: C | None = None
         self._waiters: dict[C, asyncio.Event] = {}
         self._contended_since_s = 0.0
+        self._is_holder_sending = False
 
-    def record(self, connection: C, size: int) -> None:
-        """Set the memory use of a connection. This ends its overdraft if it no longer needs that."""
+    def record(self, connection: C, size: int, *, is_sending: bool = False) -> None:
+        """Set the memory use of a connection. This ends its overdraft if it no longer needs that.
+
+        It still does while it ``is_sending`` a reply to a socket that has room. Otherwise replies would be
+        built faster than they are sent, until their clients are disconnected for exceeding the budget.
+        """
         previous_size = self._sizes.pop(connection, 0)
         self.used_bytes += size - previous_size
         self.freed_bytes += max(previous_size - size, 0)
         if size:
             self._sizes[connection] = size
-        has_shrunk = size < previous_size or size == 0
-        fits = size <= SETTLED_BYTES or self.used_bytes <= self.bytes_max // 2
-        if connection is self._overdraft_holder and has_shrunk and fits:
+        if connection is not self._overdraft_holder:
+            return
+        has_shrunk = size < previous_size or size == 0 or self._is_holder_sending
+        self._is_holder_sending = is_sending
+        fits = (size <= SETTLED_BYTES and not is_sending) or self.used_bytes <= self.bytes_max // 2
+        if has_shrunk and fits:
             self._pass_overdraft_on()
 
     def try_grow(self, connection: C) -> bool:
@@ -87,6 +95,7 @@ class MemoryBudget(Generic[C]):
         return self.used_bytes - (0 if holder is None else self._sizes.get(holder, 0))
 
     def _pass_overdraft_on(self) -> None:
+        self._is_holder_sending = False
         self._overdraft_holder = next(iter(self._waiters), None)
         self._contended_since_s = monotonic()
         if self._overdraft_holder is not None:

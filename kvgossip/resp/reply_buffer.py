@@ -94,6 +94,11 @@ class SocketWriter:
     def unsent_bytes(self) -> int:
         return self.transport.get_write_buffer_size() + self._queued_bytes
 
+    @property
+    def is_sending(self) -> bool:
+        """True while queued chunks wait only for the event loop, not for the client."""
+        return bool(self._queue) and not self._is_socket_full
+
     def send(self, chunks: list[bytes]) -> None:
         if len(chunks) == 1 and not self._queue:
             self.transport.write(chunks[0])

@@ -155,7 +155,7 @@ class RedisConnections:
 
     def record_buffered_bytes(self, connection: RedisConnection, size: int) -> None:
         """Record a size in the budget, and close the largest connection if the budget is then exceeded."""
-        self.memory.record(connection, size)
+        self.memory.record(connection, size, is_sending=connection.writer.is_sending)
         is_memory_scarce = self.memory.bytes_max < BUFFERED_BYTES_MAX
         if is_memory_scarce and self.memory.freed_bytes >= self.memory.bytes_max // 4:
             self.memory.freed_bytes = 0

@@ -121,3 +121,14 @@ def test_renaming_a_large_hash_waits_for_memory(port):
         assert port.connect()("exists new") == 0
     assert client.read() == "OK"
     assert client.pipeline("hlen old", "hlen new") == [0, 10]
+
+
+def test_a_reply_keeps_the_overdraft_until_it_is_sent_or_its_socket_is_full() -> None:
+    budget = memory_budget.MemoryBudget[str](100)
+    budget.record("other", 60)
+    budget.record("first", 30)
+    assert budget.try_grow("first")
+    budget.record("first", 20, is_sending=True)
+    assert not budget.try_grow("second")
+    budget.record("first", 20)
+    assert budget.try_grow("second")
