@@ -24,6 +24,7 @@ from kvgossip.node.interface.results import NoChange, Written
 from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.read_path.view import View
 from kvgossip.node.write_path.operations import Change, Write
+from kvgossip.runtime.streams.stream_budget import SMALL_BYTES_MAX, BufferReservation
 from kvgossip.runtime.writes.abandoned_writes import CoroutineOrigin, holding
 from kvgossip.runtime.writes.write_batcher import STAGING_GROUP_SIZE
 from kvgossip.service import operations
@@ -82,9 +83,20 @@ class Pipeline(Generic[R]):
     """One task calls ``add``, ``flush`` and ``close``, while another one calls ``take_results``."""
 
     def __init__(
-        self, caller: Caller, replicas: ReplicaWait | None = None, coroutine: CoroutineOrigin | None = None
+        self,
+        caller: Caller,
+        replicas: ReplicaWait | None = None,
+        coroutine: CoroutineOrigin | None = None,
+        *,
+        reservation: BufferReservation | None = None,
     ) -> None:
-        """``coroutine`` stands for a caller that has no connection."""
+        """``coroutine`` stands for a caller that has no connection.
+
+        With a ``reservation``, results count against the stream budget, and large reads wait for room in it.
+        """
+        self._reservation = reservation
+        self._lease_bytes = 0
+        """What the current run of large reads keeps reserved, so that it waits for memory only once."""
         self._caller = caller
         self._coroutine = coroutine
         self._replicas = replicas
@@ -175,7 +187,9 @@ class Pipeline(Generic[R]):
         while slots and slots[0].is_done:
             slot = slots.popleft()
             results.append(slot.result)
+            del slot.result  # a run keeps its slots until its last read
             self._bytes -= slot.size
+        self._update_reservation()
         self._has_progress.set()
         return results
 
@@ -189,16 +203,30 @@ class Pipeline(Generic[R]):
             for slot in run:
                 self._finish(slot, self._replicas.catch_up_error())
             return
-        start = 0
+        start, is_admitted, budget = 0, False, self._caller.node.streams
         while start < len(run):
             while self._must_wait_for_write(run[start]) or self._must_wait_for_memory(run[start]):
                 await self._wait_for_progress()
             slots = run[start : start + self._read_batch_size]
             if self._writes_in_flight:
                 slots = list(takewhile(lambda slot: not self._must_wait_for_write(slot), slots))
-            start += self._read(slots)
-            if start < len(run):
-                await self._caller.node.streams.time_slices.take()
+            count = self._read(slots, is_admitted=is_admitted or self._reservation is None)
+            start += count
+            if start == len(run):
+                self._lease_bytes = 0
+            elif count and self._bytes > SMALL_BYTES_MAX and not self._lease_bytes:
+                self._lease_bytes = min(len(run) * slots[count - 1].size, BYTES_IN_FLIGHT_MAX)
+            is_admitted = not count or self._lease_bytes > SMALL_BYTES_MAX
+            self._update_reservation()
+            if not count:
+                with holding(self._caller.origin):
+                    await budget.admit()
+            elif start < len(run):
+                await budget.time_slices.take()
+
+    def _update_reservation(self) -> None:
+        if self._reservation is not None:
+            self._caller.node.streams.resize(self._reservation, max(self._bytes, self._lease_bytes))
 
     def _must_wait_for_memory(self, slot: _Slot[R]) -> bool:
         """Return True at the memory limit, if taking the result of an earlier slot will free memory."""
@@ -211,14 +239,18 @@ class Pipeline(Generic[R]):
             is_element(key) and collection_of(key) in self._writes_in_flight
         )
 
-    def _read(self, slots: list[_Slot[R]]) -> int:
-        """Complete as many reads as the memory limit allows, and return their number."""
+    def _read(self, slots: list[_Slot[R]], *, is_admitted: bool) -> int:
+        """Complete as many reads as the memory limits allow, and return their number, which may be 0."""
         views: Sequence[View | Exception]
         try:
             views = operations.read_many([self._caller] * len(slots), [slot.key for slot in slots])
         except Exception as error:
             views = [error] * len(slots)
+        must_stay_small = not (is_admitted or self._caller.node.streams.has_room)
         for count, (slot, view) in enumerate(zip(slots, views, strict=True), start=1):
+            if must_stay_small and isinstance(view, View) and self._bytes + view.size > SMALL_BYTES_MAX:
+                self._read_batch_size = count
+                return count - 1
             self._finish(slot, view)
             if self._bytes >= BYTES_IN_FLIGHT_MAX:
                 self._read_batch_size = count

@@ -30,9 +30,15 @@ PAGE_BYTES_MAX = 64 << 20
 """How many bytes of values one page reads."""
 PAGE_VALUES_BYTES_MAX = 4 << 20
 """A page with values ends once it has this many bytes of them."""
+ITEM_BYTES = 150
+"""About what a listed key takes in addition to its name and value."""
 
 _ELEMENT_SEPARATOR = b"\0"
 T = TypeVar("T")
+
+
+class PageTooLargeError(Exception):
+    """A page has exceeded the ``bytes_max`` of its caller. Its scan cannot be used again."""
 
 
 def scan_keys(
@@ -100,21 +106,36 @@ def read_batches(caller: Caller, scan: Scan) -> Iterator[list[View]]:
 
 
 async def read_page(
-    caller: Caller, scan: Scan, limit: int, describe: Callable[[View], T], *, has_values: bool = False
+    caller: Caller,
+    scan: Scan,
+    limit: int,
+    describe: Callable[[View], T],
+    *,
+    has_values: bool = False,
+    bytes_max: int | None = None,
 ) -> tuple[list[T], str | None]:
-    """Return up to ``limit`` items and a cursor. A page may be short or empty: only None ends a listing."""
+    """Return up to ``limit`` items and a cursor. A page may be short or empty: only None ends a listing.
+
+    Raises ``PageTooLargeError`` once the items exceed about ``bytes_max``.
+    """
     steps, cursor = await read_page_steps(
-        caller, scan, limit, lambda views: [*map(describe, views)], has_values=has_values
+        caller, scan, limit, lambda views: [*map(describe, views)], has_values=has_values, bytes_max=bytes_max
     )
     return [*chain.from_iterable(steps)], cursor
 
 
 async def read_page_steps(
-    caller: Caller, scan: Scan, limit: int, describe: Callable[[list[View]], T], *, has_values: bool
+    caller: Caller,
+    scan: Scan,
+    limit: int,
+    describe: Callable[[list[View]], T],
+    *,
+    has_values: bool,
+    bytes_max: int | None = None,
 ) -> tuple[list[T], str | None]:
     """Like ``read_page``, but describe the keys of each step together. Steps without keys are left out."""
     steps = list[T]()
-    values_bytes = 0
+    values_bytes = names_bytes = 0
     last_key = scan.prefix
     scan.next_step_rows = min(scan.next_step_rows, limit + 1)  # one more shows whether a cursor is needed
     for views in read_batches(caller, scan):
@@ -124,6 +145,10 @@ async def read_page_steps(
                 del fitting[index:]
                 break
             values_bytes += view.size
+        if bytes_max is not None:
+            names_bytes += sum([ITEM_BYTES + len(view.key) for view in fitting])
+            if names_bytes + values_bytes > bytes_max:
+                raise PageTooLargeError
         if fitting:
             steps.append(describe(fitting))
             limit -= len(fitting)
@@ -133,6 +158,7 @@ async def read_page_steps(
         is_read_budget_spent = scan.rows_read >= PAGE_ROWS_MAX or scan.bytes_read >= PAGE_BYTES_MAX
         if is_read_budget_spent:
             return steps, encode_cursor(scan.position, reverse=scan.reverse)
+        del views, fitting  # with their values, which a page may not even show
         await asyncio.sleep(0)
     return steps, None
 
@@ -155,11 +181,11 @@ async def sum_numbers(caller: Caller, scan: Scan) -> tuple[int, int]:
     total = integer_count = 0
     for views in read_batches(caller, scan):
         caller.check_may_continue()
-        for view in views:
-            number = parse_integer(view.value) if view.value else None
-            if number is not None:
-                total += number
-                integer_count += 1
+        numbers = [parse_integer(view.value) for view in views if view.value]
+        integers = [number for number in numbers if number is not None]
+        total += sum(integers)
+        integer_count += len(integers)
+        del views  # many sums may be in progress
         await asyncio.sleep(0)
     return total, integer_count
 

@@ -23,7 +23,7 @@ CALLS_MAX = {
     "plain": 68,
     "condition": 76,
     "session": 99,
-    "account": 101,
+    "account": 105,
     "mv": 149,
     "mv with its context": 149,
 }

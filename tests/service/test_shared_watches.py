@@ -44,7 +44,6 @@ def sharing_nothing(node):
 
 class RecordedStream(bytearray):
     is_drained = True
-    copy_count = 1
     write_now = bytearray.extend
 
     async def write_buffers(self, buffers, _chunk_bytes):

@@ -24,7 +24,7 @@ from kvgossip.api.keys.items import ELEMENT_NOUNS
 from kvgossip.api.keys.writes import read_condition
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of, make_element_key
-from kvgossip.service import operations
+from kvgossip.service import large_reads
 from kvgossip.service.caller import Caller
 
 JSON_TYPE, TEXT_TYPE = "application/json", "text/plain"
@@ -34,7 +34,7 @@ _NOT_FOUND = encode_problem(problem_document(Problem.NOT_FOUND, _NOT_FOUND_DETAI
 
 async def get(caller: Caller, request: Request, collection: Key, query: Query) -> BufferedResponse:
     """Return the value of a field, or 204 for a member that is present."""
-    view = operations.read(caller, key_from_query(collection, query))
+    view = await large_reads.read(caller, key_from_query(collection, query))
     if view.value is None:
         return problem_response(Problem.NOT_FOUND, _NOT_FOUND, {})
     response = kv.build_get_response(view, read_condition(request.headers))

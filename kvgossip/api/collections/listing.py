@@ -15,23 +15,33 @@ from kvgossip.api.keys.items import (
 )
 from kvgossip.api.keys.listing import read_limit
 from kvgossip.model.ids import Key, Kind, collection_of, element_name, kind_of, name_of
+from kvgossip.node.read_path.scan import Scan
 from kvgossip.node.read_path.view import View
-from kvgossip.service import ranges
+from kvgossip.service import large_reads, ranges
 from kvgossip.service.caller import Caller
 
 
 async def get(caller: Caller, request: Request, collection: Key, query: Query) -> Response:
-    scan = ranges.seek_to_cursor(
-        ranges.scan_elements(caller, collection, query.get("prefix", "").encode()), query.get("cursor")
-    )
+    def begin_scan() -> Scan:
+        prefix = query.get("prefix", "").encode()
+        return ranges.seek_to_cursor(ranges.scan_elements(caller, collection, prefix), query.get("cursor"))
+
     if read_flag(query, "count"):
-        return compact_json_response({"count": await ranges.count(caller, scan)})
+        with large_reads.limit_recording(caller):
+            return compact_json_response({"count": await ranges.count(caller, begin_scan())})
     if read_flag(query, "sum"):
-        total, count = await ranges.sum_numbers(caller, scan)
+        with large_reads.limit_recording(caller):
+            total, count = await ranges.sum_numbers(caller, begin_scan())
         return compact_json_response({"sum": total, "count": count})
     if accepts_json_lines(request):
-        return await stream_json_lines(caller, request, scan, partial(_describe_element, caller))
-    pairs, cursor = await ranges.read_page(caller, scan, read_limit(query), _name_and_value, has_values=True)
+        return await stream_json_lines(caller, request, begin_scan(), partial(_describe_element, caller))
+    limit = read_limit(query)
+    pairs, cursor = await large_reads.build_page(
+        caller,
+        lambda bytes_max: ranges.read_page(
+            caller, begin_scan(), limit, _name_and_value, has_values=True, bytes_max=bytes_max
+        ),
+    )
     page: dict[str, Json] = (
         {"members": list(dict(pairs))} if collection[0] == Kind.SET else {"fields": dict(pairs)}
     )
@@ -52,12 +62,21 @@ async def list_collections(caller: Caller, request: Request, prefix: Key, query:
         )
     caller.allows_partial = read_flag(query, "allow-partial")
     is_stream = accepts_json_lines(request)
-    scan = (ranges.scan_keys if is_stream else ranges.scan_names)(caller, kind_of(prefix), name_of(prefix))
-    ranges.seek_to_cursor(scan, query.get("cursor"))  # moves ``scan`` in place
+
+    def begin_scan() -> Scan:
+        scan = (ranges.scan_keys if is_stream else ranges.scan_names)(
+            caller, kind_of(prefix), name_of(prefix)
+        )
+        return ranges.seek_to_cursor(scan, query.get("cursor"))
+
     if is_stream:
-        return await stream_json_lines(caller, request, scan, partial(_describe_element, caller))
-    collection_names, cursor = await ranges.read_page(
-        caller, scan, read_limit(query), lambda view: name_of(collection_of(view.key)).decode()
+        return await stream_json_lines(caller, request, begin_scan(), partial(_describe_element, caller))
+    limit = read_limit(query)
+    collection_names, cursor = await large_reads.build_page(
+        caller,
+        lambda bytes_max: ranges.read_page(
+            caller, begin_scan(), limit, _collection_name, bytes_max=bytes_max
+        ),
     )
     return compact_json_response({"keys": collection_names, "cursor": cursor})
 
@@ -69,6 +88,10 @@ def _describe_element(caller: Caller, view: View) -> Json:
     if expiries := separate_expiries(caller, view):
         item["expiries"] = {**expiries}
     return item
+
+
+def _collection_name(view: View) -> str:
+    return name_of(collection_of(view.key)).decode()
 
 
 def _name_and_value(view: View) -> tuple[str, Json]:

@@ -21,6 +21,7 @@ from kvgossip.model.history.record import Source
 from kvgossip.model.ids import Key, Kind, kind_of, name_of
 from kvgossip.node.history.reader import INLINE_BYTES_MAX, Version
 from kvgossip.node.read_path.view import response_content_type
+from kvgossip.service import large_reads
 from kvgossip.service.caller import Caller
 from kvgossip.service.history import policies, versions
 from kvgossip.service.history.parsing import format_time
@@ -35,6 +36,22 @@ async def get(caller: Caller, request: Request, key: Key, query: Query) -> Buffe
     selection = _read_selection(caller, key, query)
     if "version" in query and selection != versions.VersionFilter():
         raise ProblemError(Problem.BAD_PARAMETER, "version selects one version; remove since and conflicts")
+    return await large_reads.build_large(caller, lambda: _read_key(caller, key, query, selection))
+
+
+async def get_many(caller: Caller, request: Request, prefix: Key, query: Query) -> BufferedResponse:
+    selection, limit = _read_selection(caller, prefix, query), read_limit(query)
+
+    async def build() -> BufferedResponse:
+        items, cursor = await versions.read_page(caller, prefix, selection, query.get("cursor"), limit)
+        return await _page_response(caller, prefix, items, selection, cursor)
+
+    return await large_reads.build_large(caller, build)
+
+
+async def _read_key(
+    caller: Caller, key: Key, query: Query, selection: versions.VersionFilter
+) -> BufferedResponse:
     history = (await versions.read_history(caller, key)).versions
     if "version" not in query:
         return await _page_response(
@@ -44,14 +61,6 @@ async def get(caller: Caller, request: Request, key: Key, query: Query) -> Buffe
     value, (stamp, dot) = versions.value_of(caller, key, version), version.record.id
     lines = version_lines("", stamp, dot, value.expires_ms)
     return BufferedResponse(200, f"{lines}Content-Type: {response_content_type(value)}\r\n", value.body)
-
-
-async def get_many(caller: Caller, request: Request, prefix: Key, query: Query) -> BufferedResponse:
-    selection = _read_selection(caller, prefix, query)
-    items, cursor = await versions.read_page(
-        caller, prefix, selection, query.get("cursor"), read_limit(query)
-    )
-    return await _page_response(caller, prefix, items, selection, cursor)
 
 
 def _read_selection(caller: Caller, key: Key, query: Query) -> versions.VersionFilter:

@@ -22,7 +22,7 @@ _log = logging.getLogger("kvgossip.api")
 class FastPathResponder(Protocol):
     """The callbacks of a fast-path request. Exactly one is called, exactly once."""
 
-    def send_fast_response(self, response: bytes, *, is_last: bool) -> None:
+    def send_fast_response(self, response: bytes, *, is_last: bool, is_large: bool = False) -> None:
         """Send an encoded response, and close the connection if ``is_last`` is set."""
         ...
 

@@ -11,6 +11,7 @@ from kvgossip.api.http.response import BufferedResponse, compact_json_response
 from kvgossip.api.keys.listing import read_limit
 from kvgossip.model.ids import CLIENT_KINDS, Key, Kind
 from kvgossip.model.permissions import Action
+from kvgossip.service import large_reads
 from kvgossip.service.caller import Caller
 from kvgossip.service.key_browser import COUNTER, KeyFilter, browse
 
@@ -35,9 +36,11 @@ async def get(caller: Caller, request: Request, _: Key, query: Query) -> Buffere
         only_counters=kind == COUNTER,
         only_conflicts=only_conflicts,
     )
-    return compact_json_response(
-        (await browse(caller, key_filter, read_limit(query), query.get("cursor")))._asdict()
+    limit = read_limit(query)
+    page = await large_reads.build_large(
+        caller, lambda: browse(caller, key_filter, limit, query.get("cursor"))
     )
+    return compact_json_response(page._asdict())
 
 
 def _read_separators(query: Query) -> tuple[bytes, ...]:

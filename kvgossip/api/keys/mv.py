@@ -38,7 +38,7 @@ from kvgossip.model.tokens.causal_context import decode_context, encode_context
 from kvgossip.node.read_path.view import View, response_content_type
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 from kvgossip.runtime.node import Node
-from kvgossip.service import operations
+from kvgossip.service import large_reads
 from kvgossip.service.caller import Caller
 
 CLOCK_PARAMETER = "clock"
@@ -52,14 +52,14 @@ _CONTEXT_CACHE: dict[tuple[bytes, Key, str], str] = {}
 
 
 async def get(caller: Caller, request: Request, key: Key, query: Query) -> Response:
-    view = operations.read(caller, key)
+    view = await large_reads.read(caller, key)
     if read_flag(query, CLOCK_PARAMETER):
         return _clock_response(caller, view)
     response = build_get_response(caller.node.secret, request, view, read_condition(request.headers))
     return (
         response
         if isinstance(response, BufferedResponse)
-        else await _stream_siblings(caller.node, request, response)
+        else await _stream_siblings(caller.node, request, response, view.size)
     )
 
 
@@ -322,13 +322,15 @@ def _siblings_response(
     return BufferedResponse(status, headers, b"".join(body))
 
 
-async def _stream_siblings(node: Node, request: Request, streamed: StreamedSiblings) -> Response:
+async def _stream_siblings(node: Node, request: Request, streamed: StreamedSiblings, size: int) -> Response:
+    """Send siblings whose values have ``size`` bytes, which count against the budget meanwhile."""
     response = StreamingResponse(node, request, streamed.status, streamed.headers)
-    await response.prepare()
-    if request.method != "HEAD":
-        for chunk in streamed.body:
-            await response.write(chunk)
-        await response.write_eof()
+    with node.streams.reserve((), request.connection.abort, copied_bytes=3 * size):  # and two encodings
+        await response.prepare()
+        if request.method != "HEAD":
+            for chunk in streamed.body:
+                await response.write(chunk)
+            await response.write_eof()
     return response
 
 

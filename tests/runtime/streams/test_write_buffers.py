@@ -8,6 +8,7 @@ import pytest
 import uvloop
 
 from kvgossip.runtime.streams.write_buffers import buffer_one_write
+from kvgossip.security.tls.transport import TlsTransport
 from tests.security.certificates import write_authority, write_certificate
 
 
@@ -22,12 +23,16 @@ async def count_buffered_writes(server_context, client_context):
     """Return how many small writes are accepted after the socket is full."""
     loop, (ours, theirs) = asyncio.get_running_loop(), socket.socketpair()
     protocol = PauseRecorder()
+    tls = server_context and TlsTransport(server_context, lambda: protocol, shutdown_timeout_s=3_600)
     (transport, _), (client, _) = await asyncio.gather(
-        loop.connect_accepted_socket(lambda: protocol, ours.dup(), ssl=server_context),
+        loop.connect_accepted_socket(lambda: tls or protocol, ours.dup()),
         loop.create_connection(
             asyncio.Protocol, sock=theirs, ssl=client_context, server_hostname=client_context and "localhost"
         ),
     )
+    if tls:
+        await tls.wait_for_handshake()
+        transport = tls
     with ours:
         buffer_one_write(transport)
         ours.setblocking(False)
@@ -55,4 +60,4 @@ def test_a_full_socket_pauses_the_stream_at_once(tmp_path, make_loop, is_tls):
         server_context.load_cert_chain(tmp_path / "node.pem")
         client_context = ssl.create_default_context(cafile=tmp_path / "one-ca.pem")
     with asyncio.Runner(loop_factory=make_loop) as runner:
-        assert runner.run(count_buffered_writes(server_context, client_context)) <= 1 + is_tls
+        assert runner.run(count_buffered_writes(server_context, client_context)) <= 1
