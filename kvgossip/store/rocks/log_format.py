@@ -119,6 +119,14 @@ def find_record_starts(path: Path, start: int, prefix: bytes) -> Iterator[Record
                 yield Record(offset + position, offset + end, block[match.end() : end])
 
 
+def find_fragment_end(path: Path, position: int) -> int:
+    """Return where the fragment at ``position`` ends if its header is right."""
+    with path.open("rb") as file:
+        file.seek(position)
+        length: int = _HEADER.unpack(file.read(_HEADER.size).ljust(_HEADER.size, b"\0"))[1]
+    return position + _HEADER.size + length
+
+
 def truncate(path: Path, size: int) -> None:
     """Truncate a file durably."""
     with path.open("r+b") as file:

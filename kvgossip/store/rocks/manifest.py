@@ -18,6 +18,7 @@ from pathlib import Path
 from kvgossip.store.rocks.files import current_manifest, log_files, table_numbers
 from kvgossip.store.rocks.log_format import (
     Fields,
+    find_fragment_end,
     find_record_starts,
     has_recoverable_header,
     read_records,
@@ -111,8 +112,13 @@ def _has_needed_files(path: Path, manifest: Manifest) -> bool:
 
 
 def _has_later_syncs(file: Path, manifest: Manifest) -> bool:
-    """Return True if the tail has edits of several syncs. The edits of one sync share their file number."""
-    records = find_record_starts(file, manifest.intact_bytes, _EDIT_PREFIX)
+    """Return True if edits of several syncs follow the damaged one. Those of one sync share a file number.
+
+    They must follow it directly, because stale blocks of another database may hold any numbers.
+    """
+    records = list(find_record_starts(file, manifest.intact_bytes, _EDIT_PREFIX))
+    if not records or records[0].begin != find_fragment_end(file, manifest.intact_bytes):
+        return False
     numbers = {_decode_edit(record.payload).numbers.get(_NEXT_FILE, 0) for record in records}
     return sum(number > manifest.next_file for number in numbers) > 1
 

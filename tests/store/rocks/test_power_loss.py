@@ -19,7 +19,7 @@ from kvgossip.store.interface import Batch
 from kvgossip.store.rocks import database
 from kvgossip.store.rocks.database import Database
 from kvgossip.store.rocks.files import CLOSED, LOG_LIST, LOST_LOG, ROCKSDICT_CONFIG, SYNCED, current_manifest
-from kvgossip.store.rocks.log_format import BLOCK_BYTES
+from kvgossip.store.rocks.log_format import BLOCK_BYTES, read_records
 from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.images import take_image
@@ -275,6 +275,27 @@ def test_garbled_flush_is_repeated_unless_its_wal_is_gone(
         with closing(RocksStore(image, SEED)) as store:
             assert (store.data_loss_reason, store.get(key("a"))) == (None, value(b"1"))
             store.check_invariants()
+
+
+def test_stale_edits_of_an_older_database_are_removed(history: History, tmp_path: Path) -> None:
+    """Their file numbers are higher than any of this one."""
+    with closing(RocksStore(tmp_path / "live", SEED)) as store:
+        put(store, a=value(b"1"))
+        image = take_image(tmp_path / "live", tmp_path / "image")
+    append(current_manifest(image), b"\xff" * 9 + current_manifest(history.flushed).read_bytes())
+    with closing(RocksStore(image, SEED)) as store:
+        assert (store.data_loss_reason, store.get(key("a"))) == (None, value(b"1"))
+
+
+def test_bit_flip_in_a_synced_edit_is_reported_even_if_no_file_is_missing(tmp_path: Path) -> None:
+    with closing(RocksStore(tmp_path / "live", SEED)):
+        image = take_image(tmp_path / "live", tmp_path / "image")
+    manifest = current_manifest(image)
+    data = bytearray(manifest.read_bytes())
+    data[list(read_records(manifest, verify_from=0))[-3].end - 1] ^= 1
+    manifest.write_bytes(data)
+    with pytest.raises(DamagedError):
+        RocksStore(image, SEED)
 
 
 @pytest.mark.long
