@@ -20,6 +20,7 @@ from kvgossip.api.fast_path import FastPath
 from kvgossip.api.http.cors import SAFE_METHODS
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import enforced_idle_timeout_s
+from kvgossip.api.http.upload import UploadBudget
 from kvgossip.api.http_server.connection import Connection
 from kvgossip.api.http_server.head_cache import HeadCache
 from kvgossip.api.router import Router
@@ -52,6 +53,7 @@ class Connections:
         self.is_shutting_down = False
         self.limits = node.connection_limits
         self.watches_max = self.limits.watches_max
+        self.upload_budget = UploadBudget(node.streams)
         self.opened: set[Connection] = set()
         self._watching: set[Connection] = set()
         """The subset of ``_active`` that is streaming a watch."""

@@ -63,15 +63,28 @@ class BodyStream:
 
         Raises the error passed to ``set_exception``, if any.
         """
-        while not (self._chunks or self._has_ended or self._error):
+        if not self.is_readable:
+            await self.wait_until_readable()
+        if self._error is not None:
+            raise self._error
+        return self.take_buffered()
+
+    @property
+    def unread_bytes(self) -> int:
+        return self._unread_bytes
+
+    @property
+    def is_readable(self) -> bool:
+        """True if ``readany`` would not wait."""
+        return bool(self._chunks or self._has_ended or self._error)
+
+    async def wait_until_readable(self) -> None:
+        while not self.is_readable:
             self._waiter = asyncio.get_running_loop().create_future()
             try:
                 await self._waiter
             finally:
                 self._waiter = None
-        if self._error is not None:
-            raise self._error
-        return self.take_buffered()
 
     def take_buffered(self) -> bytes:
         data = self._chunks[0] if len(self._chunks) == 1 else b"".join(self._chunks)

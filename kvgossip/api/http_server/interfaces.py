@@ -8,6 +8,7 @@ from kvgossip.api.http.cors import cors_headers
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request, RequestHead
 from kvgossip.api.http.response import CONNECTION_CLOSE, Response
+from kvgossip.api.http.upload import UploadBudget
 from kvgossip.api.http_server.head_cache import HeadCache
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.read_cache import CachedResponse
@@ -63,6 +64,7 @@ class Listener(Protocol[C]):
     head_cache: HeadCache
     idle_timeout_s: float
     is_shutting_down: bool
+    upload_budget: UploadBudget
     watches_max: int
 
     @property
