@@ -3,6 +3,8 @@
 The MANIFEST is a log of *edits*, each of which adds or removes SST files, or declares WAL files obsolete. Its
 *tail* begins at the first record that is damaged or stale. Every edit states the next unused file number,
 which never decreases, so a stale block of an earlier MANIFEST is recognized despite its valid checksums.
+The edits of a flush form an *atomic group*, which RocksDB applies entirely or not at all. If one of them is
+damaged, the tail therefore begins with the group.
 
 RocksDB deletes a file only after it has synced the edit that makes the file obsolete. If every file that the
 intact edits need still exists, removing the tail therefore loses nothing: a flush or a compaction is merely
@@ -24,13 +26,24 @@ from kvgossip.store.rocks.log_format import (
     read_records,
     truncate,
 )
+from kvgossip.store.rocks.schema import Family
 
 UNSYNCED_BYTES_MAX = 1 << 20
 """Checksums are verified within this distance of the end. One sync covers far less."""
 
 _COMPARATOR, _LOG_NUMBER, _NEXT_FILE, _LAST_SEQUENCE, _DELETED_TABLE = 1, 2, 3, 4, 6
 _PREVIOUS_LOG, _OLDEST_LOG, _NEW_TABLE, _FAMILY, _NEW_FAMILY, _LAST_FAMILY = 9, 10, 103, 200, 201, 203
-_NUMBER_TAGS = (_LOG_NUMBER, _NEXT_FILE, _LAST_SEQUENCE, _PREVIOUS_LOG, _OLDEST_LOG, _FAMILY, _LAST_FAMILY)
+_EDITS_LEFT_IN_GROUP = 300
+_NUMBER_TAGS = (
+    _LOG_NUMBER,
+    _NEXT_FILE,
+    _LAST_SEQUENCE,
+    _PREVIOUS_LOG,
+    _OLDEST_LOG,
+    _FAMILY,
+    _LAST_FAMILY,
+    _EDITS_LEFT_IN_GROUP,
+)
 _OPTIONAL_TAG_BIT = 1 << 13
 """Marks the tags of strings that a reader may skip."""
 _END_OF_TABLE = 1
@@ -53,6 +66,8 @@ class Manifest:
     named_logs: set[int] = field(default_factory=set)
     """The WAL files, from ``oldest_log`` on, up to which some column family has been flushed."""
     tables: set[int] = field(default_factory=set)
+    family_count: int = 0
+    """The column families other than the default one."""
 
     def is_oldest_log(self, number: int) -> bool:
         """Return True if no WAL file before this needed one can be missing."""
@@ -67,18 +82,23 @@ class _Edit:
     """The numeric fields by their tags."""
     deleted_tables: list[int] = field(default_factory=list)
     new_tables: list[int] = field(default_factory=list)
+    is_new_family: bool = False
 
 
 def read_manifest(path: Path) -> Manifest:
     """Read the current MANIFEST of the database in ``path``. Raises ``OSError``."""
     file, manifest = current_manifest(path), Manifest()
+    group: list[_Edit] = []
     for record in read_records(file, verify_from=file.stat().st_size - UNSYNCED_BYTES_MAX):
         edit = _decode_edit(record.payload)
         # Only the summary with which a MANIFEST begins has no file number.
         if edit.numbers.get(_NEXT_FILE, 0) < manifest.next_file:
             break
-        _apply(edit, manifest)
-        manifest.intact_bytes = record.end
+        group.append(edit)
+        if not edit.numbers.get(_EDITS_LEFT_IN_GROUP):
+            for grouped in group:
+                _apply(grouped, manifest)
+            manifest.intact_bytes, group = record.end, []
     return manifest
 
 
@@ -88,6 +108,8 @@ def remove_unsynced_edits(path: Path) -> None:
     if (
         manifest.intact_bytes < file.stat().st_size
         and manifest.next_file
+        # RocksDB writes an OPTIONS file only after it has synced the creation of all families.
+        and (manifest.family_count >= len(Family) or not any(path.glob("OPTIONS-*[0-9]")))
         and _has_needed_files(path, manifest)
         and not _has_later_syncs(file, manifest)
         and not has_recoverable_header(file)
@@ -135,6 +157,7 @@ def _apply(edit: _Edit, manifest: Manifest) -> None:
     manifest.next_file_at_oldest_log = manifest.next_file_at_oldest_log or manifest.next_file
     manifest.tables.difference_update(edit.deleted_tables)
     manifest.tables.update(edit.new_tables)
+    manifest.family_count += edit.is_new_family
 
 
 def _decode_edit(payload: bytes) -> _Edit:
@@ -146,6 +169,7 @@ def _decode_edit(payload: bytes) -> _Edit:
             if tag in _NUMBER_TAGS:
                 edit.numbers[tag] = fields.read_number()
             elif tag in (_COMPARATOR, _NEW_FAMILY) or tag & _OPTIONAL_TAG_BIT:
+                edit.is_new_family |= tag == _NEW_FAMILY
                 fields.skip_string()
             elif tag == _DELETED_TABLE:
                 fields.read_number()  # its level

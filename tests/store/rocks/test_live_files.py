@@ -23,6 +23,7 @@ from kvgossip.store.rocks.store import RocksStore
 from tests.store.images import take_image
 from tests.store.logs import log_of
 from tests.store.rows import SEED, key, put, value
+from tests.waiting import until
 
 ROW = value(b"1")
 Damage = Callable[[Path], object]
@@ -367,3 +368,25 @@ def test_flush_at_any_step_of_a_check_is_no_loss(
         assert store.file_problem is None, step
     assert step > 20
     assert restart(crash(live)) == ("ab", None)
+
+
+def test_a_flushed_log_that_is_not_deleted_yet_does_not_hide_its_successor(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An index rebuild writes to the old file without a sync, flushes, and commits to the new one."""
+    path, flush = tmp_path / "store", Database.flush
+
+    def flush_and_keep_log(opened: Database) -> None:
+        log = log_of(path)
+        os.link(log, tmp_path / "kept")
+        flush(opened)
+        until(lambda: not log.exists())
+        (tmp_path / "kept").rename(log)
+
+    with closing(RocksStore(path, SEED)) as store:
+        put(store, a=ROW)
+    with monkeypatch.context() as patch:
+        patch.setattr(Database, "flush", flush_and_keep_log)
+        store = RocksStore(path, SEED + 1)
+    with closing(store):
+        assert store.file_problem is None

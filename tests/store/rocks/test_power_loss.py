@@ -25,6 +25,7 @@ from kvgossip.store.rocks.store import RocksStore
 from tests.store.images import take_image
 from tests.store.logs import damaged, log_of, set_synced_size
 from tests.store.rows import SEED, change, commit, key, put, value
+from tests.waiting import until
 
 PAGE_BYTES = 4_096
 HANG_S = 300
@@ -296,6 +297,40 @@ def test_bit_flip_in_a_synced_edit_is_reported_even_if_no_file_is_missing(tmp_pa
     manifest.write_bytes(data)
     with pytest.raises(DamagedError):
         RocksStore(image, SEED)
+
+
+def test_damage_to_the_creation_of_a_column_family_is_not_taken_for_a_tail(tmp_path: Path) -> None:
+    with closing(RocksStore(tmp_path / "live", SEED)):
+        image = take_image(tmp_path / "live", tmp_path / "image")
+    manifest = current_manifest(image)
+    last_creation = manifest.read_bytes().rindex(Family.META.encode())
+    garbled = manifest.read_bytes()[:last_creation] + Random(1).randbytes(200)
+    manifest.write_bytes(garbled)
+    with pytest.raises(DamagedError):
+        RocksStore(image, SEED)
+    assert manifest.read_bytes() == garbled
+
+
+@pytest.mark.parametrize("edit_index", [-1, -2])
+def test_damage_within_a_synced_atomic_flush_is_reported_and_keeps_its_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, edit_index: int
+) -> None:
+    """RocksDB ignores all edits of an incomplete group, and deletes the SST files that they have added."""
+    monkeypatch.setattr(database, "MEMTABLE_BYTES_MAX", 64 << 10)
+    live = tmp_path / "live"
+    with closing(RocksStore(live, SEED)) as store:
+        first_log = log_of(live)
+        put(store, large=value(Random(1).randbytes(200_000)))
+        put(store, small=value(b"1"))  # which finds the memtables full
+        until(lambda: not first_log.exists())
+        image = take_image(live, tmp_path / "image")
+    manifest, tables = current_manifest(image), set(image.glob("*.sst"))
+    data = bytearray(manifest.read_bytes())
+    data[list(read_records(manifest, verify_from=0))[edit_index].end - 1] ^= 1
+    manifest.write_bytes(data)
+    with pytest.raises(DamagedError):
+        RocksStore(image, SEED)
+    assert set(image.glob("*.sst")) == tables
 
 
 @pytest.mark.long
