@@ -127,6 +127,8 @@ class Connections:
         """Send ``Connection: close`` with all further responses."""
         self.is_shutting_down = True
         self.fast_path.begin_shutdown()
+        for conn in list(self.opened):
+            conn.begin_shutdown()
 
     async def close_when_idle(self) -> None:
         """Close each connection once it is idle, and wait until all responses have been sent."""

@@ -19,12 +19,21 @@ from kvgossip.node.read_path.view import RowSource, expiry_ms, peek_element, rea
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason
-from kvgossip.service.ranges import PAGE_BYTES_MAX, PAGE_ROWS_MAX, decode_cursor, encode_cursor
+from kvgossip.service.ranges import (
+    PAGE_BYTES_MAX,
+    PAGE_ROWS_MAX,
+    PageTooLargeError,
+    decode_cursor,
+    encode_cursor,
+)
 
 COUNTER, FOLDER = "counter", "folder"
 COUNTED_ROWS_MAX = 1_000
 COUNTED_BYTES_MAX = 4 << 20
 """Counting the elements of one set or map stops after this many rows, or this many bytes."""
+ITEM_BYTES = 50
+"""About what an item takes in addition to its name."""
+READ_AHEAD_FACTOR = 8
 
 Item = dict[str, str | int]
 
@@ -67,13 +76,20 @@ class Page(NamedTuple):
     cursor: str | None
 
 
-async def browse(caller: Caller, key_filter: KeyFilter, limit: int, cursor: str | None) -> Page:
-    """Return a page of up to ``limit`` items. Raises ``OperationError`` or ``CorruptRowError``."""
-    scan = MergedScan(caller, key_filter.kinds, key_filter.prefix)
+async def browse(
+    caller: Caller, key_filter: KeyFilter, limit: int, cursor: str | None, *, bytes_max: int | None = None
+) -> Page:
+    """Return a page of up to ``limit`` items. Raises ``OperationError`` or ``CorruptRowError``.
+
+    Raises ``PageTooLargeError`` once the items exceed about ``bytes_max``, or the rows that were read ahead
+    take several times as much.
+    """
+    held_bytes_max = None if bytes_max is None else READ_AHEAD_FACTOR * bytes_max
+    scan = MergedScan(caller, key_filter.kinds, key_filter.prefix, held_bytes_max=held_bytes_max)
     if cursor:
         scan.resume(_read_position(cursor, key_filter))
     items: list[Item] = []
-    scanned = 0
+    scanned = size_bytes = 0
     last_name = None
     while (row := await scan.peek()) is not None:
         is_over_budget = scan.rows_read >= PAGE_ROWS_MAX or scan.bytes_read >= PAGE_BYTES_MAX
@@ -85,6 +101,9 @@ async def browse(caller: Caller, key_filter: KeyFilter, limit: int, cursor: str 
         item = await _consume_item(caller, scan, row, key_filter)
         if item is not None:
             items.append(item)
+            size_bytes += ITEM_BYTES + len(row.name)
+            if bytes_max is not None and size_bytes > bytes_max:
+                raise PageTooLargeError
     if row is None:
         return Page(items, scanned, None, None)
     return Page(items, scanned, row.name.decode(), encode_cursor(row.key, reverse=False))
@@ -111,8 +130,11 @@ class MergedScan:
     single key, which stays valid across writes and on every node.
     """
 
-    def __init__(self, caller: Caller, kinds: Iterable[Kind], prefix: bytes) -> None:
+    def __init__(
+        self, caller: Caller, kinds: Iterable[Kind], prefix: bytes, *, held_bytes_max: int | None = None
+    ) -> None:
         self._caller = caller
+        self._held_bytes_max = held_bytes_max
         self._scans = {kind: _KindScan(kind, caller.permit.readable_prefixes(prefix)) for kind in kinds}
         self.rows_read = 0
         self.bytes_read = 0
@@ -130,6 +152,7 @@ class MergedScan:
                 scan.read(self._caller.node.replica)
                 self.rows_read += len(scan.rows)
                 self.bytes_read += sum(len(row.data) for row in scan.rows)
+                self._check_held_bytes()
         return min((scan.rows[0] for scan in self._scans.values() if scan.rows), default=None)
 
     def skip_row(self, row: RawRow) -> None:
@@ -149,6 +172,12 @@ class MergedScan:
         for kind, scan in self._scans.items():
             # For the same name, lower kinds have already been returned and higher kinds have not.
             scan.seek(position if kind == position[0] else _bound(kind, name, is_after=kind < position[0]))
+
+    def _check_held_bytes(self) -> None:
+        if self._held_bytes_max is not None:
+            held_bytes = sum(len(row.data) for scan in self._scans.values() for row in scan.rows)
+            if held_bytes > self._held_bytes_max:
+                raise PageTooLargeError
 
 
 class _KindScan:

@@ -41,9 +41,9 @@ async def read(caller: Caller, key: Key) -> View:
 
 
 async def build_page(caller: Caller, build: Callable[[int | None], Awaitable[T]]) -> T:
-    """Return the result of ``build``, which must pass its argument to ``ranges.read_page`` as ``bytes_max``.
+    """Return the result of ``build``, which raises ``PageTooLargeError`` beyond the size that it is given.
 
-    It may be called twice, and must begin a new scan each time.
+    It may be called twice, and must begin a new scan each time. It must wait for nothing but the event loop.
     """
     budget = caller.node.streams
     if budget.page_turns.large.locked() or not budget.has_room:
@@ -51,19 +51,13 @@ async def build_page(caller: Caller, build: Callable[[int | None], Awaitable[T]]
             with suppress(PageTooLargeError):
                 return await build(SMALL_BYTES_MAX)
         _restart_recording(caller)
-    return await build_large(caller, lambda: build(None))
-
-
-async def build_large(caller: Caller, build: Callable[[], Awaitable[T]]) -> T:
-    """Return the result of ``build``, without a trial. It must wait for nothing but the event loop."""
-    budget = caller.node.streams
     async with budget.page_turns.large:
         if budget.has_room:
             caller.check_may_continue()
-            return await build()
+            return await build(None)
     async with budget.turn():
         caller.check_may_continue()
-        return await build()
+        return await build(None)
 
 
 @contextmanager

@@ -10,7 +10,7 @@ from http.client import HTTPResponse, IncompleteRead
 import pytest
 
 from kvgossip.config import Tuning
-from kvgossip.runtime.streams import stream_budget
+from kvgossip.runtime.streams import stream_budget, write_buffers
 from kvgossip.service import ranges
 from tests.api.server import RunningServer, memory_node, serving
 from tests.security.accounts import token, write_accounts
@@ -167,6 +167,7 @@ def test_an_unread_response_is_counted_and_closed_only_once_it_has_stalled(
         other = filled.open_with(LARGE["value"])
         wait_for_waiters(filled, 1)
         if is_stalled:
+            monkeypatch.setattr(write_buffers, "READ_CREDIT_S_MAX", 0.0)
             monkeypatch.setattr(stream_budget, "STALLED_S", 0.0)
             assert read(other) == (200, VALUE)
             with pytest.raises((IncompleteRead, ConnectionResetError)):

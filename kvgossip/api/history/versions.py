@@ -7,6 +7,7 @@ last-write-wins conflict.
 import asyncio
 import json
 from collections.abc import Sequence
+from functools import partial
 
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
@@ -36,23 +37,25 @@ async def get(caller: Caller, request: Request, key: Key, query: Query) -> Buffe
     selection = _read_selection(caller, key, query)
     if "version" in query and selection != versions.VersionFilter():
         raise ProblemError(Problem.BAD_PARAMETER, "version selects one version; remove since and conflicts")
-    return await large_reads.build_large(caller, lambda: _read_key(caller, key, query, selection))
+    return await large_reads.build_page(caller, partial(_read_key, caller, key, query, selection))
 
 
 async def get_many(caller: Caller, request: Request, prefix: Key, query: Query) -> BufferedResponse:
     selection, limit = _read_selection(caller, prefix, query), read_limit(query)
 
-    async def build() -> BufferedResponse:
-        items, cursor = await versions.read_page(caller, prefix, selection, query.get("cursor"), limit)
+    async def build(bytes_max: int | None) -> BufferedResponse:
+        items, cursor = await versions.read_page(
+            caller, prefix, selection, query.get("cursor"), limit, bytes_max=bytes_max
+        )
         return await _page_response(caller, prefix, items, selection, cursor)
 
-    return await large_reads.build_large(caller, build)
+    return await large_reads.build_page(caller, build)
 
 
 async def _read_key(
-    caller: Caller, key: Key, query: Query, selection: versions.VersionFilter
+    caller: Caller, key: Key, query: Query, selection: versions.VersionFilter, bytes_max: int | None
 ) -> BufferedResponse:
-    history = (await versions.read_history(caller, key)).versions
+    history = (await versions.read_history(caller, key, bytes_max=bytes_max)).versions
     if "version" not in query:
         return await _page_response(
             caller, key, [(key, item) for item in selection.apply(history)], selection, None

@@ -37,8 +37,8 @@ async def get(caller: Caller, request: Request, _: Key, query: Query) -> Buffere
         only_conflicts=only_conflicts,
     )
     limit = read_limit(query)
-    page = await large_reads.build_large(
-        caller, lambda: browse(caller, key_filter, limit, query.get("cursor"))
+    page = await large_reads.build_page(
+        caller, lambda bytes_max: browse(caller, key_filter, limit, query.get("cursor"), bytes_max=bytes_max)
     )
     return compact_json_response(page._asdict())
 

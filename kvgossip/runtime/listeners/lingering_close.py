@@ -27,7 +27,11 @@ _POLL_INTERVAL_S = 0.05
 class LingeringClose:
     """Closes a connection after its final response. Call ``stop`` when the connection is lost."""
 
-    def __init__(self, transport: asyncio.Transport, *, linger_s: float) -> None:
+    def __init__(
+        self, transport: asyncio.Transport, *, linger_s: float, credits_progress: bool = False
+    ) -> None:
+        """With ``credits_progress``, the timeout starts again if the write buffer has shrunk."""
+        self._unsent_bytes = transport.get_write_buffer_size() if credits_progress else 0
         self._transport = transport
         self._loop = asyncio.get_running_loop()
         self._is_tls = not transport.can_write_eof()
@@ -58,14 +62,27 @@ class LingeringClose:
 
     def _close(self) -> None:
         if self._transport.get_write_buffer_size():
-            self._timer = self._loop.call_later(UNREAD_TIMEOUT_S, self._transport.abort)
+            self._timer = self._loop.call_later(UNREAD_TIMEOUT_S, self._abort_unless_reading)
         self._transport.close()
+
+    def _abort_unless_reading(self) -> None:
+        if self._has_progressed():
+            self._timer = self._loop.call_later(UNREAD_TIMEOUT_S, self._abort_unless_reading)
+        else:
+            self._transport.abort()
+
+    def _has_progressed(self) -> bool:
+        previous = self._unsent_bytes
+        self._unsent_bytes = min(previous, self._transport.get_write_buffer_size())
+        return self._unsent_bytes < previous
 
     def _shut_down_tls(self) -> None:
         self._transport.close()
         self._timer = self._loop.call_at(self._linger_until_s, self._abort_when_flushed)
 
     def _abort_when_flushed(self) -> None:
+        if self._loop.time() >= self._linger_until_s + UNREAD_TIMEOUT_S and self._has_progressed():
+            self._linger_until_s = self._loop.time()
         if self.poll_unsent() and self._loop.time() < self._linger_until_s + UNREAD_TIMEOUT_S:
             self._timer = self._loop.call_later(_POLL_INTERVAL_S, self._abort_when_flushed)
         else:

@@ -1,11 +1,12 @@
 """Limits and counts what an HTTP connection buffers for a client that does not read.
 
 The kernel would buffer megabytes for each such client, and cgroup v2 counts them against the memory limit.
-``TCP_NOTSENT_LOWAT`` keeps the excess in the process, where the stream budget counts it. Data in flight is
-not limited, so neither is the throughput.
+Beyond the node's allowance for that (``kernel_buffers.py``), ``TCP_NOTSENT_LOWAT`` keeps the excess in the
+process, where the stream budget counts it. Data in flight is not limited, so neither is the throughput.
 """
 
 import asyncio
+from math import inf
 from time import monotonic
 
 from kvgossip.runtime.streams.stream_budget import BufferReservation, StreamBudget
@@ -14,8 +15,11 @@ from kvgossip.runtime.transport import tcp
 UNCOUNTED_BYTES_MAX = 16 << 10
 """A transport that buffers more pauses its protocol."""
 LARGE_WRITE_BYTES = 128 << 10
-"""A response of this size also leaves only about this much unsent in the kernel."""
+"""A response of this size needs the kernel allowance, or leaves only about this much unsent in the kernel."""
 WATCH_KERNEL_BYTES_MAX = 16 << 10
+READ_BYTES_PER_S_MIN = 16 << 10
+READ_CREDIT_S_MAX = 8.0
+"""A receiver reopens its window in steps, so a steady reader at the minimum rate can be silent this long."""
 
 
 def buffer_one_write(transport: asyncio.Transport) -> None:
@@ -30,29 +34,45 @@ def buffer_one_write(transport: asyncio.Transport) -> None:
 class WriteBuffers:
     """The send buffers of one connection."""
 
-    __slots__ = ("_budget", "_reservation", "_transport", "is_limited")
+    __slots__ = (
+        "_budget",
+        "_credit_until_s",
+        "_delivered_bytes",
+        "_kernel_bytes_max",
+        "_measured_s",
+        "_reservation",
+        "_transport",
+    )
 
     def __init__(self, transport: asyncio.Transport, budget: StreamBudget) -> None:
-        self.is_limited = False
+        self._kernel_bytes_max = 0
         self._transport = transport
         self._budget = budget
         self._reservation: BufferReservation | None = None
+        self._delivered_bytes = 0
+        self._measured_s = self._credit_until_s = -inf
         transport.set_write_buffer_limits(high=UNCOUNTED_BYTES_MAX)
 
+    @property
+    def is_limited(self) -> bool:
+        return self._kernel_bytes_max > 0
+
     def limit(self, kernel_bytes_max: int) -> None:
-        self.is_limited = True
-        buffer_one_write(self._transport)
         self._set_kernel_limit(kernel_bytes_max)
+        buffer_one_write(self._transport)
 
     def lift_limit(self) -> None:
-        """Restore the defaults, for a client that may send a whole batch before it reads any result."""
-        self.is_limited = False
-        self._transport.set_write_buffer_limits(high=UNCOUNTED_BYTES_MAX)
+        """Restore the defaults."""
+        if self.is_limited and not self._transport.is_closing():
+            self._transport.set_write_buffer_limits(high=UNCOUNTED_BYTES_MAX)
         self._set_kernel_limit(0)
 
     def write_large(self, data: bytes) -> None:
-        if not self.is_limited:
-            self.limit(LARGE_WRITE_BYTES)
+        if self._kernel_bytes_max != WATCH_KERNEL_BYTES_MAX:
+            if self._budget.kernel_allowance.try_charge(self._transport, len(data)):
+                self.lift_limit()
+            elif not self.is_limited:
+                self.limit(LARGE_WRITE_BYTES)
         self._transport.write(data)
         if self._reservation is not None:
             self._budget.resize(self._reservation, max(len(data), self._reservation.copied_bytes))
@@ -60,16 +80,37 @@ class WriteBuffers:
     def on_full(self) -> None:
         """Count the transport's buffer against the budget, until ``release`` is called."""
         if self._reservation is None:
-            measure = self._transport.get_write_buffer_size
+            self.is_client_reading()  # starts the measurement
+            size_bytes = self._transport.get_write_buffer_size()
             self._reservation = BufferReservation(
-                (), self._transport.abort, measure(), monotonic(), measure, unsent_bytes=measure()
+                (), self._transport.abort, size_bytes, monotonic(), is_client_reading=self.is_client_reading
             )
             self._budget.add(self._reservation)
+
+    def is_client_reading(self) -> bool:
+        """Return True if the client keeps up the minimum rate. What it reads earns it time at that rate."""
+        now_s = monotonic()
+        progress = tcp.read_progress(self._transport.get_extra_info("socket"))
+        # The transport's buffer is a coarse substitute, which shrinks only once the kernel has much room.
+        delivered_bytes = (
+            -self._transport.get_write_buffer_size() if progress is None else progress.bytes_acked
+        )
+        earned_s = max(delivered_bytes - self._delivered_bytes, 0) / READ_BYTES_PER_S_MIN
+        credit_until_s = max(self._credit_until_s, self._measured_s) + earned_s
+        self._credit_until_s = min(credit_until_s, now_s + READ_CREDIT_S_MAX)
+        self._delivered_bytes, self._measured_s = delivered_bytes, now_s
+        return now_s < self._credit_until_s
 
     def release(self) -> None:
         if self._reservation is not None:
             self._budget.release(self._reservation)
             self._reservation = None
 
+    def on_lost(self) -> None:
+        self.release()
+        self._budget.kernel_allowance.on_closing(self._transport)
+
     def _set_kernel_limit(self, bytes_max: int) -> None:
-        tcp.set_option(self._transport.get_extra_info("socket"), "TCP_NOTSENT_LOWAT", bytes_max)
+        if bytes_max != self._kernel_bytes_max:
+            self._kernel_bytes_max = bytes_max
+            tcp.set_option(self._transport.get_extra_info("socket"), "TCP_NOTSENT_LOWAT", bytes_max)

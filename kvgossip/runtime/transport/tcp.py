@@ -27,7 +27,7 @@ _LINUX_OPTIONS = {"TCP_USER_TIMEOUT": 18, "TCP_NOTSENT_LOWAT": 25} if sys.platfo
 # spent busy and limited by the receiver's window.
 _INFO_BYTES = 232
 _U32 = Struct("I")
-_STATE_OFFSET, _ESTABLISHED = 0, 1
+_STATE_OFFSET, _ESTABLISHED, _CLOSED = 0, 1, 7
 _TIMEOUTS_OFFSET, _PROBES_OFFSET = 2, 3
 _UNACKED_OFFSET = 24
 _LAST_SENT_OFFSET, _LAST_RECEIVED_OFFSET = 44, 52
@@ -128,6 +128,14 @@ def read_retransmission(sock: Socket | None) -> Retransmission | None:
         timeout_count=timeout_count,
         silent_s=_U32.unpack_from(info, _LAST_ACK_OFFSET)[0] / 1_000,
     )
+
+
+def read_unsent_bytes(sock: Socket | None) -> int:
+    """The size of the kernel's backlog; 0 if the connection is gone, or the platform does not report it."""
+    info = _read_info(sock)
+    if info is None or info[_STATE_OFFSET] == _CLOSED:  # a reset frees the backlog, but not its counter
+        return 0
+    return int(_U32.unpack_from(info, _NOTSENT_OFFSET)[0])
 
 
 def read_unsent_s(sock: Socket | None) -> float:

@@ -24,10 +24,14 @@ from kvgossip.service.history.parsing import (
     parse_time_ms,
 )
 from kvgossip.service.history.policies import find_policy
-from kvgossip.service.ranges import decode_cursor, encode_cursor
+from kvgossip.service.ranges import PageTooLargeError, decode_cursor, encode_cursor
 
 PAGE_TIME_LIMIT_S = 0.5
 """After this time, a page ends as soon as the current key is complete."""
+TRIAL_STEPS_MAX = 2
+"""One step of records, and one that finds no more."""
+VERSION_BYTES = 300
+"""About what a listed version takes in addition to its key and value."""
 
 
 class KeyHistory(NamedTuple):
@@ -101,28 +105,51 @@ def parse_filter(caller: Caller, since: str | None, *, only_conflicts: bool) -> 
     return VersionFilter(since_ms, only_conflicts)
 
 
-async def read_history(caller: Caller, key: Key) -> KeyHistory:
-    """Read all versions of a key, yielding to the event loop between steps. Raises ``KvGossipError``."""
+async def read_history(caller: Caller, key: Key, *, bytes_max: int | None = None) -> KeyHistory:
+    """Read all versions of a key, yielding to the event loop between steps. Raises ``KvGossipError``.
+
+    Raises ``PageTooLargeError`` once the versions exceed about ``bytes_max``.
+    """
     caller.permit.require_key(Action.READ, key)
     reader = HistoryReader(caller.node.replica, key, find_policy(caller, key), caller.wall_ms())
+    step_count = 0
     while not reader.is_done:
         caller.check_may_continue()
         check_complete(caller)
         reader.step()
+        step_count += 1
+        is_long = step_count >= TRIAL_STEPS_MAX and not reader.is_done
+        if bytes_max is not None and (is_long or reader.view.size > bytes_max):
+            raise PageTooLargeError
         await asyncio.sleep(0)
     caller.add_to_session(reader.view.dots())
-    return KeyHistory(reader, reader.finish())
+    versions = reader.finish()
+    if bytes_max is not None and _estimate_bytes(key, versions) > bytes_max:
+        raise PageTooLargeError
+    return KeyHistory(reader, versions)
 
 
 async def read_page(
-    caller: Caller, prefix: Key, selection: VersionFilter, cursor: str | None, limit: int
+    caller: Caller,
+    prefix: Key,
+    selection: VersionFilter,
+    cursor: str | None,
+    limit: int,
+    *,
+    bytes_max: int | None = None,
 ) -> tuple[list[tuple[Key, Version]], str | None]:
     """Return about ``limit`` versions without splitting a key, and a cursor if more may follow."""
     keys = RecordedKeys(caller, prefix, decode_cursor(cursor, reverse=False) if cursor else None)
     items, deadline_s = list[tuple[Key, Version]](), monotonic() + PAGE_TIME_LIMIT_S
+    size_bytes = 0
     while (key := keys.next_key()) is not None:
-        reader, versions = await read_history(caller, key)
-        items += [(key, version) for version in selection.apply(versions) if reader.scan.has_records]
+        reader, versions = await read_history(caller, key, bytes_max=bytes_max)
+        selected = selection.apply(versions) if reader.scan.has_records else []
+        items += [(key, version) for version in selected]
+        if bytes_max is not None:
+            size_bytes += _estimate_bytes(key, selected)
+            if size_bytes > bytes_max:
+                raise PageTooLargeError
         if len(items) >= limit or monotonic() >= deadline_s:
             return items, encode_cursor(keys.position, reverse=False)
     return items, None
@@ -154,3 +181,7 @@ def value_of(caller: Caller, key: Key, version: Version) -> Value:
         reason = "is a delete, so it has no value" if version.record.value is None else "has been purged"
         raise OperationError(Reason.NO_VERSION_VALUE, f"version {version.record.id.dot} {reason}")
     return value
+
+
+def _estimate_bytes(key: Key, versions: Sequence[Version]) -> int:
+    return sum(VERSION_BYTES + len(key) + version.size for version in versions)
