@@ -31,7 +31,7 @@ from kvgossip.cli.flags.setting import Setting
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode, usage_error
 from kvgossip.cli.terminal.stdout import StdoutError, checked_stdout
 from kvgossip.client.errors import RequestError
-from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, ClientCredentials, find_token
+from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, ClientCredentials
 from kvgossip.client.nodes.node_url import redact_secrets
 from kvgossip.service.version_check import version_mismatch_reason
 
@@ -226,18 +226,15 @@ def _connection_settings(
     token = clean_environment(os.environ).get(TOKEN_VARIABLE, "")
     if token and not sources["token_file"].startswith("flag"):
         token_file = None
-
-    def read_credentials() -> ClientCredentials:
-        found_token = find_token(token_file, token)
-        return ClientCredentials(FLAGS, ca_file=ca_file, pinned_certificate=certificate, token=found_token)
-
+    credentials = ClientCredentials(
+        FLAGS, ca_file=ca_file, pinned_certificate=certificate, token=token, token_file=token_file
+    )
     first_only = arguments.path[0] in SINGLE_NODE_COMMANDS
     return Nodes(
         url,
         arguments.timeout,
         first_only=first_only,
-        credentials=read_credentials(),
-        read_credentials=read_credentials,
+        credentials=credentials,
         read_replicas=getattr(arguments, "read_replicas", None),
         write_replicas=getattr(arguments, "write_replicas", None),
     )

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from kvgossip.client.http.failover import NodeOrder
-from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, ClientCredentials, find_token
+from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, ClientCredentials
 from kvgossip.client.nodes.node_url import parse_urls
 
 DEFAULT_URL = "http://127.0.0.1:7700"
@@ -17,17 +17,14 @@ def resolve_settings(
 ) -> tuple[NodeOrder, ClientCredentials]:
     """Return the nodes to contact and the credentials to use. Raises ``SettingError``."""
     ca_path = ca_file or _getenv("KVGOSSIP_CA_FILE")
+    token_file = None
     if token is None:
-        token_file = _getenv("KVGOSSIP_TOKEN_FILE")
-        environment_token = _getenv(TOKEN_VARIABLE)
-        token = find_token(
-            Path(token_file).expanduser() if token_file and not environment_token else None, environment_token
-        )
-    else:
-        token = find_token(None, token)
+        token = _getenv(TOKEN_VARIABLE)
+        if not token and (token_path := _getenv("KVGOSSIP_TOKEN_FILE")):
+            token_file = Path(token_path).expanduser()
     # The CA is read on first use, by when the application may have changed its working directory.
     absolute_ca = Path(ca_path).expanduser().absolute() if ca_path else None
-    credentials = ClientCredentials(ca_file=absolute_ca, token=token)
+    credentials = ClientCredentials(ca_file=absolute_ca, token=token, token_file=token_file)
     text = _getenv("KVGOSSIP_URL") or DEFAULT_URL if url is None else url
     urls = parse_urls(text if isinstance(text, str) else ",".join(text), credentials.default_scheme)
     return NodeOrder(urls), credentials

@@ -1,6 +1,5 @@
 """A command's connection settings: the node URLs, credentials and timeout from ``add_url``."""
 
-from collections.abc import Callable
 from functools import cached_property
 
 from kvgossip.client.http.failover import NodeOrder
@@ -30,20 +29,17 @@ class Nodes:
         *,
         first_only: bool = False,
         credentials: ClientCredentials = DEFAULT_CREDENTIALS,
-        read_credentials: Callable[[], ClientCredentials] | None = None,
         read_replicas: str | None = None,
         write_replicas: str | None = None,
     ) -> None:
         """``text`` is the value of ``--url``. With ``first_only``, only its first URL is used.
 
-        ``read_credentials`` rebuilds ``credentials`` from its files, which may have been replaced.
         ``read_replicas`` is the ``copies`` of every GET and HEAD, and ``write_replicas`` that of the rest.
         """
         self.read_replicas = read_replicas
         self.write_replicas = write_replicas
         self.unconfirmed_writes: list[str] = []
         """An explanation for each write that has missed ``write_replicas``. Copies share this list."""
-        self.read_credentials = read_credentials
         self.timeout_s = timeout_s
         self.credentials = credentials
         self._text = text

@@ -6,7 +6,6 @@ It shares its transport with ``kvgossip.Client``, but raises ``CommandError``.
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from itertools import chain
 from typing import Any, TypeVar
 
@@ -81,10 +80,8 @@ class Client:
 
     def reload_credentials(self) -> None:
         """Read the token file and the CA file again. If the token is unreadable, the old one stays in use."""
-        if self._nodes.read_credentials is not None:
-            with suppress(RequestError):
-                self.pool.credentials = self._nodes.read_credentials()
-                self.pool.close()
+        self.pool.credentials.reload()
+        self.pool.close()
 
     def download(self, target: str) -> Callable[[int], bytes]:
         """GET ``target``, and return a function that reads the body of the 200 response.

@@ -9,7 +9,11 @@ from typing import TypeVar
 from kvgossip.client.errors import RequestError
 from kvgossip.client.fork import never_close
 from kvgossip.client.http.async_connection import AsyncConnection
-from kvgossip.client.http.connection_errors import check_response_origin
+from kvgossip.client.http.connection_errors import (
+    check_response_origin,
+    settle_resend,
+    should_resend_with_new_token,
+)
 from kvgossip.client.http.failover import Attempt, AttemptResult, NodeOrder, send_with_failover
 from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.http.session import Session
@@ -42,7 +46,7 @@ class AsyncConnectionPool:
     def __init__(self, node_order: NodeOrder, *, timeout_s: float, credentials: ClientCredentials) -> None:
         self.node_order = node_order
         self.timeout_s = timeout_s
-        self._credentials = credentials
+        self.credentials = credentials
         self._pid = os.getpid()
         self._pools: dict[asyncio.AbstractEventLoop, _LoopPool] = {}
 
@@ -89,14 +93,20 @@ class AsyncConnectionPool:
         pool, url = self._current_pool(), attempt.url
         async with pool.direct_slots if is_direct else pool.request_slots:
             idle = pool.idle.get(url)
-            connection = idle.pop() if idle else AsyncConnection(url, self.timeout_s, self._credentials)
-            response = await connection.send(attempt.request, connect_timeout_s=attempt.connect_timeout_s)
+            connection = idle.pop() if idle else AsyncConnection(url, self.timeout_s, self.credentials)
+            request, token = attempt.request, self.credentials.token
+            response = await connection.send(request, connect_timeout_s=attempt.connect_timeout_s)
+            if response.status > 400 and should_resend_with_new_token(
+                self.credentials, token, request, response
+            ):
+                second = await connection.send(request, connect_timeout_s=attempt.connect_timeout_s)
+                response = settle_resend(self.credentials, token, response, second)
             # A streamed response keeps its connection, and closes it at the end.
             if response.stream is None:
                 pool.idle.setdefault(url, []).append(connection)
         try:
             # Raises if the response is a proxy's own, so that it is not mistaken for a node's.
-            check_response_origin(url, self._credentials, attempt.request, response)
+            check_response_origin(url, self.credentials, attempt.request, response)
         except RequestError:
             if response.stream is not None:
                 connection.close()

@@ -59,6 +59,30 @@ def connection_error(
     )
 
 
+def should_resend_with_new_token(
+    credentials: ClientCredentials, sent_token: str | None, request: Request, response: HttpResponse
+) -> bool:
+    """If a node has denied access, read the token file again. Return True if the request should be resent.
+
+    That is safe for writes too, because a node applies no write that it denies. A body that comes from an
+    iterator cannot be sent twice.
+    """
+    is_denied = response.status in (401, 403) and response.is_problem
+    return (
+        is_denied and credentials.refresh_token(sent_token) and isinstance(request.body_chunks, list | None)
+    )
+
+
+def settle_resend(
+    credentials: ClientCredentials, sent_token: str | None, first: HttpResponse, second: HttpResponse
+) -> HttpResponse:
+    """Return the response that counts. Go back to a valid token if the node does not know the new one."""
+    if (first.status, second.status) != (403, 401):
+        return second
+    credentials.token = sent_token
+    return first
+
+
 def check_response_origin(
     url: NodeUrl, credentials: ClientCredentials, request: Request, response: HttpResponse
 ) -> None:

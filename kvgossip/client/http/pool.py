@@ -12,7 +12,11 @@ from typing import TYPE_CHECKING, TypeVar
 from kvgossip.client.errors import RequestError
 from kvgossip.client.fork import never_close
 from kvgossip.client.http.connection import Connection
-from kvgossip.client.http.connection_errors import check_response_origin
+from kvgossip.client.http.connection_errors import (
+    check_response_origin,
+    settle_resend,
+    should_resend_with_new_token,
+)
 from kvgossip.client.http.failover import (
     Attempt,
     AttemptResult,
@@ -40,7 +44,6 @@ class ConnectionPool:
         self.node_order = node_order
         self.timeout_s = timeout_s
         self.credentials = credentials
-        """Used for new connections. After replacing it, ``close`` the idle ones."""
         self._pid = os.getpid()
         self._idle: dict[NodeUrl, list[Connection]] = {}
 
@@ -115,8 +118,14 @@ class ConnectionPool:
             connection = idle.pop()
         except IndexError:
             connection = Connection(url, self.timeout_s, self.credentials)
+        token = self.credentials.token
         try:
             response = connection.send(request, connect_timeout_s=connect_timeout_s)
+            if response.status > 400 and should_resend_with_new_token(
+                self.credentials, token, request, response
+            ):
+                second = connection.send(request, connect_timeout_s=connect_timeout_s)
+                response = settle_resend(self.credentials, token, response, second)
         except RequestError as error:
             return error
         # A streamed response keeps its connection, and closes it at the end.

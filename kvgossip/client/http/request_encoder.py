@@ -19,7 +19,14 @@ class RequestEncoder:
 
     def __init__(self, url: NodeUrl, credentials: ClientCredentials) -> None:
         """Raises ``UnicodeError`` if the host name is invalid."""
+        self._url = url
         self._path = url.path
+        self._credentials = credentials
+        self._cache_headers()
+
+    def _cache_headers(self) -> None:
+        url, credentials = self._url, self._credentials
+        self._token = credentials.token  # first, in case another thread replaces it meanwhile
         # Without Accept-Encoding, a proxy may compress the response.
         self._headers = {"Host": _host_header(url), "Accept-Encoding": "identity", **credentials.headers(url)}
         self._default_lines = self._format_headers({})
@@ -35,6 +42,8 @@ class RequestEncoder:
         method, target, headers, session = request.method, request.target, request.headers, request.session
         if " " in target or not target.isprintable() or "\n" in session or "\r" in session:
             raise ValueError(_ILLEGAL_CHARACTER_MESSAGE)
+        if self._token is not self._credentials.token:
+            self._cache_headers()
         lines = self._default_lines
         if headers:
             if headers != self._last_headers:

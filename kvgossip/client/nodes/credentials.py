@@ -3,11 +3,15 @@
 ``ca_file`` holds the CA that signed the nodes' certificates, or a node certificate itself. If it is set, no
 other CA is trusted. A token is sent only to the configured nodes, because redirects are never followed. A
 user name and password in a URL take precedence over the token.
+
+A token file is read again when a node rejects the token, and not when the file changes. Successful requests
+therefore cost nothing extra, and a token that works is never replaced by one that the nodes do not know yet.
 """
 
 import re
 import ssl
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -50,17 +54,21 @@ class ClientCredentials:
         ca_file: Path | None = None,
         pinned_certificate: Path | None = None,
         token: str | None = None,
+        token_file: Path | None = None,
         skip_verification: bool = False,
     ) -> None:
         """``pinned_certificate`` is the local node's certificate, which is accepted for any host name.
 
         ``skip_verification`` accepts every certificate, and therefore sends no credentials.
+        ``token_file`` takes precedence over ``token``. Raises ``SettingError`` if the token is unusable.
         """
         self.setting_names = setting_names
         self.ca_file = ca_file
-        self.has_token = token is not None
+        self.token = find_token(token_file, token or "")
+        self.has_token = self.token is not None
         self._pinned_certificate = pinned_certificate
-        self._token = token
+        # The application may change its working directory. Symlinks stay, because Kubernetes swaps them.
+        self._token_file = None if token_file is None else token_file.absolute()
         self._skip_verification = skip_verification
         self._has_warned = False
         self._context: ssl.SSLContext | None = None
@@ -78,14 +86,30 @@ class ClientCredentials:
             from base64 import b64encode
 
             return {"Authorization": f"Basic {b64encode(url.credentials.encode()).decode()}"}
-        return {} if self._token is None else {"Authorization": f"Bearer {self._token}"}
+        return {} if self.token is None else {"Authorization": f"Bearer {self.token}"}
+
+    def refresh_token(self, rejected: str | None) -> bool:
+        """Read the token file again, and return True if the token now differs from ``rejected``.
+
+        The last token stays in use while the file is missing, empty or malformed.
+        """
+        with suppress(SettingError, OSError):
+            if self._token_file is not None and self._token_file.is_file():  # a pipe could block forever
+                self.token = find_token(self._token_file, "")
+        return self.token != rejected
+
+    def reload(self) -> None:
+        """Read the token file again now, and the trusted certificates for the next connection."""
+        self.refresh_token(self.token)
+        self._context = None
 
     @property
     def tls_context(self) -> ssl.SSLContext:
         """The TLS context, created on first use. Raises ``SettingError`` if a file has no certificate."""
-        if not isinstance(self._context, ssl.SSLContext):  # gevent replaces that class when it patches ssl
-            self._context = self._make_context()
-        return self._context
+        context = self._context
+        if not isinstance(context, ssl.SSLContext):  # gevent replaces that class when it patches ssl
+            context = self._context = self._make_context()
+        return context
 
     def _make_context(self) -> ssl.SSLContext:
         if self._skip_verification:
@@ -131,7 +155,7 @@ class ClientCredentials:
         if url.credentials is not None:
             return f"check the user name and password in {self.setting_names.url}"
         if self.has_token:
-            return "check the token"
+            return "check the token" + ("" if self._token_file is None else f" in {self._token_file}")
         with_password = url.redacted.replace("://", "://user:password@", 1)
         names = self.setting_names
         return f"pass a token with {names.token}, or a password with {names.url} {with_password}"
