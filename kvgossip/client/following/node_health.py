@@ -50,6 +50,8 @@ QUIET_S = 60.0
 """Problems that return within this time belong to the same incident, and cause no further warning."""
 SILENCE_MS = 3_000
 """A node that has heard from no peer for this long is probably about to report that it is cut off."""
+SILENCE_PHI = 2.0
+"""Below this suspicion level, a peer's silence is normal, as it is with a long probe interval."""
 _TRANSIENT = frozenset({"not-serving", "starting", "stopping", "paused", "catching-up"})
 
 Search = Generator[Attempt, AttemptResult, bool]
@@ -215,7 +217,7 @@ def _seems_cut_off(node_order: NodeOrder, url: NodeUrl, timeout_s: float) -> Sea
 
     Releases up to 0.9.0 do not report that they are cut off, and a newer node may be just about to.
     """
-    response = yield from probe_node(node_order, url, Request("GET", "/v1/members"), timeout_s)
+    response = yield from probe_node(node_order, url, Request("GET", "/v1/cluster/members"), timeout_s)
     if isinstance(response, RequestError) or response.status != 200:
         return False
     try:
@@ -223,6 +225,11 @@ def _seems_cut_off(node_order: NodeOrder, url: NodeUrl, timeout_s: float) -> Sea
         live = [peer for peer in peers if peer["state"] in ("alive", "suspect")]
         down_count = sum(peer["state"] == "down" for peer in peers)
         silences_ms = [peer["heard_ms_ago"] for peer in live if peer["heard_ms_ago"] is not None]
-        return down_count > len(live) or min(silences_ms, default=0) >= SILENCE_MS
+        if down_count > len(live):
+            return True
+        return min(silences_ms, default=0) >= SILENCE_MS and all(
+            peer["state"] == "suspect" or peer["heard_ms_ago"] is None or peer["phi"] >= SILENCE_PHI
+            for peer in live
+        )
     except (ValueError, LookupError, TypeError, RecursionError):
         return False
