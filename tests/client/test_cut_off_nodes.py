@@ -13,7 +13,7 @@ from kvgossip import Client
 from kvgossip.cli.remote.client import Client as CommandClient
 from kvgossip.cli.watch.event_stream import follow
 from kvgossip.client.entry import Entry
-from kvgossip.client.following import node_search
+from kvgossip.client.following import node_health, node_search
 from kvgossip.client.following.change_tracker import ChangeTracker
 from kvgossip.client.following.live_mapping import LiveMapping
 from kvgossip.client.following.node_health import TOKEN_UNKNOWN
@@ -156,6 +156,65 @@ def test_a_follower_stays_with_a_value_that_the_majority_lacks(connect, partitio
         assert (tracker_of(services).source.url, services.get("a")) == (url_of(minority), "2")
 
 
+@pytest.mark.long
+def test_a_follower_that_started_behind_the_partition_moves_to_the_same_keys(connect, partition, report):
+    minority, majority, here, there, cut = partition
+    cut()
+    here.set("other", "1")
+    there.touch("web/a", 7_200)
+    with connect(f"{url_of(minority)},{url_of(majority)}").follow("web/") as services:
+        here.touch("web/a", 0.05)
+        until(lambda: not values_of(services), "it expires behind the partition")
+        report(minority, ISOLATED)
+        until(lambda: services.get("a"))
+        there.set("web/b", "1")
+        until(lambda: sorted(values_of(services)) == ["a", "b"])
+
+
+@pytest.mark.long
+def test_a_command_that_started_behind_the_partition_moves_too(partition, report):
+    minority, majority, here, there, cut = partition
+    cut()
+    here.set("other", "1")
+    client = CommandClient(f"{url_of(minority)},{url_of(majority)}")
+    with closing(follow(client, "/v1/kv?watch&prefix=web/")) as stream:
+        events = ((event["event"], event.get("key")) for event in stream if event["event"] != "mark")
+        assert [next(events), next(events)] == [("put", "web/a"), ("present", None)]
+        here.touch("web/a", 0.05)
+        assert next(events) == ("expire", "web/a")
+        report(minority, ISOLATED)
+        assert next(events) == ("put", "web/a")
+        there.set("web/b", "1")
+        assert ("put", "web/b") in events
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
+def test_a_first_list_with_a_write_that_the_majority_lacks_holds_a_follower(
+    partition, report, caplog, method
+):
+    minority, majority, _, _, cut = partition
+    cut()
+    assert minority.call(method, "/v1/kv/web/a", b"").status == 204
+    with Client(f"{url_of(minority)},{url_of(majority)}") as kv, kv.follow("web/") as services:
+        report(minority, ISOLATED)
+        until(lambda: WARNING in caplog.text)
+        assert tracker_of(services).source.url == url_of(minority)
+        assert not services.get("a")
+
+
+@pytest.mark.long
+def test_the_member_list_of_a_real_node_shows_whether_it_is_cut_off(partition):
+    _, _, here, there, cut = partition
+
+    def seems_cut_off(client):
+        order = client._pool.node_order
+        return client._pool.run_attempts(node_health._seems_cut_off(order, order.first, DEADLINE_S))
+
+    cut()
+    until(lambda: seems_cut_off(here) and not seems_cut_off(there))
+
+
 # -- renewals, of which a follower hears nothing
 
 
@@ -193,11 +252,18 @@ def test_a_key_that_has_outlived_its_ttl_stays_during_an_outage():
 # -- which node is better
 
 
-def members(*peers):
-    rows = [{"is_self": False, "state": state, "heard_ms_ago": heard_ms} for state, heard_ms in peers]
+def members(*peers, phi=8):
+    rows = [
+        {"is_self": False, "state": state, "heard_ms_ago": heard_ms, "phi": phi} for state, heard_ms in peers
+    ]
     return reply({"members": [{"is_self": True}, *rows]})
 
 
+def listing(*events, is_complete=True):
+    return reply({"events": events, "present": is_complete, "token": "theirs"})
+
+
+A = {"event": "put", "key": "a", "etag": "1", "value": ""}
 HEALTHY = reply(CURRENT, Kv_Health="ok")
 BEHIND = reply({"present": False, "events": []}, Kv_Health="ok")
 UNKNOWN = reply({"events": [{"event": "reset", "reason": RESET_TOKEN_UNKNOWN}]}, Kv_Health="ok")
@@ -207,9 +273,15 @@ CANDIDATES = {
     "hides-its-members": ("mark", HEALTHY, reply("", 403)),
     "cut-off": (None, reply(CURRENT, Kv_Health="ok", Kv_Cut_Off="no-majority")),
     "old-silent": (None, HEALTHY, members(("suspect", 3_500))),
+    "about-to-notice": (None, HEALTHY, members(("alive", 3_200))),
+    "probes-rarely": ("mark", HEALTHY, members(("alive", 4_500), ("suspect", 20_000), phi=0.4)),
     "old-minority": (None, HEALTHY, members(("alive", 1), ("down", None), ("down", None))),
     "lacks-renewals": ("change", BEHIND, HEALTHY, CONNECTED),
-    "lacks-a-change": (None, BEHIND, BEHIND),
+    "has-the-same-list": ("theirs", BEHIND, BEHIND, HEALTHY, CONNECTED, listing(A)),
+    "has-another-version": (None, BEHIND, BEHIND, HEALTHY, CONNECTED, listing(A | {"etag": "0"})),
+    "lacks-a-key": (None, BEHIND, BEHIND, HEALTHY, CONNECTED, listing()),
+    "has-a-further-key": (None, BEHIND, BEHIND, HEALTHY, CONNECTED, listing(A, A | {"key": "b"})),
+    "has-further-pages": (None, BEHIND, BEHIND, HEALTHY, CONNECTED, listing(A, is_complete=False)),
     "cannot-tell": (None, UNKNOWN, CONNECTED, reply("ok\n")),
     "has-passed-the-change": ("change", BEHIND, UNKNOWN, CONNECTED, reply("ok\n")),
 }
@@ -219,6 +291,7 @@ def cut_off_tracker():
     tracker = ChangeTracker("")
     tracker.request()
     tracker.source = StreamSource("n1")
+    tracker.handle_line(A)
     tracker.handle_line({"event": "present", "token": "change"})
     tracker.handle_line({"event": "mark", "token": "mark", "cut_off": ["isolated"]})
     return tracker
@@ -230,6 +303,15 @@ def test_only_a_connected_node_with_the_delivered_changes_is_better(candidate):
     token, *responses = CANDIDATES[candidate]
     move = run(NodeSearch(cut_off_tracker(), NodeOrder(URLS))._find_move(URLS[1], 1), *responses)
     assert (move and move.token) == token
+
+
+def test_a_delivered_write_holds_a_follower_but_a_repeated_one_does_not():
+    tracker = cut_off_tracker()
+    search = NodeSearch(tracker, NodeOrder(URLS))
+    tracker.handle_line(A | {"token": "repeat"})
+    assert run(search._find_move(URLS[1], 1), BEHIND, HEALTHY, CONNECTED).token == "change"
+    tracker.handle_line(A | {"token": "write", "etag": "2"})
+    assert run(search._find_move(URLS[1], 1), BEHIND) is None
 
 
 def test_a_change_that_overtakes_a_probe_cancels_the_move():

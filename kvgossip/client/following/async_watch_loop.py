@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import AsyncGenerator
 from typing import Any, TypeVar
 
-from kvgossip.client.errors import RequestError
+from kvgossip.client.errors import AccessDeniedError, RequestError
 from kvgossip.client.following.async_background_search import AsyncBackgroundSearch
 from kvgossip.client.following.subscription import (
     Connected,
@@ -26,14 +26,16 @@ async def read_forever(
     """For one stream after another, yield ``Connected``, the items of each event, and ``Interrupted``.
 
     After ``Interrupted``, the caller either gives up or sleeps for ``reconnect_policy.next_delay_s``. A move
-    away from a node that is cut off is no interruption: ``Connected`` follows at once.
+    away from a node that is cut off is no interruption, and neither is the rotation of an account's token:
+    ``Connected`` follows at once.
     """
     while True:
-        failure = search = None
+        failure = search = account_token = None
         try:
             response = await pool.send(subscription.request())
             if response.stream is None:
                 raise response.error()
+            account_token = pool.credentials.token
             reconnect_policy.on_connected()
             subscription.handle_response(pool.node_order.first, response)
             if await _leave_if_unhealthy(pool, subscription, response.stream):
@@ -57,10 +59,15 @@ async def read_forever(
                 if await _leave_if_unhealthy(pool, subscription, response.stream):
                     break
         except RequestError as error:
+            is_revoked = account_token is not None and isinstance(error, AccessDeniedError)
+            if is_revoked and pool.credentials.refresh_token(account_token):
+                continue
             failure = error
         finally:
             if search is not None:
                 search.stop()
+        for event in search.revivals() if search is not None else ():
+            yield subscription.handle_line(event)
         if search is None or not search.finish():
             yield Interrupted(failure)
 

@@ -10,15 +10,23 @@ never sent. The majority lacks those that were made behind the partition. If a n
 token, it is therefore probed with the token of the last delivered change, which covers every value that the
 client has seen. An expiry does not count as a change, because it is no write: the majority may have renewed
 that key, and then sends it again.
+
+A watch that began behind the partition has no token that the majority accepts. It can still move to a node
+that lists exactly the same keys and versions as its own first list, and continue with that node's token. Any
+difference rules the node out, because even an additional key may be one that this side had deleted.
 """
 
-from collections.abc import Generator
+import json
+from collections.abc import Generator, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
+from kvgossip.client.errors import RequestError
 from kvgossip.client.following import node_health
 from kvgossip.client.following.node_health import Candidate, assess_candidate, probe_request
-from kvgossip.client.following.subscription import Subscription
-from kvgossip.client.http.failover import Attempt, AttemptResult, NodeOrder
+from kvgossip.client.following.subscription import Event, KeyList, Subscription
+from kvgossip.client.http.failover import Attempt, AttemptResult, NodeOrder, probe_node
+from kvgossip.client.http.request import Request
 from kvgossip.client.nodes.node_url import NodeUrl
 
 INTERVAL_S_MAX = 5.0
@@ -36,6 +44,8 @@ class Move(NamedTuple):
     """The token from which that node can resume the watch."""
     change_count: int
     """``Subscription.change_count`` before the probe."""
+    listed: Sequence[Event] | None = None
+    """The events that ``token`` covers, if it was issued by that node."""
 
 
 class NodeSearch:
@@ -48,6 +58,8 @@ class NodeSearch:
         self._node_order = node_order
         self._unprobed: set[NodeUrl] | None = None
         """The URLs whose first probe has not ended, or None while no search runs."""
+        self._differing: set[NodeUrl] = set()
+        """The nodes whose list of keys differs. Lists can be large, so they are compared only once."""
 
     def update(self) -> None:
         """Start or stop searching, as the node's latest report requires."""
@@ -63,6 +75,18 @@ class NodeSearch:
     def stop(self) -> None:
         self._unprobed = None
 
+    def revivals(self) -> list[Event]:
+        """Return the events to handle before ``finish``: the listed keys that have expired only here."""
+        subscription, move = self._subscription, self.move
+        if move is None or move.change_count != subscription.change_count or subscription.key_list is None:
+            return []
+        expired = subscription.key_list.expired
+        events = [
+            event | {"token": subscription.token} for event in move.listed or () if event["key"] in expired
+        ]
+        self.move = move._replace(change_count=move.change_count + len(events))
+        return events
+
     def finish(self) -> bool:
         """After the stream has ended, return True if the search ended it. The watch then reconnects now."""
         subscription, move = self._subscription, self.move
@@ -71,6 +95,8 @@ class NodeSearch:
         subscription.health.record_move()
         if move.change_count == subscription.change_count:
             subscription.token = move.token
+            if move.listed is not None:
+                subscription.change_token = move.token
             self._node_order.prefer(move.url)
             cause = subscription.health.describe(subscription.source.url)
             subscription.log_move(f"{cause}; moving to {move.url.redacted}")
@@ -128,12 +154,33 @@ class NodeSearch:
         candidate = yield from assess(token)
         if candidate is Candidate.BETTER or (candidate is Candidate.UNVERIFIED and not is_healthy):
             return Move(url, token, change_count)
-        if candidate is not Candidate.BEHIND or change_token in ("", token):
+        if candidate is not Candidate.BEHIND:
             return None
         # A node that can decode the latest token but not this one has passed several GC horizons since this
         # one was issued, and every member has the writes below a horizon.
-        if (yield from assess(change_token)) in (Candidate.BETTER, Candidate.UNVERIFIED):
-            return Move(url, change_token, change_count)
+        if change_token not in ("", token):
+            candidate = yield from assess(change_token)
+            if candidate in (Candidate.BETTER, Candidate.UNVERIFIED):
+                return Move(url, change_token, change_count)
+        digest = subscription.list_digest
+        if digest is None or url in self._differing or (yield from assess("")) is not Candidate.BETTER:
+            return None
+        return (yield from self._compare_lists(url, timeout_s, digest, change_count))
+
+    def _compare_lists(
+        self, url: NodeUrl, timeout_s: float, digest: int, change_count: int
+    ) -> Generator[Attempt, AttemptResult, Move | None]:
+        request = Request("GET", f"{self._subscription.target}&wait=0")
+        response = yield from probe_node(self._node_order, url, request, timeout_s)
+        if isinstance(response, RequestError) or response.status != 200:
+            return None
+        with suppress(ValueError, LookupError, TypeError, RecursionError):
+            page, key_list = json.loads(response.body), KeyList()
+            for event in page["events"]:
+                key_list.add(event)
+            if page["present"] and page["token"] and key_list.digest == digest:
+                return Move(url, str(page["token"]), change_count, page["events"])
+        self._differing.add(url)
         return None
 
     def _warn_if_all_probed(self, unprobed: set[NodeUrl]) -> None:

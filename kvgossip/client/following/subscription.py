@@ -49,6 +49,23 @@ class StreamSource(NamedTuple):
     cluster_id: str = ""
 
 
+class KeyList:
+    """A digest of the keys and versions of one resend, by which another node's list can be recognized."""
+
+    def __init__(self) -> None:
+        self.digest: int | None = 0
+        """None if the list cannot be compared."""
+        self.expired: set[str] = set()
+        """The keys that were reported as expired afterwards."""
+
+    def add(self, event: Event) -> None:
+        if self.digest is None or event["event"] not in ("put", "conflict") or "etag" not in event:
+            self.digest = None
+        else:
+            self.digest += hash(f"{event['etag']} {event['key']}")
+            self.expired.discard(event["key"])
+
+
 class Subscription(ABC, Generic[T]):
     """One watch, across all its connections. A subclass turns its events into items of type ``T``."""
 
@@ -60,6 +77,8 @@ class Subscription(ABC, Generic[T]):
         """The token of the last change, from which the watch can resume too (see ``node_search.py``)."""
         self.change_count = 0
         """Grows after ``change_token`` has been set, so that another thread can detect that."""
+        self.key_list: KeyList | None = None
+        """The latest resend. None if there was none, or if a write has been delivered since."""
         self.event_count = 0
         """How many events have arrived, not counting ``end``."""
         self._opened_at_count = 0
@@ -98,6 +117,12 @@ class Subscription(ABC, Generic[T]):
     def needs_full_resend(self) -> bool:
         """Whether to get all keys from the same node, as when that of a partial resend is now complete."""
         return self.is_partial and DATA_INCOMPLETE not in self.health.problems
+
+    @property
+    def list_digest(self) -> int | None:
+        """The digest of the keys, if the client has seen no write since a complete resend."""
+        key_list = self.key_list
+        return None if key_list is None or self._is_resending or self.is_partial else key_list.digest
 
     @property
     def is_health_check_due(self) -> bool:
@@ -168,7 +193,7 @@ class Subscription(ABC, Generic[T]):
             self.token = ""
         elif not self._is_withholding:  # otherwise the next stream must resend all keys
             self.token = str(event.get("token", "" if kind == "reset" else self.token))
-        self._note_change(kind)
+        self._note_change(event, is_repeat=kind == "put" and not items)
         self.has_ended = kind == "end" or (kind == "mark" and self.needs_full_resend)
         if not self.has_ended:
             self.event_count += 1
@@ -200,13 +225,22 @@ class Subscription(ABC, Generic[T]):
     def _begin_resend(self) -> None:
         self._may_resend_delete, self.is_partial = self.has_earlier_keys, False
         self._is_resending = True
+        self.key_list = None if "only-new" in self.target.split("&") else KeyList()
 
-    def _note_change(self, kind: str) -> None:
+    def _note_change(self, event: Event, *, is_repeat: bool) -> None:
         """Update ``change_token`` if the event shows a write. The end of a resend does: it deletes keys."""
+        kind = event["event"]
         if kind == "present":
             is_change, self._is_resending = self._is_resending, False
         else:
-            is_change = kind not in ("mark", "expire", "end")
+            is_change = kind not in ("mark", "expire", "end") and (self._is_resending or not is_repeat)
+        if self.key_list is not None and kind not in ("present", "reset"):
+            if kind == "expire":
+                self.key_list.expired.add(event["key"])
+            elif is_change and self._is_resending:
+                self.key_list.add(event)
+            elif is_change:
+                self.key_list = None
         if is_change:
             self.change_token = self.token
             self.change_count += 1
