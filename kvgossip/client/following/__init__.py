@@ -16,6 +16,7 @@ Reading order:
   ``async_background_search`` in tasks.
 * ``change_tracker``: turns watch events into deduplicated changes.
 * ``async_watch_loop``: the reconnect loop, from which ``watch_loop`` is generated.
+* ``renewal_checks``: finds the keys that are kept alive, for the snapshot file.
 * ``live_mapping``: the local mapping and its snapshot file.
 * ``follower`` and ``async_follower``: the thread or task that updates the mapping.
 """

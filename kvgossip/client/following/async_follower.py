@@ -6,12 +6,15 @@ The argument ``asker`` is the client's connection pool.
 import asyncio
 import os
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from math import inf
 from typing import Any, Self
 
+from kvgossip.client.errors import RequestError
+from kvgossip.client.following import live_mapping
 from kvgossip.client.following.async_watch_loop import read_forever
 from kvgossip.client.following.live_mapping import LiveMapping
+from kvgossip.client.following.renewal_checks import read_call
 from kvgossip.client.following.subscription import Interrupted, ReconnectPolicy
 from kvgossip.client.fork import never_close
 from kvgossip.client.http.async_pool import AsyncConnectionPool
@@ -45,12 +48,13 @@ class AsyncFollower(LiveMapping):
     async def __aenter__(self) -> Self:
         """Start following, and wait up to ``wait`` for the initial keys. Raises ``RequestError`` on timeout.
 
-        It returns immediately if there is a cache file, or if ``wait`` is 0.
+        It returns immediately if ``wait`` is 0, and within a second if there is a cache file.
         """
         is_ready = self._start()
-        if self._wait_s and self.age == inf:
+        if self._wait_s and (self.age == inf or self._is_snapshot_uncertain):
+            limit_s = inf if self.age == inf else live_mapping.CONFIRM_TIMEOUT_S
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._wait_s):
+                async with asyncio.timeout(min(self._wait_s, limit_s)):
                     await is_ready.wait()
             if self.age == inf:
                 await self.close()
@@ -71,7 +75,7 @@ class AsyncFollower(LiveMapping):
             with suppress(asyncio.CancelledError):
                 await self._task
             self._task = None
-        self._save()
+        self._save_on_close()
 
     def _current_values(self) -> dict[str, Any]:
         """Return the values, restarting the task after a fork. Raises ``RuntimeError`` if never started."""
@@ -89,19 +93,42 @@ class AsyncFollower(LiveMapping):
     def _start(self) -> asyncio.Event:
         """Start the task. The event is set once the initial keys arrive, or retrying seems futile."""
         is_ready = asyncio.Event()
-        self._pid, self._task = os.getpid(), asyncio.create_task(self._read_stream(is_ready))
+        self._pid, self._task = os.getpid(), asyncio.create_task(self._run(is_ready))
         return is_ready
+
+    async def _run(self, is_ready: asyncio.Event) -> None:
+        upkeep = None if self._snapshot_path is None else asyncio.create_task(self._maintain_snapshot())
+        try:
+            await self._read_stream(is_ready)
+        finally:
+            if upkeep is not None and not upkeep.get_loop().is_closed():
+                upkeep.cancel()
+
+    async def _maintain_snapshot(self) -> None:
+        node_order, timeout_s = self._pool.node_order, live_mapping.CHECK_TIMEOUT_S
+        pool = AsyncConnectionPool(node_order, timeout_s=timeout_s, credentials=self._pool.credentials)
+        while True:
+            self._save_if_due()
+            if checks := self._take_due_checks(node_order):
+                url, due = checks
+                call = read_call(due)
+                with closing(pool), suppress(RequestError, ValueError, LookupError, TypeError):
+                    self._handle_check_results(
+                        due, call.read(await pool.send_to(url, call.request, timeout_s))
+                    )
+            else:
+                await asyncio.sleep(live_mapping.UPKEEP_INTERVAL_S)
 
     async def _read_stream(self, is_ready: asyncio.Event) -> None:
         reconnect_policy = ReconnectPolicy(self._pool.node_order)
         async for step in read_forever(self._pool, self._tracker, reconnect_policy):
             if isinstance(step, list):
                 self._apply(step)
-                if self._tracker.has_initial_keys:
+                if self._tracker.is_complete:
                     is_ready.set()
             elif isinstance(step, Interrupted):
                 pause_s = self._on_interrupted(reconnect_policy, step.error)
-                if self._has_permanent_error:
+                if self._has_permanent_error or (self.age < inf and not self._is_snapshot_uncertain):
                     is_ready.set()
                 await asyncio.sleep(pause_s)
 

@@ -51,6 +51,16 @@ class ChangeTracker(Subscription[Change]):
     def needs_full_resend(self) -> bool:
         return self._needs_doubted_keys or super().needs_full_resend
 
+    @property
+    def is_complete(self) -> bool:
+        """Whether all keys have arrived, and no resend is due or in progress."""
+        return self.has_initial_keys and not self._has_doubts and self._keys_since_reset is None
+
+    @property
+    def durable_token(self) -> str:
+        """The token for another process, which could not finish a resend by deleting the keys left out."""
+        return self.token if self._keys_since_reset is None else ""
+
     def doubt(self, key: str) -> None:
         """Note that the caller has dropped ``key`` because the TTL that it was sent has run out.
 

@@ -13,13 +13,17 @@ import _thread
 import os
 import time
 from collections.abc import Callable
+from contextlib import closing, suppress
 from functools import cache
 from math import inf
 from typing import Any, Self
 from weakref import WeakValueDictionary
 
 from kvgossip.client.arguments import Duration, seconds_or_forever
+from kvgossip.client.errors import RequestError
+from kvgossip.client.following import live_mapping
 from kvgossip.client.following.live_mapping import LiveMapping
+from kvgossip.client.following.renewal_checks import read_call
 from kvgossip.client.following.subscription import Connected, Interrupted, ReconnectPolicy
 from kvgossip.client.following.watch_loop import read_forever
 from kvgossip.client.fork import ForkDetector, call_after_fork, is_uwsgi_loader, never_close
@@ -52,8 +56,8 @@ class Follower(LiveMapping):
     ) -> None:
         """Follow ``prefix`` through the connection pool ``asker``, and wait up to ``wait_s`` for its keys.
 
-        Returns immediately if there is a cache file, or if ``wait_s`` is 0. Raises ``RequestError`` on
-        timeout.
+        Returns immediately if ``wait_s`` is 0, and within a second if there is a cache file. Raises
+        ``RequestError`` on timeout.
         """
         super().__init__(prefix, json=json, on_change=on_change, cache_file=cache_file)
         self._pool = asker
@@ -77,13 +81,15 @@ class Follower(LiveMapping):
         """Wait for the initial keys, and raise ``RequestError`` after ``seconds``. None means no limit."""
         timeout_s = seconds_or_forever(seconds)
         if self._is_loaded:
+            timeout_s = min(timeout_s, live_mapping.CONFIRM_TIMEOUT_S)
+        if self._is_ready:
             return
         # uWSGI's loader has no reader, so it runs one just for this wait.
         needs_temporary_reader = self._reader is None and not self._is_closed
         if needs_temporary_reader:
             self._start_reader()
         try:
-            _poll_until(lambda: self._is_loaded or self._has_permanent_error or self._is_closed, timeout_s)
+            _poll_until(lambda: self._is_ready or self._has_permanent_error or self._is_closed, timeout_s)
         finally:
             if needs_temporary_reader:
                 self._stop_reader()
@@ -106,11 +112,17 @@ class Follower(LiveMapping):
         """Whether the initial keys have arrived, from a node or from the cache file."""
         return self.age < inf
 
+    @property
+    def _is_ready(self) -> bool:
+        return self._is_loaded and not self._is_snapshot_uncertain
+
     # -- the reader thread
 
     def _start_reader(self) -> None:
         self._reader = reader = ReaderThread()
         reader.start(self._read_stream)
+        if self._snapshot_path is not None and not is_uwsgi_loader():
+            _thread.start_new_thread(self._maintain_snapshot, (reader,))
 
     def _stop_reader(self) -> None:
         reader = self._reader
@@ -119,7 +131,7 @@ class Follower(LiveMapping):
             self._reader = None
 
     def _read_stream(self, reader: "ReaderThread") -> None:
-        """Run the reader thread, which is the only one that updates the mapping and saves the cache file."""
+        """Run the reader thread, which is the only one that updates the mapping."""
         reconnect_policy = ReconnectPolicy(self._pool.node_order)
         steps = read_forever(self._pool, self._tracker, reconnect_policy)
         step = None
@@ -137,7 +149,21 @@ class Follower(LiveMapping):
             step.stream.close()
         steps.close()
         if not reader.is_inherited:
-            self._save()
+            self._save_on_close()
+
+    def _maintain_snapshot(self, reader: "ReaderThread") -> None:
+        """Run the upkeep thread. It has its own pool, because a check can outlive a closed client."""
+        node_order, timeout_s = self._pool.node_order, live_mapping.CHECK_TIMEOUT_S
+        pool = ConnectionPool(node_order, timeout_s=timeout_s, credentials=self._pool.credentials)
+        while reader.should_run:
+            self._save_if_due()
+            if checks := self._take_due_checks(node_order):
+                url, due = checks
+                call = read_call(due)
+                with closing(pool), suppress(RequestError, ValueError, LookupError, TypeError):
+                    self._handle_check_results(due, call.read(pool.send_to(url, call.request, timeout_s)))
+            else:
+                time.sleep(live_mapping.UPKEEP_INTERVAL_S)
 
     # -- forks
 

@@ -5,15 +5,20 @@ event, and ``_on_interrupted`` when the stream ends. ``_tracker`` holds the resu
 ETag.
 
 The snapshot is a JSON file. It stores its age as the Unix time of the last confirmation (``heard_ms``), so
-the age keeps growing while no process runs.
+the age keeps growing while no process runs. It is written only when its content changes, and on closing.
+Values that are kept alive are marked ``renewed`` (``renewal_checks.py``), and outlast their expiry time.
+
+A quiet stream blocks its reader, so a second thread or task does the snapshot's *upkeep*: it saves the
+changes that came too soon after the last write, and sends the renewal checks.
 """
 
+import _thread
 import json
 import logging
 import os
 import time
 from base64 import b64encode
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from contextlib import suppress
 from json import loads
 from math import inf
@@ -23,11 +28,19 @@ from typing import Any, ClassVar, NamedTuple
 from kvgossip.client.entry import Change, Entry
 from kvgossip.client.errors import RequestError, Unavailable, UnexpectedResponseError, UnreachableError
 from kvgossip.client.following.change_tracker import ChangeTracker
+from kvgossip.client.following.renewal_checks import RenewalChecks
 from kvgossip.client.following.subscription import ReconnectPolicy, StreamSource
 from kvgossip.client.http.failover import NodeOrder
+from kvgossip.client.nodes.node_url import NodeUrl
 
 SAVE_INTERVAL_S = 1.0
 """The minimum interval between two writes of the snapshot file."""
+SAVE_RETRY_S = 10.0
+"""Added to that interval after a failed write."""
+UPKEEP_INTERVAL_S = 0.2
+CHECK_TIMEOUT_S = 2.0
+CONFIRM_TIMEOUT_S = 1.0
+"""How long a start waits for a node if a TTL in the snapshot has run out, and may have been renewed."""
 CLOCK_SKEW_S = 5.0
 """How much later than by the local clock a node may report an expiry."""
 
@@ -76,6 +89,13 @@ class LiveMapping(Mapping[str, Any]):
         self._has_unsaved = False
         self._saved_source = self._tracker.copy_source
         self._saved_at_s = -inf
+        self._save_lock = _thread.allocate_lock()
+        """Its holder never yields to another green thread, and a forked process replaces it."""
+        self._position: tuple[str, StreamSource] | None = None
+        """The token and the source that match the entries, or None while an event is being applied."""
+        self._renewals = RenewalChecks()
+        self._is_snapshot_uncertain = False
+        """Whether the loaded snapshot has values past their expiry time, and no node has been tried yet."""
         if self._snapshot_path is not None:
             self._load(self._snapshot_path)
 
@@ -134,18 +154,19 @@ class LiveMapping(Mapping[str, Any]):
 
     def _apply(self, changes: list[Change]) -> None:
         """Apply the changes of one event. Any event from a healthy node confirms that the copy is current."""
-        self._last_error = None
+        self._last_error = self._position = None
         for key, entry in changes:
             name = key.removeprefix(self._tracker.prefix)
             self._doubted.pop(name, None)
             self._apply_change(name, entry)
-        self._has_unsaved |= bool(changes) or self._tracker.copy_source != self._saved_source
-        if self._tracker.has_initial_keys:
-            now_s = time.monotonic()
+        if changes or self._tracker.copy_source != self._saved_source:
+            self._has_unsaved = True
+        self._position = self._tracker.durable_token, self._tracker.copy_source
+        if self._tracker.is_complete:
             if not self._tracker.health.problems or self._confirmed_at_s == -inf:
-                self._confirmed_at_wall_s, self._confirmed_at_s = time.time(), now_s
-            if now_s - self._saved_at_s >= SAVE_INTERVAL_S:
-                self._save()
+                self._confirmed_at_wall_s, self._confirmed_at_s = time.time(), time.monotonic()
+            self._is_snapshot_uncertain = False
+            self._save_if_due()
 
     def _on_interrupted(self, reconnect_policy: ReconnectPolicy, error: RequestError | None) -> float:
         """Record that a stream has ended or failed to open. Return the delay before the next attempt."""
@@ -154,6 +175,7 @@ class LiveMapping(Mapping[str, Any]):
         # If the policy has dropped an unusable resume token, the watch restarts at once, which is no outage.
         if had_token == bool(self._tracker.token):
             self._last_error = error
+            self._is_snapshot_uncertain &= error is None
         if not had_stream:  # a broken stream is an outage only once reconnecting has failed
             self._remove_expired()
         return delay_s
@@ -178,22 +200,30 @@ class LiveMapping(Mapping[str, Any]):
         self._tracker = ChangeTracker(prefix, is_copied=True)
         self._tracker.copy_source = source
         # An empty ETag matches nothing, so each key is either updated or, if it is not resent, deleted.
-        self._tracker.etags = {prefix + name: "" for name in self._values}
+        self._tracker.etags = {prefix + name: "" for name in (*self._values, *self._doubted)}
+        self._save_lock = _thread.allocate_lock()
+        if self._snapshot_path is not None:
+            self._restart_renewal_checks(self._renewed_names(self._entries))
 
     def _remove_expired(self) -> None:
         """Expire values by the local clock, since no node reports expiries during an outage.
 
-        Renewals are not sent, but a value that has outlived its known expiry must have had one. It stays.
+        Renewals are not sent, but a value that has outlived its known expiry must have had one. It stays,
+        as does one for which a check has found a renewal.
         """
         now_ms, renewed_ms = time.time() * 1_000, (self._confirmed_at_wall_s - CLOCK_SKEW_S) * 1_000
         entries = self._entries.items()
         for name in [name for name, entry in entries if renewed_ms < (entry.expires_ms or inf) <= now_ms]:
+            if self._renewals.is_renewed(self._entries[name]):
+                continue
             self._tracker.doubt(self._tracker.prefix + name)
             self._doubted[name] = self._entries[name]
             self._apply_change(name, None)
 
     def _apply_change(self, name: str, entry: Entry | None) -> None:
         """Update one key, and call ``on_change`` if its value differs, which it does not after a touch."""
+        if self._snapshot_path is not None:
+            self._renewals.note(self._tracker.prefix + name, entry, time.time() * 1_000)
         previous = self._values.get(name, self)  # ``self`` is a sentinel for a missing key
         if entry is None:
             if previous is self:
@@ -219,23 +249,67 @@ class LiveMapping(Mapping[str, Any]):
 
     # -- the snapshot file
 
+    def _take_due_checks(self, node_order: NodeOrder) -> tuple[NodeUrl, list[Entry]] | None:
+        """Return the stream's node and the values to read there, if any are due."""
+        due = self._renewals.take_due(time.time() * 1_000)
+        if due and self._last_error is None:
+            for url in node_order.order():
+                # An embedded node has no host. It needs no checks, because it confirms each start.
+                if url.host and url.redacted == self._tracker.source.url:
+                    return url, due
+        return None
+
+    def _handle_check_results(self, due: list[Entry], results: list[object]) -> None:
+        if self._renewals.handle_results(due, results, time.time() * 1_000):
+            self._has_unsaved = True
+
+    def _renewed_names(self, entries: Mapping[str, Entry]) -> set[str]:
+        return {name for name, entry in entries.items() if self._renewals.is_renewed(entry)}
+
+    def _restart_renewal_checks(self, renewed: Container[str]) -> None:
+        self._renewals, now_ms = RenewalChecks(), time.time() * 1_000
+        for name, entry in self._entries.items():
+            if name in renewed:
+                self._renewals.mark_renewed(entry)
+            else:
+                self._renewals.note(entry.key, entry, now_ms)
+
+    def _save_if_due(self) -> None:
+        if self._tracker.has_initial_keys and time.monotonic() - self._saved_at_s >= SAVE_INTERVAL_S:
+            self._save()
+
+    def _save_on_close(self) -> None:
+        """Save the last changes, and the time of the last confirmation."""
+        self._has_unsaved |= self._tracker.is_complete and self._confirmed_at_s > self._saved_at_s
+        self._save()
+
     def _save(self) -> None:
         """Write the snapshot if there are unsaved changes. A disk error does not stop the stream."""
         # Until the first confirmation, the initial keys may be incomplete and must not be saved.
-        if self._snapshot_path is None or not self._has_unsaved or self._confirmed_at_s == -inf:
+        if self._snapshot_path is None or self._confirmed_at_s == -inf:
             return
-        self._saved_at_s, self._has_unsaved = time.monotonic(), False
-        self._saved_source = self._tracker.copy_source
-        age_s, entries = self._age_s(), self._doubted | self._entries
         try:
-            _write_snapshot(
-                self._snapshot_path,
-                self._tracker.prefix,
-                FollowerSnapshot(self._tracker.token, age_s, entries, self._saved_source),
-            )
+            with self._save_lock:
+                if self._has_unsaved and (snapshot := self._take_snapshot()) is not None:
+                    _write_snapshot(self._snapshot_path, self._tracker.prefix, snapshot)
         except OSError as error:
             self._has_unsaved = True
+            self._saved_at_s += SAVE_RETRY_S
             _log.warning("the cache file %s cannot be written: %s", self._snapshot_path, error.strerror)
+
+    def _take_snapshot(self) -> "FollowerSnapshot | None":
+        """Return the state to save, or None if the reader is changing it."""
+        self._has_unsaved = False
+        position, age_s = self._position, self._age_s()
+        entries = (
+            self._entries.copy() | self._doubted.copy()
+        )  # an entry may move from the first to the second
+        if position is None or position is not self._position:
+            self._has_unsaved = True
+            return None
+        token, self._saved_source = position
+        self._saved_at_s = time.monotonic()
+        return FollowerSnapshot(token, age_s, entries, self._saved_source, self._renewed_names(entries))
 
     def _load(self, path: str) -> None:
         """Initialize the mapping from the snapshot file, if it exists and has the same prefix."""
@@ -254,6 +328,11 @@ class LiveMapping(Mapping[str, Any]):
         self._tracker.copy_source = self._saved_source = snapshot.source
         self._confirmed_at_s = time.monotonic() - snapshot.age_s
         self._confirmed_at_wall_s = time.time() - snapshot.age_s
+        now_ms = time.time() * 1_000
+        self._is_snapshot_uncertain = any(
+            (entry.expires_ms or inf) <= now_ms for entry in self._entries.values()
+        )
+        self._restart_renewal_checks(snapshot.renewed)
         self._remove_expired()
 
 
@@ -272,6 +351,8 @@ class FollowerSnapshot(NamedTuple):
     """The entries by key, without the prefix."""
     source: StreamSource
     """The node that the entries came from."""
+    renewed: Container[str]
+    """The keys of the entries that were being kept alive."""
 
 
 def _write_snapshot(path: str, prefix: str, snapshot: FollowerSnapshot) -> None:
@@ -288,14 +369,15 @@ def _write_snapshot(path: str, prefix: str, snapshot: FollowerSnapshot) -> None:
                 "type": entry.type,
                 "etag": entry.etag,
                 "expires_ms": entry.expires_ms,
+                **({"renewed": True} if name in snapshot.renewed else {}),
             }
             for name, entry in snapshot.entries.items()
         },
     }
-    temporary_path = f"{path}.{os.getpid()}"  # several processes may share the snapshot file
+    temporary_path = f"{path}.{os.getpid()}.{_thread.get_ident()}"  # followers may share the snapshot file
     try:
         with open(os.open(temporary_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as stream:
-            json.dump(document, stream)
+            stream.write(json.dumps(document))
         os.replace(temporary_path, path)
     except OSError:
         with suppress(OSError):
@@ -319,6 +401,7 @@ def _read_snapshot(path: str, prefix: str) -> FollowerSnapshot | None:
         entries = {name: Entry.of_json(prefix + name, item) for name, item in document["items"].items()}
         age_s = max(time.time() - document["heard_ms"] / 1_000, 0.0)
         source = StreamSource(str(document.get("url", "")), str(document.get("cluster_id", "")))
-        return FollowerSnapshot(str(document["token"]), age_s, entries, source)
+        renewed = {name for name, item in document["items"].items() if item.get("renewed")}
+        return FollowerSnapshot(str(document["token"]), age_s, entries, source, renewed)
     except (KeyError, TypeError, AttributeError):
         raise ValueError("the file was not written by follow()") from None
