@@ -37,14 +37,15 @@ class InProcessWatchPool(AsyncConnectionPool):
         assert request.operation is not None
         prefix, token = request.operation.key, request.operation.token or ""
         await wait_until(lambda: self._caller.node.is_ready, TIMEOUT_S)
-        events = self._events(str(prefix).encode(), token)
+        events = self._events(str(prefix).encode(), token, is_urgent="Prefer" in (request.headers or {}))
         await anext(events)  # a watch that cannot begin fails here
         return HttpResponse(200, Headers(), b"", events)
 
-    async def _events(self, prefix: bytes, token: str) -> AsyncIterator[Event]:
+    async def _events(self, prefix: bytes, token: str, *, is_urgent: bool) -> AsyncIterator[Event]:
         watcher = None
         try:
-            watcher = Watcher(self._caller, keys_target(self._caller, (Kind.KV,), prefix), token=token)
+            target = keys_target(self._caller, (Kind.KV,), prefix)._replace(is_scan_urgent=is_urgent)
+            watcher = Watcher(self._caller, target, token=token)
             watcher.report_health_changes()
             # ``send`` consumes this empty event, which signals that the watch has started.
             yield {}

@@ -148,7 +148,7 @@ def build_registry(node: Components) -> ComponentRegistry:
             node.catch_up,
             next_deadline_ms=node.catch_up.next_deadline_ms,
             has_work=lambda: node.catch_up.cause is not None,
-            react=_with_monotonic_ms(node.catch_up.advance),
+            react=partial(_advance_catch_up, node),
         ),
         ComponentHooks(
             node.freshness, next_deadline_ms=node.freshness.next_deadline_ms, react=node.freshness.advance
@@ -177,6 +177,11 @@ def build_registry(node: Components) -> ComponentRegistry:
         ),
     )
     return ComponentRegistry(hooks)
+
+
+def _advance_catch_up(node: Components, now: Now) -> None:
+    node.catch_up.advance(now.monotonic_ms)
+    node.watches.handle_catch_up(node.catch_up.started_ms, now)
 
 
 def _sync_with_stale_senders(node: Components, now: Now) -> None:

@@ -421,6 +421,7 @@ class Replica(ReplicaQueries):
         if cause is HealthProblem.PAUSED:
             self._components.freshness.handle_pause(now)
         self._components.catch_up.begin(cause, now.monotonic_ms, is_clock_step=is_clock_step)
+        self._components.watches.handle_catch_up(self._components.catch_up.started_ms, now)
         self._registry.invalidate_deadlines(self._components.catch_up)
 
     def handle_timer(self, now: Now) -> None:

@@ -508,7 +508,7 @@ class Node(ClientWrites):
             pubsub_bytes_max=self.streams.bytes_max,
         )
         self.pubsub = self._network.pubsub
-        self.key_feed = WatchFeed(engine)
+        self.key_feed = WatchFeed(engine, self.pauses)
         self.streams.include_queues(self.replica.watch_queue_budget)
         self.ledger_sync = LedgerSync(self.accounts, self.replica, engine)
         return engine

@@ -3,7 +3,7 @@
 A pause is a gap between two observations of the steady clock. The watchdog's heartbeat makes one about every
 second, even on an idle node. A timer alone would not do, because the loop may run other callbacks first, and
 because timers do not count a suspend. Whatever must not act before a pause is noticed therefore observes the
-clock itself: the staging of writes, a peer's frame, a new client connection and the health verdict.
+clock itself: the staging of writes, a peer's frame, a new client connection, a watch and the health verdict.
 
 A large forward step of the wall clock counts as a suspend, because a paused virtual machine shows no other
 sign. The peers then tell which of the two it was (``node/lifecycle/catch_up.py``).

@@ -174,6 +174,11 @@ class Watcher:
         return self._phase is _Phase.SKIPPING_EXISTING
 
     @property
+    def is_held(self) -> bool:
+        """True if the last ``next_events`` had to wait for the node to catch up with its peers."""
+        return self._subscription.watch.is_held
+
+    @property
     def end_reason(self) -> EndReason | None:
         return self._subscription.end_reason
 

@@ -50,6 +50,7 @@ REQUEST_HEADERS = (
     "Kv-Context",
     "Kv-Session",
     "Last-Event-ID",
+    "Prefer",
 )
 """Request headers that an allowed origin may send, in addition to the CORS-safelisted ones."""
 EXPOSED_HEADERS = (

@@ -43,7 +43,7 @@ function changesScreen(main) {
       if (watch.omittedCount) setText(note, `Skipped ${plural(watch.omittedCount, "change")} that arrived too fast to display.`);
       body.prepend(...changes.slice(-ROWS_PER_POLL_MAX).reverse().map((event) => changeRow(watch.kind, event)));
       while (body.childElementCount > ROWS_MAX) body.lastChild.remove();
-      if (page.present) return;
+      if (page.present || !page.events.length) return;  // an empty page means that the node is catching up
     }
   }, showPollError);
 }

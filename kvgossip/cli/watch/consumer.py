@@ -34,7 +34,9 @@ class Consumer(Protocol):
     def stop(self) -> None: ...
 
 
-def run_consumer(consumer: Consumer, nodes: Nodes, handlers: Mapping[str, Handler]) -> NoReturn:
+def run_consumer(
+    consumer: Consumer, nodes: Nodes, handlers: Mapping[str, Handler], *, only_new: bool = False
+) -> NoReturn:
     """Watch each target of ``handlers`` until this process is stopped. Raises ``CommandError``."""
     # An item is an event with its handler, the error of a reader thread, or None if a child has exited.
     queue: SimpleQueue[tuple[Handler, Event] | Exception | None] = SimpleQueue()
@@ -43,7 +45,7 @@ def run_consumer(consumer: Consumer, nodes: Nodes, handlers: Mapping[str, Handle
     def read(client: Client, target: str) -> None:
         signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # leave signals to the main thread
         try:
-            for event in follow(client, target, outage=outage, is_copied=True):
+            for event in follow(client, target, only_new=only_new, outage=outage, is_copied=True):
                 queue.put((handlers[target], event))
         except Exception as error:
             queue.put(error)

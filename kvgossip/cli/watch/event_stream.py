@@ -100,7 +100,7 @@ def follow(
     outage: OutageReporter | None = None,
     is_copied: bool = False,
 ) -> Iterator[Event]:
-    """Yield the events of ``target``. ``only_new`` skips the initial state.
+    """Yield the events of ``target``. ``only_new`` skips the initial state, unless it is copied.
 
     ``is_copied`` means that the caller keeps a copy of the keys (see ``Subscription.has_copy``).
     Raises ``CommandError`` only before the first event.
@@ -125,7 +125,7 @@ def follow(
             if error is not None:
                 is_incomplete = isinstance(error, RejectedError) and error.problem == "incomplete"
                 if not (events.event_count or is_incomplete):
-                    raise _explain(client, error, only_new=only_new)
+                    raise _explain(client, error, only_new=only_new and not is_copied)
                 outage.report(target, _explain(client, error), is_incomplete=is_incomplete)
                 client.reload_credentials()
             jitter = random.uniform(0.5, 1.0)  # so that clients do not all reconnect at once
@@ -136,7 +136,8 @@ class _Events(Subscription[Event]):
     """The events as a node sends them, and a ``reset`` if the watch has to start over without a token."""
 
     def __init__(self, target: str, only_new: bool, is_copied: bool, outage: OutageReporter) -> None:
-        super().__init__(f"{target}&only-new" if only_new else target)
+        super().__init__(f"{target}&only-new" if only_new and not is_copied else target)
+        self.skips_initial_keys = only_new and is_copied
         # Used after the first event. It omits only-new, so that a watch that starts over gets all keys.
         self._resume_target = target
         self._outage = outage

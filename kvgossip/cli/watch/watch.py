@@ -78,7 +78,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         from kvgossip.cli.watch.sync_loop import WatchSync
 
         sync = WatchSync(arguments, target)
-        run_consumer(sync, arguments.url, {target: sync.handle_event})
+        run_consumer(sync, arguments.url, {target: sync.handle_event}, only_new=arguments.only_new)
     exit_cleanly_on_signals()
     exit_when_pipe_closes()
     target = f"{target}&keys" if arguments.keys else target

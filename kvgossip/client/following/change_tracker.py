@@ -32,7 +32,7 @@ class ChangeTracker(Subscription[Change]):
         """The ETag of the last reported version of each key."""
         self.has_initial_keys = False
         """Whether all keys that existed when the watch started have arrived."""
-        self._only_new = only_new
+        self.skips_initial_keys = only_new
         self._is_copied = is_copied
         self._keys_since_reset: set[str] | None = None
         """The keys received since the last reset, or None if no full resend is in progress."""
@@ -80,7 +80,7 @@ class ChangeTracker(Subscription[Change]):
     def handle_line(self, line: bytes | Event) -> list[Change]:
         if isinstance(line, bytes) and not line.endswith(b"\n"):
             return []  # a truncated line: the connection broke, and a proxy hid the failure
-        is_skipped = self._only_new and not self.has_initial_keys
+        is_skipped = self.skips_initial_keys
         changes = super().handle_line(line)
         if self._needs_doubted_keys:
             self.token, self.has_ended = "", True

@@ -79,6 +79,11 @@ class Subscription(ABC, Generic[T]):
         """Grows after ``change_token`` has been set, so that another thread can detect that."""
         self.key_list: KeyList | None = None
         """The latest resend. None if there was none, or if a write has been delivered since."""
+        self.skips_initial_keys = False
+        """True until ``present`` if the caller ignores all events before it.
+
+        A node that is catching up must then not delay that event, or changes would go unreported.
+        """
         self.event_count = 0
         """How many events have arrived, not counting ``end``."""
         self._opened_at_count = 0
@@ -140,8 +145,9 @@ class Subscription(ABC, Generic[T]):
         self.change_token = self.token and (self.change_token or self.token)
         self._opened_at_count = self.event_count
         target = f"{self.target}&token={quote(self.token)}" if self.token else self.target
+        headers = {"Prefer": "wait=0"} if self.skips_initial_keys else None
         # ``fail_fast`` selects short timeouts, so that the watch soon leaves a silent node.
-        return Request("GET", target, is_streamed=True, fail_fast=True)
+        return Request("GET", target, headers=headers, is_streamed=True, fail_fast=True)
 
     def handle_response(self, url: NodeUrl, response: HttpResponse) -> None:
         """Note the node that has accepted the watch."""
@@ -194,6 +200,7 @@ class Subscription(ABC, Generic[T]):
         elif not self._is_withholding:  # otherwise the next stream must resend all keys
             self.token = str(event.get("token", "" if kind == "reset" else self.token))
         self._note_change(event, is_repeat=kind == "put" and not items)
+        self.skips_initial_keys &= kind != "present"
         self.has_ended = kind == "end" or (kind == "mark" and self.needs_full_resend)
         if not self.has_ended:
             self.event_count += 1

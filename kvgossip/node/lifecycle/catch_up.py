@@ -5,8 +5,9 @@ first clock from a *ready* peer, which is neither sick nor catching up itself, b
 has caught up once it has committed every write in the target. Later writes do not count, so a steady load
 cannot prolong the wait.
 
-The result only steers clients. It is not gossiped, and the node serves all requests meanwhile. Some node must
-always end up ready, so the node also stops waiting in three cases:
+The result steers clients, and makes watches hold back expiries (``node/watches/expiry_hold.py``). It is not
+gossiped, and the node serves all requests meanwhile. Some node must always end up ready, so the node also
+stops waiting in three cases:
 
 * No ready peer responds within ``CONTACT_MS``. That time starts again if the target's source fails.
 * Every member has responded, and none has a write that this node lacks. After a restart of the whole cluster,
@@ -82,6 +83,10 @@ class CatchUp:
     def cause(self) -> HealthProblem | None:
         """Why the node is catching up, or None if it is not."""
         return None if self._wait is None else self._wait.cause
+
+    @property
+    def started_ms(self) -> int | None:
+        return None if self._wait is None else self._wait.poll.started_ms
 
     @property
     def may_be_needless(self) -> bool:

@@ -16,7 +16,8 @@ row, it gets a *reset* instead: it discards its state and receives all keys agai
 
 In reading order: ``registry`` routes changes to the watches, ``cursor`` is the state machine of one watch,
 ``delivery`` builds its steps, and ``resume`` works out what a returning client has missed. They read the node
-through ``source``, and learn of writes from ``changes`` and of expiries from ``expiry``.
+through ``source``, and learn of writes from ``changes`` and of expiries from ``expiry``. ``expiry_hold``
+holds expiries back while the node is catching up.
 The watches of one target share their ``queues`` of changed keys, and ``shared_reads`` lets them read a row
 once. ``api/keys/watch.py`` streams the steps over HTTP.
 """

@@ -11,6 +11,8 @@ The node calls ``notify`` with changed keys, and the connection calls ``take`` f
     Resetting   Streaming   this node has a full copy of the data, so the reset is sent
     Streaming   Resuming    the client is so slow that its queue overflows, or memory runs short
     Streaming   Resetting   expired elements of the watched set or map have become live again
+
+In each state, a watch may also be *held* while the node catches up with its peers (``expiry_hold``).
 """
 
 from collections.abc import Callable
@@ -86,6 +88,8 @@ class Watch:
         self._on_update = on_update
         self._on_behind = on_behind
         self._is_idle = False
+        self.is_held = False
+        """True if the watch delivers nothing until ``release``, because the node is catching up."""
         self._state: Resuming | Resetting | Streaming = Streaming() if token is None else Resuming(token)
         self._catch_up_deadline_ms = now.monotonic_ms + CATCH_UP_MS_MAX
         self._position = ClientPosition(source, target, log)
@@ -99,7 +103,7 @@ class Watch:
     @property
     def is_behind(self) -> bool:
         """True while the watch waits for this node to catch up with the client, or to get a full copy."""
-        return not isinstance(self._state, Streaming)
+        return not (isinstance(self._state, Streaming) or self.is_held)
 
     def notify(self, newest: Segment) -> None:
         """Queue the changes that were just appended to the target's log."""
@@ -123,6 +127,16 @@ class Watch:
             self._state = Resuming(self._position.last_token)
             self.queue.clear()
             self._on_behind(self)
+
+    def release(self, *, may_miss_expiries: bool) -> None:
+        """Continue if the watch was held. ``may_miss_expiries`` makes it check whether it needs a reset."""
+        was_held, self.is_held = self.is_held, False
+        # This also gives a scan that has yet to begin a current goal.
+        if (was_held or may_miss_expiries) and not isinstance(self._state, Resuming):
+            self.drop_queue()
+        if self.is_behind:
+            self._on_behind(self)
+        self.wake()
 
     def wake(self) -> None:
         if self._is_idle:
@@ -176,30 +190,44 @@ class Watch:
 
     def check_invariants(self) -> None:
         if self._is_idle and self._delivery.has_more:
-            is_blocked = self.is_behind or self._source.has_unnotified_rows
+            is_blocked = self.is_behind or self.is_held or self._source.has_unnotified_rows
             assert is_blocked, "a watch with pending changes was not woken"
         assert all(map(self.target.matches, self.queue.keys())), "a watch has queued keys outside its target"
 
     # -- transitions
 
     def _next_step(self, now: Now) -> WatchStep | None:
+        if self.is_held:
+            return None
         if isinstance(self._state, Resuming) and not self._try_resume(self._state.token, now):
             return None
-        wall_ms = self._source.clock.wall_ms(now)
+        source = self._source
+        wall_ms, is_catching_up = source.clock.wall_ms(now), source.expiry_hold.is_active
+        # Otherwise a changed element would reveal that its set or map looks expired.
+        shown_ms = min(wall_ms, source.expiries_notified_until_ms) if is_catching_up else wall_ms
         if self.target.collection:
-            self._check_collection_expiry(wall_ms)
+            self._check_collection_expiry(shown_ms)
+        if is_catching_up and self.target.prefixes:  # a session waits with a watch of no keys
+            self.is_held = isinstance(self._state, Resetting) or self._delivery.is_scan_blocked(wall_ms)
+            if self.is_held:
+                return None
         if isinstance(self._state, Resetting):
             return self._try_reset(self._state.reason, wall_ms)
         if not self._delivery.try_start_due_round(PENDING_KEYS_MAX):
             self.drop_queue()
             return self._next_step(now)
-        return self._delivery.next_step(wall_ms)
+        step = self._delivery.next_step(wall_ms)
+        return step._replace(wall_ms=shown_ms) if is_catching_up and step is not None else step
 
     def _try_resume(self, token: WatchToken, now: Now) -> bool:
         """Resume from ``token`` or reset the client. Return False if this node must catch up first.
 
         If the node does not catch up in time, its reason to wait becomes the reason for a reset.
         """
+        hold = self._source.expiry_hold
+        if hold.is_active and hold.blocks_resume(self.target, token):
+            self.is_held = True
+            return False
         reason_to_wait = find_reason_to_wait(self._source, token)
         has_time_left = now.monotonic_ms < self._catch_up_deadline_ms
         if reason_to_wait and (has_time_left or not self._source.may_reset()):

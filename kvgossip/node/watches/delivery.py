@@ -17,7 +17,7 @@ If the node no longer knew that only c had changed, it would *rescan* a to l, an
 may have missed.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from enum import Enum, auto
 from typing import NamedTuple
@@ -316,6 +316,16 @@ class Delivery:
             self._set_goal()
         return True
 
+    def is_scan_blocked(self, wall_ms: int) -> bool:
+        """While expiries are held back, return True if the next step is a page of a scan that must wait."""
+        if self._phase() is not _Phase.SCAN or self._target.is_scan_urgent:
+            return False
+        hold = self._source.expiry_hold
+        if hold.blocks_all_scans:
+            return True
+        rows = self._read_page(self._scan.prefix_end)
+        return any(hold.blocks_scan_at(key, entry, wall_ms) for key, entry, _ in rows)
+
     def next_step(self, wall_ms: int) -> WatchStep | None:
         """Read the next keys, or return None if there is nothing to send."""
         phase, read = self._phase(), None
@@ -329,6 +339,10 @@ class Delivery:
             changes = []
         else:
             return None
+        if self._source.expiry_hold.is_active:
+            poller = self._source.expiry_poller
+            changes = [change for change in changes if not poller.try_defer(change.entry, wall_ms)]
+            read = None  # it may have other changes than this step
         return self._finish_step(changes, read, wall_ms, read_in=phase)
 
     def peek_shared(self, keys_max: int) -> QueueRead | None:
@@ -465,9 +479,7 @@ class Delivery:
         end = scan.prefix_end
         if is_rescan and interrupted_at is not None:
             end = min(end, interrupted_at)  # so that ``is_rescan`` holds for the whole page
-        rows = self._source.rows.scan(
-            scan.next_key, end, rows_max=self._step_rows, bytes_max=STEP_BYTES, reverse=False
-        )
+        rows = self._read_page(end)
         changes = []
         for key, entry, version in rows:
             self._source.expiry_poller.track(key, entry)
@@ -484,6 +496,11 @@ class Delivery:
         else:
             scan.finish_prefix()
         return changes
+
+    def _read_page(self, end: Key) -> Sequence[tuple[Key, Entry, str]]:
+        return self._source.rows.scan(
+            self._scan.next_key, end, rows_max=self._step_rows, bytes_max=STEP_BYTES, reverse=False
+        )
 
     def _should_send(self, entry: Entry | None, reason: ChangeReason, wall_ms: int) -> bool:
         if reason is ChangeReason.RENEWED:

@@ -67,6 +67,8 @@ class ExpiryPoller:
         """The expiry time up to which the GC index has been read."""
         self._stopped_at: Key | None = None
         """The last key read in that millisecond, or None if all of its keys are done."""
+        self._deferred_until_ms = 0
+        """The latest expiry time that a watch has left to the next poll."""
         self._unindexed_expiries: SortedSet[tuple[int, Key]] = SortedSet()
         """The expiry times that may be missing from the GC index."""
 
@@ -86,13 +88,25 @@ class ExpiryPoller:
         self.next_poll_ms = monotonic_ms + EXPIRY_POLL_MS
 
     def poll(self, *, wall_ms: int, monotonic_ms: int) -> None:
-        if wall_ms < self._polled_ms:  # the clock was moved back, so these values are live again
-            for key in self.find_expired(wall_ms, self._polled_ms, include_earlier=True):
-                self._notify(key, ChangeReason.CHANGED)
+        seen_ms, self._deferred_until_ms = max(self._polled_ms, self._deferred_until_ms), 0
+        # If the clock was moved back, these values are live again.
+        for key in self.find_expired(wall_ms, seen_ms, include_earlier=True):
+            self._notify(key, ChangeReason.CHANGED)
+        if wall_ms < self._polled_ms:
             self._polled_ms, self._stopped_at = wall_ms, None
         self._poll_unindexed(wall_ms)
         is_done = self._poll_index(wall_ms)
         self.next_poll_ms = monotonic_ms + (EXPIRY_POLL_MS if is_done else BACKLOG_POLL_MS)
+
+    def skip_poll(self, monotonic_ms: int) -> None:
+        self.next_poll_ms = monotonic_ms + EXPIRY_POLL_MS
+
+    def try_defer(self, entry: Entry | None, wall_ms: int) -> bool:
+        """Return True if a value has expired since the last poll, so that the next one reports the entry."""
+        is_due = any(self.notified_until_ms < time_ms <= wall_ms for time_ms in expiries(entry))
+        if is_due:
+            self._deferred_until_ms = max(self._deferred_until_ms, wall_ms)
+        return is_due
 
     def track(self, key: Key, entry: Entry | None) -> None:
         """Remember an entry's next expiry time, unless the GC index has it.

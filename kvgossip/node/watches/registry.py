@@ -22,6 +22,7 @@ from kvgossip.node.interface.effects import Now
 from kvgossip.node.watches.changes import ChangeReason, RecentChanges, visibly_changed_keys
 from kvgossip.node.watches.cursor import Watch
 from kvgossip.node.watches.expiry import ExpiryPoller, expiries
+from kvgossip.node.watches.expiry_hold import ExpiryHold
 from kvgossip.node.watches.queues import ChangeLog, Changes, QueueBudget
 from kvgossip.node.watches.shared_reads import SharedReads
 from kvgossip.node.watches.source import BaseClocks, WatchSource
@@ -140,6 +141,7 @@ class WatchRegistry:
             clock=clock,
             drift_ms_max=tuning.clock_drift_ms_max,
             expiry_poller=self._expiries,
+            expiry_hold=ExpiryHold(self._expiries, rows),
             horizon_state=horizon_state,
             swept_until_ms=swept_until_ms,
         )
@@ -254,12 +256,26 @@ class WatchRegistry:
         is_due = now.monotonic_ms >= self._expiries.next_poll_ms
         if not is_due or not self._watches or self._source.has_unnotified_rows:
             return
-        self._expiries.poll(wall_ms=self._wall_clock.wall_ms(now), monotonic_ms=now.monotonic_ms)
+        if self._source.expiry_hold.is_active:
+            self._expiries.skip_poll(now.monotonic_ms)
+        else:
+            self._expiries.poll(wall_ms=self._wall_clock.wall_ms(now), monotonic_ms=now.monotonic_ms)
         self._notify_watches()
         # New tokens take ``wall_ms`` from this copy, which advances only once the poll has queued its keys.
         self._source.expiries_notified_until_ms = self._expiries.notified_until_ms
         for watch in self._behind:
             watch.wake()
+
+    def handle_catch_up(self, started_ms: int | None, now: Now) -> None:
+        """Note since when the node has been catching up, or with None that it no longer is."""
+        source = self._source
+        if not source.expiry_hold.update(started_ms, now.monotonic_ms):
+            return
+        # After a long pause, GC may have removed expired values before any poll could find them.
+        swept_until_ms = source.swept_until_ms(self._wall_clock.wall_ms(now))
+        may_miss_expiries = started_ms is None and swept_until_ms > self._expiries.notified_until_ms
+        for watch in self._watches:
+            watch.release(may_miss_expiries=may_miss_expiries)
 
     def next_deadline_ms(self) -> int | None:
         return self._expiries.next_poll_ms if self._watches else None

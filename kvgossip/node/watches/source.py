@@ -9,6 +9,7 @@ from kvgossip.node.clocks.wall_clock import WallClock
 from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.watches.changes import RecentChanges
 from kvgossip.node.watches.expiry import ExpiryPoller
+from kvgossip.node.watches.expiry_hold import ExpiryHold
 from kvgossip.node.watches.shared_reads import SharedReads
 from kvgossip.node.write_path.committed_rows import RowReader
 from kvgossip.node.write_path.group_commit import GroupCommit
@@ -69,6 +70,7 @@ class WatchSource:
     drift_ms_max: int
     """The skew between the wall clocks of two nodes that the cluster tolerates."""
     expiry_poller: ExpiryPoller
+    expiry_hold: ExpiryHold
 
     # GC, which may remove a row before a disconnected client learns of its change.
     horizon_state: GcHorizonState

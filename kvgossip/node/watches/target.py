@@ -28,6 +28,8 @@ class WatchTarget(NamedTuple):
 
     A token cannot hold a cutoff for each of them, so a resumed watch reports their changed expiry rows.
     """
+    is_scan_urgent: bool = False
+    """True if the first scan must not wait for a catch-up, because the client acts only on later changes."""
 
     @property
     def scope(self) -> int:

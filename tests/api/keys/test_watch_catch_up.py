@@ -1,0 +1,86 @@
+"""Watches over HTTP wait for their first keys while the node is catching up."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+
+import kvgossip
+from kvgossip.api.keys import watch as watch_api
+from kvgossip.cli.remote.client import Client
+from kvgossip.cli.watch.event_stream import follow
+from kvgossip.runtime.streams import watch_feed
+from tests.api.keys.test_watch import open_watch
+from tests.api.server import memory_node, serving
+from tests.waiting import until
+
+
+def set_catching_up(server, is_catching_up):
+    def update():
+        now = server.node.now()
+        server.node.replica._components.watches.handle_catch_up(
+            now.monotonic_ms if is_catching_up else None, now
+        )
+
+    server.in_loop(update)
+
+
+def wait_for_held_watch(server):
+    watches = server.node.replica._components.watches._watches
+    until(lambda: server.in_loop(lambda: any(watch.is_held for watch in watches)))
+
+
+@pytest.fixture
+def behind():
+    with serving(memory_node()) as server:
+        server.put("/v1/kv/a", b"1")
+        set_catching_up(server, True)
+        yield server
+
+
+@pytest.mark.parametrize(("headers", "start"), [({}, []), ({"Last_Event_ID": "unusable"}, ["reset"])])
+def test_a_stream_begins_with_the_keys_as_of_the_end_of_the_catch_up(behind, monkeypatch, headers, start):
+    monkeypatch.setattr(watch_feed, "CATCH_UP_S_MAX", 0)  # this wait has its own limit
+    with open_watch(behind, "/v1/kv?watch", **headers) as stream:
+        wait_for_held_watch(behind)
+        behind.put("/v1/kv/a", b"2")
+        set_catching_up(behind, False)
+        events = [event.get("value", event["event"]) for event in stream.until("present")]
+    assert [event for event in events if event != "mark"] == [*start, "2", "present"]
+
+
+def test_a_first_long_poll_waits_too(behind, monkeypatch):
+    monkeypatch.setattr(watch_api, "FIRST_PAGE_WAIT_S", 300)
+    with ThreadPoolExecutor() as pool:
+        response = pool.submit(behind.get, "/v1/kv?watch&wait=0")
+        wait_for_held_watch(behind)
+        set_catching_up(behind, False)
+        page = response.result().json()
+    assert (page["present"], len(page["events"])) == (True, 1)
+
+
+def test_a_long_poll_that_times_out_does_not_claim_to_be_complete(behind, monkeypatch):
+    monkeypatch.setattr(watch_api, "FIRST_PAGE_WAIT_S", 0.01)
+    assert behind.get("/v1/kv?watch&wait=0").json() == {"token": "", "present": False, "events": []}
+
+
+@pytest.mark.parametrize(("query", "headers"), [("&only-new", {}), ("", {"Prefer": "wait=0"})])
+def test_a_client_that_wants_only_changes_misses_none(behind, query, headers):
+    with open_watch(behind, f"/v1/kv?watch{query}", **headers) as stream:
+        stream.until("present")
+        behind.put("/v1/kv/a", b"2")
+        assert stream.until("put")[-1]["value"] == "2"
+
+
+def test_the_python_client_and_the_command_do_not_wait_for_keys_that_they_skip(behind):
+    url = f"http://127.0.0.1:{behind.port}"
+    with closing(follow(Client(url), "/v1/kv?watch", only_new=True, is_copied=True)) as events:
+        assert [next(events)["event"] for _ in range(3)] == ["connected", "put", "present"]
+    with (
+        kvgossip.Client(url) as client,
+        closing(client.watch(only_new=True)) as changes,
+        ThreadPoolExecutor() as pool,
+    ):
+        change = pool.submit(next, changes)
+        until(lambda: behind.put("/v1/kv/b", b"2") and change.done())
+        assert change.result().key == "b"

@@ -1,0 +1,233 @@
+"""A node that is catching up tells no watch that a live key has expired, and reports dead keys afterwards."""
+
+import pytest
+
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.health import HealthProblem
+from kvgossip.model.ids import Key, Kind, element_bounds, make_element_key, make_key
+from kvgossip.model.tokens.watch_token import encode_token
+from kvgossip.node.lifecycle.catch_up import CONTACT_MS
+from kvgossip.node.watches import expiry_hold
+from kvgossip.node.watches.expiry import EXPIRY_POLL_MS
+from kvgossip.node.watches.expiry_hold import FIRST_SCAN_WAIT_MS
+from kvgossip.node.watches.target import WatchTarget
+from kvgossip.node.write_path.operations import Increment, Touch, Write
+from tests.node.lifecycle.test_catch_up import WAIT_MS_MAX, carries_data, cluster, is_catching_up
+from tests.node.manual_replica import SECRET, kv, mv, run
+from tests.node.watches.test_cursor import ALL, WatchClient
+from tests.node.watches.test_renewals import commit_each, take_changes
+
+TTL_MS = 3_000
+HOUR_MS = 3_600_000
+FLAGS = WatchTarget((kv("flag"),))
+SET = make_key(Kind.SET, b"live")
+MEMBERS = WatchTarget((element_bounds(SET)[0],), collection=SET)
+CREATE = {
+    "value": lambda name, expires_ms: Write(kv(name), Value(b"up", "", expires_ms)),
+    "counter": lambda name, expires_ms: Increment(kv(name), 1, expires_ms),
+    "sibling": lambda name, expires_ms: Write(mv(name), Value(b"up", "", expires_ms)),
+}
+
+
+class Fleet:
+    """``node`` misses the renewals of the key ``live`` and of a set at ``peer``. Nobody renews ``dead``."""
+
+    def __init__(self, kind="value"):
+        self.peer, self.node = cluster(2)
+        self.expires_ms = self.peer.now.wall_ms + TTL_MS
+        self.live, dead = (CREATE[kind](name, self.expires_ms) for name in ("live", "dead"))
+        self.target = WatchTarget((Key(dead.key[:1]),))
+        member = Write(make_element_key(SET, b"a"), Value(b""))
+        commit_each(self.peer, [self.live, dead, member, Touch(SET, self.expires_ms)])
+        self.run(100)
+
+    def follow(self, target=None, token=""):
+        client = WatchClient(self.node, target or self.target, token)
+        client.read()
+        return client
+
+    def interrupt(self, cause=HealthProblem.PAUSED, duration_ms=2 * TTL_MS):
+        key, renewed_ms = self.live.key, self.expires_ms + 2 * HOUR_MS
+        renewal = Write(key, Value(b"up", "", renewed_ms)) if key[0] == Kind.MV else Touch(key, renewed_ms)
+        commit_each(self.peer, [renewal, Touch(SET, renewed_ms)])
+        run([self.peer], 2 * TTL_MS)
+        self.peer.ms += duration_ms - 2 * TTL_MS
+        self.node.ms += duration_ms
+        if cause is HealthProblem.CATCHING_UP:
+            self.node = self.node.crash_and_restart(start=9)
+        self.node.replica.begin_catch_up(cause, self.node.now)
+
+    def run(self, ms, **options):
+        run([self.peer, self.node], ms, **options)
+        self.node.replica.check_invariants()
+
+    def catch_up(self, client):
+        """Return all the states that the client has on the way. It reads only when it is woken."""
+        states = [set(client.state)]
+        for _ in range(100):
+            wake_count = client.wake_count
+            self.run(100)
+            if client.wake_count > wake_count:
+                client.read()
+                states.append(set(client.state))
+        assert not is_catching_up(self.node)
+        return states
+
+
+@pytest.mark.parametrize("kind", CREATE)
+@pytest.mark.parametrize("cause", [HealthProblem.PAUSED, HealthProblem.CATCHING_UP])
+def test_a_follower_keeps_a_live_key_and_loses_a_dead_one(cause, kind):
+    fleet = Fleet(kind)
+    client = fleet.follow()
+    fleet.interrupt(cause)
+    if cause is HealthProblem.CATCHING_UP:
+        state, client = client.state, WatchClient(fleet.node, fleet.target, client.token)
+        client.state = state
+    run([fleet.node], 1_000)
+    assert client.read() == []
+    assert fleet.node.bodies(fleet.live.key) == [], "a read has returned an expired value"
+    states = fleet.catch_up(client)
+    assert all("live" in state for state in states)
+    assert states[-1] == {"live"}
+
+
+def test_writes_and_deletes_arrive_but_not_an_outdated_renewal():
+    fleet = Fleet()
+    client = fleet.follow()
+    commit_each(
+        fleet.peer, [Touch(kv("live"), fleet.expires_ms + 1), CREATE["value"]("brief", fleet.expires_ms)]
+    )
+    fleet.peer.advance(100)
+    buffered = list(fleet.peer.sends)
+    fleet.interrupt()
+    for send in buffered:
+        fleet.node.receive_bytes(fleet.peer, send.data)
+    commit_each(fleet.node, [Write(kv("flag"), Value(b"on")), Write(kv("dead"), None)])
+    assert fleet.node.replica.get(kv("brief")) is not None
+    assert client.read() == ["flag", "dead"]
+    assert fleet.catch_up(client)[-1] == {"flag", "live"}
+
+
+def test_a_client_that_moves_during_the_catch_up_learns_of_the_expiry_there():
+    fleet = Fleet()
+    client = fleet.follow()
+    fleet.interrupt(duration_ms=120_000)
+    run([fleet.node], 1_000)
+    token = encode_token(SECRET, client.watch.current_token(), fleet.node.replica.gc_horizon)
+    moved = WatchClient(fleet.peer, token=token)
+    moved.state = client.state
+    moved.read()
+    assert set(moved.state) == {"live"}
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+def test_the_first_list_comes_after_the_catch_up(is_reset):
+    fleet = Fleet()
+    token = fleet.follow(FLAGS).token if is_reset else ""
+    fleet.interrupt()
+    client = fleet.follow(token=token)
+    assert (client.is_caught_up, client.resets) == (False, [])
+    assert fleet.catch_up(client)[1] == {"live"}
+    assert (client.is_caught_up, len(client.resets)) == (True, is_reset)
+
+
+def test_clients_that_want_only_changes_and_resumed_ones_without_expired_keys_do_not_wait():
+    fleet = Fleet()
+    commit_each(fleet.node, [CREATE["value"]("flag", fleet.expires_ms + HOUR_MS)])
+    token = fleet.follow(FLAGS).token
+    fleet.interrupt(HealthProblem.CATCHING_UP)
+    replica = fleet.node.replica
+    current = encode_token(SECRET, replica.current_watch_position(ALL, fleet.node.now), replica.gc_horizon)
+    clients = (
+        fleet.follow(FLAGS, token),
+        fleet.follow(ALL, current),
+        fleet.follow(ALL._replace(is_scan_urgent=True)),
+    )
+    fleet.node.write(kv("flag"), b"on")
+    assert [client.read() for client in clients] == [["flag"]] * 3
+
+
+@pytest.mark.parametrize("has_ttl", [False, True])
+def test_a_resumed_client_with_ttls_waits_if_too_many_keys_have_expired_to_check(has_ttl, monkeypatch):
+    monkeypatch.setattr(expiry_hold, "PENDING_KEYS_MAX", 1)
+    fleet = Fleet()
+    commit_each(fleet.node, [CREATE["value"]("flag", has_ttl * (fleet.expires_ms + HOUR_MS))])
+    token = fleet.follow(FLAGS).token
+    fleet.interrupt(HealthProblem.CATCHING_UP)
+    assert fleet.follow(FLAGS, token).is_caught_up is not has_ttl
+
+
+def test_in_a_long_catch_up_only_lists_with_expired_keys_wait_until_its_limit():
+    fleet = Fleet()
+    fleet.interrupt()
+    clients = [fleet.follow(target) for target in (FLAGS, ALL, MEMBERS)]
+
+    def have_lists_after(ms):
+        fleet.run(ms, drops=carries_data)
+        for client in clients:
+            client.read()
+        return [client.is_caught_up for client in clients]
+
+    assert have_lists_after(FIRST_SCAN_WAIT_MS - 1) == [False, False, False]
+    assert have_lists_after(WAIT_MS_MAX - FIRST_SCAN_WAIT_MS) == [True, False, False]
+    assert have_lists_after(1) == [True, True, True]
+
+
+def test_a_node_that_is_cut_off_reports_the_expiries():
+    fleet = Fleet()
+    old = fleet.follow()
+    fleet.interrupt()
+    new = fleet.follow()
+    run([fleet.node], CONTACT_MS + EXPIRY_POLL_MS)
+    for client in (old, new):
+        client.read()
+        assert (client.is_caught_up, client.state) == (True, {})
+
+
+def test_a_node_without_peers_does_not_wait():
+    (node,) = cluster(1)
+    node.replica.begin_catch_up(HealthProblem.PAUSED, node.now)
+    client = WatchClient(node)
+    client.read()
+    assert client.is_caught_up
+
+
+def test_a_renewed_set_neither_expires_nor_is_reset():
+    fleet = Fleet()
+    client = fleet.follow(MEMBERS)
+    commit_each(fleet.node, [Write(make_element_key(SET, b"b"), Value(b""))])
+    fleet.interrupt()
+    run([fleet.node], 1_000)
+    step = client.watch.take(fleet.node.now)
+    assert (len(step.changes), step.wall_ms < fleet.expires_ms) == (1, True)
+    assert take_changes(client) == []
+    fleet.catch_up(client)
+    assert client.resets == []
+
+
+def test_a_dead_key_is_reported_even_if_a_sweep_has_removed_it_meanwhile():
+    fleet = Fleet()
+    commit_each(fleet.node, [Touch(kv("dead"), fleet.expires_ms + 1)])
+    fleet.run(100)
+    client = fleet.follow()
+    fleet.interrupt(duration_ms=HOUR_MS)
+    fleet.node.replica._components.tombstone_collector.sweeper._sweep_until(fleet.expires_ms + 1)
+    fleet.node.replica.handle_timer(fleet.node.now)
+    fleet.run(FIRST_SCAN_WAIT_MS + 1_000, drops=carries_data)
+    assert fleet.node.replica.get(kv("dead")).value is None, "there was no sweep"
+    assert not fleet.follow().is_caught_up
+    assert client.read() == []
+    states = fleet.catch_up(client)
+    assert all("live" in state for state in states)
+    assert states[-1] == {"live"}
+
+
+def test_a_value_that_only_a_wrong_clock_has_expired_is_delivered_after_all():
+    fleet = Fleet()
+    client, node = fleet.follow(FLAGS), fleet.node
+    commit_each(node, [CREATE["value"]("flag", node.now.wall_ms + 60_000)])
+    node.wall_ms += 61_000
+    node.replica.begin_catch_up(HealthProblem.PAUSED, node.now, is_clock_step=True)
+    assert client.read() == []
+    node.wall_ms -= 61_000
+    assert fleet.catch_up(client)[-1] == {"flag"}
