@@ -247,6 +247,7 @@ class AsyncClient:
         It renews three times per TTL, without events for watchers, and writes the value again if the key is
         gone. Entering raises ``RequestError`` for a wrong URL or a missing permission. After that, it
         outlasts every error. It neither renews nor deletes another value that a client has written since.
+        If several processes keep one key alive, the last of them deletes it.
 
         Args:
             value: A string, bytes, or anything JSON-serializable, up to 1 MiB.

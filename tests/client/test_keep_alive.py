@@ -9,6 +9,7 @@ import pytest
 import kvgossip
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.client.keep_alive import keeper
+from kvgossip.config import KEY_BYTES_MAX
 from tests.api.server import memory_node, serving
 from tests.waiting import DEADLINE_S, until, until_async
 
@@ -54,6 +55,51 @@ def test_stopping_instance_leaves_the_key_of_its_successor(kv, key):
         old.close()
         assert kv.get(key) == "mine"
     assert kv.get(key) is None
+
+
+@pytest.fixture
+def _no_rounds(monkeypatch):
+    monkeypatch.setattr(keeper, "RENEWALS_PER_TTL", 3)
+    monkeypatch.setattr(keeper, "RETRY_S_MAX", 1_000)
+
+
+@pytest.mark.usefixtures("_no_rounds")
+@pytest.mark.parametrize(
+    ("older", "newer"), [("a", "a"), (80, 80), ({"port": 80}, "b"), (b"\xff", ""), ("", 1)]
+)
+def test_newest_holder_hands_the_key_back(kv, key, older, newer):
+    with kv.keep_alive(key, older, ttl=1_000):
+        with kv.keep_alive(key, newer, ttl=1_000):
+            assert kv.get(key) == newer
+        assert kv.get(key) == older
+        assert list(kv.list(key)) == [key]
+    assert kv.get(key) is None
+
+
+@pytest.mark.usefixtures("_no_rounds")
+def test_embedded_node_hands_the_key_back():
+    async def main():
+        async with kvgossip.Node(peer_listen="127.0.0.1:0") as node:
+            async with node.keep_alive("k", "older", ttl=1_000):
+                async with node.keep_alive("k", "newer", ttl=1_000):
+                    assert await node.get("k") == "newer"
+                assert await node.get("k") == "older"
+            assert await node.get("k") is None
+
+    asyncio.run(main())
+
+
+def test_own_value_gets_its_ttl_back(kv, key):
+    with kv.keep_alive(key, "mine", ttl=1_000):
+        kv.set(key, "mine")
+        until(lambda: kv.get_entry(key).expires_ms)
+    assert kv.get(key) is None
+
+
+def test_longest_key_needs_no_room_for_claims(kv, key):
+    key = key.ljust(KEY_BYTES_MAX, "x")
+    with kv.keep_alive(key, "a", ttl=1_000), kv.keep_alive(key, "b", ttl=1_000):
+        assert kv.get(key) == "b"
 
 
 def test_wrong_url_is_an_error(connect, server):

@@ -1,6 +1,8 @@
 """The decisions of the keep-alive, against model nodes that replicate only on request, in simulated time."""
 
-from itertools import count, pairwise
+import json
+import random
+from itertools import pairwise, permutations
 from math import inf
 from typing import NamedTuple
 
@@ -9,8 +11,9 @@ import pytest
 from kvgossip.client.errors import AccessDeniedError, Unavailable, UnreachableError, rejection_error
 from kvgossip.client.http.connection_errors import TimedOut
 from kvgossip.client.http.request import Headers, HttpResponse
-from kvgossip.client.keep_alive.keeper import WITHDRAWAL_S_MAX, Keeper, Withdrawal
+from kvgossip.client.keep_alive.keeper import WITHDRAWAL_S_MAX, Keeper
 from kvgossip.client.keep_alive.steps import KeyCalls, Pause, resume
+from kvgossip.client.keep_alive.withdrawal import Withdrawal
 from kvgossip.client.nodes.node_url import parse_urls
 
 TTL_S = 30
@@ -29,9 +32,17 @@ class Row(NamedTuple):
 class ModelNode:
     def __init__(self):
         self.row = None
+        self.fields = {}
+        """The expiry time and value of each field in the map of claims."""
         self.failure = None
         self.is_cut_off = False
         self.latency_s = 0.001
+
+
+class Holder:
+    def __init__(self, keeper):
+        self.keeper = keeper
+        self.steps, self.outcome, self.due_s = keeper.renew(), None, 0.0
 
 
 class World:
@@ -43,12 +54,47 @@ class World:
         """The time, node and action of each write that took effect."""
         self.warnings = []
         self.replicates = True
-        self._stamps = count(1)
-        calls = KeyCalls.of_arguments("k", MINE, ttl_s, None)
-        self.keeper = Keeper(
-            calls, self.urls, timeout_s=10, warn=self.warnings.append, clock=lambda: self.now_s
-        )
-        self._renewal, self._outcome, self._due_s = self.keeper.renew(), None, 0.0
+        self.allows_maps = True
+        self.request_count = 0
+        self.holders = []
+        self._stamp = 0
+        self.keeper = self._add_holder(MINE, ttl_s, self.urls).keeper
+
+    def _add_holder(self, value, ttl_s, urls):
+        calls = KeyCalls.of_arguments("k", value, ttl_s, None)
+        keeper = Keeper(calls, urls, timeout_s=10, warn=self.warnings.append, clock=lambda: self.now_s)
+        self.holders.append(Holder(keeper))
+        return self.holders[-1]
+
+    def _next_stamp(self):
+        self._stamp = max(self._stamp + 1, int(self.now_s * 1_000))
+        return self._stamp
+
+    def join(self, value=MINE, ttl_s=TTL_S):
+        """Start another holder, at the next node."""
+        holder = self._add_holder(value, ttl_s, [self.urls[len(self.holders) % len(self.urls)]])
+        self._finish(holder.keeper.register())
+        return holder
+
+    def kill(self, holder):
+        self.holders.remove(holder)
+
+    def stop(self, *holders, seed=0):
+        """Withdraw, with the requests of the holders in a random order."""
+        choose, stopping = random.Random(seed).choice, list(holders)
+        for holder in holders:
+            self.kill(holder)
+            holder.steps, holder.outcome = holder.keeper.withdraw(), None
+        while stopping:
+            holder = choose(stopping)
+            if (step := resume(holder.steps, holder.outcome)) is None:
+                stopping.remove(holder)
+            elif isinstance(step, Pause):
+                self.now_s, holder.outcome = self.now_s + step.duration_s, None
+            else:
+                holder.outcome = self._send(step)
+            if choose([True, False, False]) or not stopping:
+                self.replicate()
 
     def register(self, **options):
         self._finish(self.keeper.register(**options))
@@ -62,12 +108,13 @@ class World:
         """Let time pass. The nodes ``present_at`` must have the value throughout."""
         end_s = self.now_s + duration_s
         while self.now_s < end_s:
-            if self.now_s < self._due_s:
-                self.now_s = min(self._due_s, end_s, self.now_s + 0.5)
-            elif isinstance(step := resume(self._renewal, self._outcome), Pause):
-                self._due_s, self._outcome = self.now_s + step.duration_s, None
+            holder = min(self.holders, key=lambda holder: holder.due_s, default=None)
+            if self.now_s < (due_s := holder.due_s if holder else inf):
+                self.now_s = min(due_s, end_s, self.now_s + 0.5)
+            elif isinstance(step := resume(holder.steps, holder.outcome), Pause):
+                holder.due_s, holder.outcome = self.now_s + step.duration_s, None
             else:
-                self._outcome = self._send(step, present_at)
+                holder.outcome = self._send(step, present_at)
             self._check(present_at)
             self.replicate()
 
@@ -75,7 +122,7 @@ class World:
         return node.row.body if node.row is not None and node.row.expires_s > self.now_s else None
 
     def write(self, node, body, ttl_s=inf):
-        node.row = Row(next(self._stamps), 0, body, self.now_s + ttl_s)
+        node.row = Row(self._next_stamp(), 0, body, self.now_s + ttl_s)
         self.replicate()
 
     def replicate(self):
@@ -83,6 +130,10 @@ class World:
         newest = max((node.row for node in linked if node.row), key=lambda row: row[:2], default=None)
         for node in linked:
             node.row = newest
+            self._merge_fields(node, linked)
+
+    def _merge_fields(self, node, others):
+        node.fields = dict(sorted(field for other in others for field in other.fields.items()))
 
     def count(self, action):
         return sum(write[2] == action for write in self.writes)
@@ -105,6 +156,7 @@ class World:
 
     def _send(self, step, present_at=()):
         node = self.nodes[self.urls.index(step.url)]
+        self.request_count += 1
         if node.failure == "frozen" or node.latency_s > step.timeout_s:
             self.now_s += step.timeout_s
             return TimedOut("timed out", maybe_applied=True)
@@ -119,6 +171,9 @@ class World:
             if any(other.failure or other.is_cut_off for other in self.nodes):
                 return Unavailable("too few replicas", status=503)
             node.row = max((other.row for other in self.nodes if other.row), default=None)
+            self._merge_fields(node, self.nodes)
+        if request.target.startswith("/v1/map") and not self.allows_maps:
+            return rejection_error("forbidden", status=403, problem="")
         response = self._respond(node, request.operation)
         if node.failure == "loses-response":
             node.failure = None
@@ -131,18 +186,27 @@ class World:
                 200, Headers("\nKv-Cut-Off: isolated\n" if node.is_cut_off else "\n"), b"ok\n"
             )
         value, action = self.value(node), operation.action
+        if action == "items":
+            fields = {
+                name: json.loads(body) for name, (end_s, body) in node.fields.items() if end_s > self.now_s
+            }
+            return HttpResponse(200, Headers(), json.dumps({"fields": fields, "cursor": None}).encode())
+        if operation.kind == "map":
+            node.fields[operation.element] = (self.now_s + float(operation.duration), operation.body)
+            self.writes.append((self.now_s, self.nodes.index(node), "claim"))
+            return HttpResponse(204, Headers(f"\nKv-Stamp: {self._next_stamp()}.0\n"), b"")
         if action != "get":
             is_match = operation.if_match is None or (value and operation.if_match == f'"{node.row.stamp}"')
             if not is_match or (operation.if_absent and value):
                 return HttpResponse(412, Headers(), b"")
-            stamp, expires_s = next(self._stamps), self.now_s + float(operation.duration or 0)
+            stamp, expires_s = self._next_stamp(), self.now_s + float(operation.duration or 0)
             if action == "touch":
                 node.row = node.row._replace(touch_stamp=stamp, expires_s=expires_s)
             else:
                 node.row = Row(stamp, 0, operation.body or None, expires_s)
             self.writes.append((self.now_s, self.nodes.index(node), action))
         lines = "\n" if node.row is None else f'\nETag: "{node.row.stamp}"\nKv-Stamp: {node.row.stamp}.0\n'
-        if node.row is not None and node.row.expires_s < inf:
+        if node.row is not None and node.row.expires_s < inf and action != "put":
             lines += f"Kv-Expires: {int(node.row.expires_s * 1_000)}\n"
         return HttpResponse(204 if action != "get" else 200 if value else 404, Headers(lines), value or b"")
 
@@ -315,14 +379,145 @@ def test_withdrawal_spares_a_write_that_has_not_arrived(value, failure):
     assert world.value(first) == value
 
 
-@pytest.mark.parametrize("ttl_s", [5, 10 * TTL_S, inf])
-def test_successor_is_kept_alive_but_neither_shortened_nor_deleted(ttl_s):
+def test_successor_with_a_longer_ttl_is_neither_shortened_nor_deleted():
     world = World().register()
-    world.write(world.nodes[0], MINE, ttl_s)
+    world.write(world.nodes[0], MINE, 10 * TTL_S)
+    row = world.nodes[0].row
     world.run(2 * TTL_S, present_at=world.nodes)
     assert world.withdraw() is Withdrawal.REPLACED
-    assert world.nodes[0].row.expires_s >= max(ttl_s, world.now_s)
-    assert world.count("put") == 1
+    assert world.nodes[0].row == row
+
+
+@pytest.mark.parametrize(("end", "after_s"), [("stop", 0), ("stop", 11), ("kill", 11)])
+def test_own_value_without_a_ttl_does_not_outlive_its_holder(end, after_s):
+    world = World().register()
+    world.write(world.nodes[0], b"drained")
+    world.run(TTL_S)
+    assert world.nodes[0].row[2:] == (b"drained", inf)
+    world.write(world.nodes[0], MINE)
+    world.run(after_s, present_at=world.nodes)
+    getattr(world, end)(*world.holders)
+    world.run(TTL_S if end == "kill" else 0)
+    assert world.value(world.nodes[0]) is None
+
+
+@pytest.mark.parametrize("pause_s", [0, 2, 45])
+@pytest.mark.parametrize("values", [(MINE, MINE), (b"second", b"third"), (b"second", MINE)])
+@pytest.mark.parametrize("ttls_s", [(TTL_S, TTL_S), (300, 6)])
+def test_key_has_a_running_holders_value_until_the_last_one_stops(ttls_s, values, pause_s):
+    for order in permutations(range(3)):
+        world = World().register()
+        running = {world.holders[0]: MINE}
+        for value, ttl_s in zip(values, ttls_s, strict=True):
+            world.run(2)
+            running[world.join(value, ttl_s)] = value
+        for holder in [world.holders[index] for index in order]:
+            for _ in range(pause_s):
+                world.run(1)
+                assert world.value(world.nodes[0]) in running.values(), order
+            world.stop(holder)
+            del running[holder]
+            assert world.value(world.nodes[0]) in (running.values() or [None]), order
+
+
+@pytest.mark.parametrize("survivor_count", [0, 1])
+@pytest.mark.parametrize("values", [[MINE] * 3, [b"second", b"third", b"fourth"]])
+def test_holders_stop_at_once(values, survivor_count):
+    for seed in range(20):
+        world = World().register()
+        for value in values:
+            world.join(value)
+        world.run(seed)
+        world.stop(*world.holders[survivor_count:], seed=seed)
+        assert world.value(world.nodes[0]) == (MINE if survivor_count else None), seed
+
+
+@pytest.mark.parametrize("after_s", [0, 2, 25])
+@pytest.mark.parametrize("ttl_s", [2, TTL_S, 60])
+def test_key_outlives_a_killed_holder_but_not_the_last_one(ttl_s, after_s):
+    world = World().register()
+    world.run(2)
+    newest = world.join(ttl_s=ttl_s)
+    world.run(after_s, present_at=world.nodes)
+    world.kill(newest)
+    world.run(60, present_at=world.nodes)
+    world.stop(*world.holders)
+    assert world.value(world.nodes[0]) is None
+
+
+def test_key_outlives_several_killed_holders_with_a_short_ttl():
+    world = World(ttl_s=300).register()
+    world.run(2)
+    for _ in range(3):
+        world.kill(world.join(ttl_s=3))
+    world.run(300, present_at=world.nodes)
+
+
+def test_value_returns_as_soon_as_that_of_a_killed_holder_expires():
+    world = World().register()
+    world.run(2)
+    world.kill(world.join(b"newer"))
+    world.run(TTL_S + 0.5)
+    world.run(TTL_S, present_at=world.nodes)
+
+
+@pytest.mark.parametrize("value", [MINE, b"newer"])
+@pytest.mark.parametrize("after_s", [0, 12, TTL_S])
+def test_handover_does_not_extend_the_life_of_a_killed_holder(value, after_s):
+    world = World().register()
+    world.kill(*world.holders)
+    newest = world.join(value)
+    world.run(after_s)
+    world.stop(newest)
+    world.run(TTL_S / 2 - after_s)
+    assert world.value(world.nodes[0]) is None
+
+
+def test_value_without_a_ttl_is_not_handed_back():
+    world = World()
+    world.write(world.nodes[0], b"static")
+    assert world.register().withdraw() is Withdrawal.DONE
+    assert not world.count("claim")
+
+
+def test_key_is_handed_over_while_a_member_is_down():
+    world = World(3).register()
+    world.nodes[2].failure = "down"
+    world.run(2)
+    world.stop(world.join(b"newer"))
+    world.run(TTL_S, present_at=world.nodes[:2])
+    world.stop(*world.holders)
+    assert world.value(world.nodes[0]) is None
+
+
+@pytest.mark.parametrize(("holder_count", "requests_per_round"), [(1, 1), (3, 4)])
+def test_steady_holders_neither_poll_nor_rewrite(holder_count, requests_per_round):
+    world = World(1).register()
+    for _ in range(holder_count - 1):
+        world.join()
+    world.run(5)
+    world.request_count = 0
+    world.run(2 * TTL_S)
+    assert (world.request_count, world.count("put")) == (6 * requests_per_round, holder_count)
+
+
+@pytest.mark.parametrize("claim", [1, {}, {"value_base64": "?"}])
+def test_foreign_field_is_no_claim(claim):
+    world = World(1).register()
+    world.nodes[0].fields["claim x"] = (inf, json.dumps(claim))
+    assert world.withdraw() is Withdrawal.DONE
+
+
+def test_holders_behind_a_proxy_that_rejects_maps_recover_in_a_round():
+    world = World().register()
+    world.allows_maps = False
+    newest = world.join()
+    world.run(TTL_S, present_at=world.nodes)
+    assert ["k.holders" in warning for warning in world.warnings] == [True, True]
+    world.stop(newest)
+    world.run(TTL_S / 3)
+    world.run(TTL_S, present_at=world.nodes)
+    assert world.withdraw() is Withdrawal.DONE
 
 
 def test_write_whose_response_was_lost_is_still_withdrawn():

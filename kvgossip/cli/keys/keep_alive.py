@@ -15,8 +15,9 @@ from kvgossip.cli.remote.client import Client, raw
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.output import print_note
 from kvgossip.client.keep_alive.keep_alive import KeepAlive
-from kvgossip.client.keep_alive.keeper import Keeper, Withdrawal
+from kvgossip.client.keep_alive.keeper import Keeper
 from kvgossip.client.keep_alive.steps import TTL_S_MIN, KeyCalls, Send
+from kvgossip.client.keep_alive.withdrawal import Withdrawal
 from kvgossip.client.values import BYTES
 
 STOP_LIMIT_S = 8.0
@@ -54,6 +55,10 @@ def run_keep_alive(arguments: argparse.Namespace, value: TypedValue) -> ExitCode
             client.close()
     if keeper.withdrawal is Withdrawal.REPLACED:
         _note(f"keep-alive of {arguments.key}: not deleted, because another client has written it since")
+    elif keeper.withdrawal is Withdrawal.HANDED_OVER:
+        _note(
+            f"keep-alive of {arguments.key}: handed over to another holder, and expires unless that renews it"
+        )
     return ExitCode.UNREACHABLE if keeper.withdrawal is Withdrawal.FAILED else ExitCode.OK
 
 

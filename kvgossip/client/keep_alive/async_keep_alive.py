@@ -49,7 +49,7 @@ class AsyncKeepAlive:
         await self.close()
 
     async def close(self) -> None:
-        """Delete the key unless it was replaced. If no node responds within five seconds, log a warning."""
+        """Delete the key or hand it over. If no node responds within five seconds, log a warning."""
         if self._pid != os.getpid() or self._is_stopped:
             return
         self._is_stopped = True

@@ -65,7 +65,7 @@ class KeepAlive:
         self.close()
 
     def close(self) -> None:
-        """Delete the key unless it was replaced. If no node responds within five seconds, log a warning."""
+        """Delete the key or hand it over. If no node responds within five seconds, log a warning."""
         if self._pid != os.getpid() or self._stopped.is_set():
             return
         self._stopped.set()

@@ -4,31 +4,31 @@ The keeper works in *rounds*, three for each TTL. A round first renews: it visit
 their URLs until a connected one holds the value, and the newest version has been renewed. Only then does it
 write the value where it is missing. A node that merely lags behind therefore causes no event for watchers.
 
-Three rules protect the values of other clients:
+Two rules protect the values of other clients:
 
 * Every write but the first is conditional on the version that its node has just shown.
 * Another value is overwritten only if its timestamp shows that it has already lost to a newer write. While a
   replacement exists, the keeper writes nowhere, and it resumes once the replacement is gone.
-* A delete would win over an earlier replacement that has not arrived yet, whereas a touch never does. Unless
-  all members confirm the version, the keeper therefore withdraws it by letting it expire at once.
 
-A newer version with the same value belongs to a successor, such as the restarted instance. It is kept from
-expiring, in case the successor dies, but never withdrawn.
+Only the owner renews. A standby reads the key and maintains a claim. If it finds its own value with less than
+half of its TTL left, or without a TTL, it takes the key over by writing it. An owner learns only in its next
+round that it has been overwritten, so whoever overwrites a value with a TTL files a claim on its behalf.
 """
 
 import logging
 import time
 from collections.abc import Callable, Sequence
-from enum import Enum, auto
+from contextlib import suppress
 from math import inf
 from typing import NamedTuple
 
 from kvgossip.client.errors import RejectedError, RequestError
 from kvgossip.client.http.connection_errors import TimedOut
 from kvgossip.client.http.failover import FAILOVER_TIMEOUT_S, combine_errors
-from kvgossip.client.keep_alive.steps import KeyCalls, Pause, Send, Steps, Version, is_cut_off
+from kvgossip.client.keep_alive.claims import MAP_SUFFIX, Claim, ClaimCalls
+from kvgossip.client.keep_alive.steps import KeyCalls, Pause, Send, Steps, Version, format_ttl, is_cut_off
+from kvgossip.client.keep_alive.withdrawal import NodeWithdrawal, Withdrawal
 from kvgossip.client.nodes.node_url import NodeUrl
-from kvgossip.client.replicas import ReplicaGoal
 
 RENEWALS_PER_TTL = 3
 RETRY_S_MIN = 0.25
@@ -43,23 +43,13 @@ also asks between rounds, every ``CUT_OFF_POLL_S``.
 CUT_OFF_POLL_S = 0.5
 TIMEOUT_S_MAX = 10.0
 WITHDRAWAL_S_MAX = 4.0
-CONFIRMATION_WAIT_S = 0.5
-"""How long a node waits for all members to confirm the version that is about to be deleted."""
-_SHORTEST_TTL_S = 0.001
+LATE_ROUND_S = 3.0
+"""How late the round of another holder may be, for example because it has to try a second node."""
 _log = logging.getLogger("kvgossip.client")
 
 
-class Withdrawal(Enum):
-    DONE = auto()
-    """The value is gone."""
-    REPLACED = auto()
-    """The key belongs to another client, and stays."""
-    FAILED = auto()
-    """No node could be asked. The value stays until it expires."""
-
-
 class _Visit(NamedTuple):
-    """What a round has found at one node. If ``version`` has the keeper's value, it has been renewed."""
+    """What a round has found at one node. If ``version`` is the keeper's own, it has been renewed."""
 
     url: NodeUrl
     is_cut_off: bool
@@ -83,6 +73,7 @@ class Keeper:
     ) -> None:
         self.withdrawal: Withdrawal | None = None
         self._calls = calls
+        self._claim_calls = ClaimCalls(calls.key)
         self._urls = tuple(dict.fromkeys(urls))
         self._warn = warn
         self._clock = clock
@@ -103,6 +94,15 @@ class Keeper:
         self._replacement: tuple[NodeUrl, float] | None = None
         """Where and when a replacement was last seen."""
         self._node_clock_offset_s = time.time() - clock()
+
+        self._is_standby = False
+        self._claim_due_s = -inf
+        self._former_etags: dict[str, float] = {}
+        """The earlier versions of this keeper, and the node's time at which no claim for them is left."""
+        self._predecessor: Version | None = None
+        """A version of another client that is being overwritten, until a claim for it has been filed."""
+        self._expiry_s_min = -inf
+        """The earliest expiry that a renewal may set, by the node's clock."""
 
         self._failing: dict[NodeUrl, RequestError] = {}
         self._lacking: set[NodeUrl] = set()
@@ -138,46 +138,63 @@ class Keeper:
         yield Pause(min(self._interval_s, RETRY_S_MAX))
         retry_s = RETRY_S_MIN
         while True:
-            started_s = self._clock()
+            started_s, own = self._clock(), self._own
             visits = yield from self._visit_nodes()
             visits = yield from self._write_where_needed(visits)
+            yield from self._maintain_claims(visits)
             self._report_round(visits)
             self._adapt_timeout(visits, self._clock() - started_s)
+            due_s = min(started_s + self._interval_s, self._replacement_expiry_s(visits))
+            if own is not None and own.etag in self._former_etags:
+                due_s = min(due_s, self._clock() + RETRY_S_MAX)  # another holder may have written too
             connected = [visit.url for visit in visits if not visit.is_cut_off]
             if connected:
                 retry_s = RETRY_S_MIN
-                yield from self._wait_for_round(started_s + self._interval_s, connected[0])
+                yield from self._wait_for_round(due_s, connected[0])
             else:
                 retry_s = min(retry_s, self._interval_s, inf if visits else RETRY_S_MAX)
-                due_s = min(self._clock() + retry_s, started_s + self._interval_s)
+                due_s = min(self._clock() + retry_s, due_s)
                 yield Pause(max(0, due_s - self._clock()), is_retry=bool(self._failing))
                 retry_s *= 2
 
     def withdraw(self) -> Steps[None]:
-        """Remove the value unless it was replaced, within ``WITHDRAWAL_S_MAX``, and set ``withdrawal``."""
+        """Remove the value or hand the key over, within ``WITHDRAWAL_S_MAX``, and set ``withdrawal``."""
         if self._own is None and not self._is_write_in_doubt:
             self.withdrawal = Withdrawal.DONE
             return
         deadline_s = self._clock() + WITHDRAWAL_S_MAX
         outcomes: list[Withdrawal] = []
+        own_etags = {etag: end_s for etag, end_s in self._former_etags.items() if end_s > self._node_time_s()}
+        if self._own is not None:
+            own_etags[self._own.etag] = self._node_time_s() + self._renewal_ttl_s()
         urls = self._responsive_first()
         for index, url in enumerate(urls):
             remaining_s = deadline_s - self._clock()
             if remaining_s <= 0 or (outcomes and url in self._failing):
                 break
+            timeout_s = remaining_s / min(len(urls) - index, 3)
+            yield from self._claim_for_predecessor(url, timeout_s / 2)
+            at_node = NodeWithdrawal(
+                url=url,
+                calls=self._calls,
+                claim_calls=self._claim_calls,
+                clock=self._node_time_s,
+                deadline_s=deadline_s + self._node_clock_offset_s,
+                timeout_s=timeout_s,
+                is_own=self._is_own,
+                own_etags=own_etags,
+                newest_stamp=self._newest_stamp,
+                is_confirmed=not outcomes,
+            )
             try:
-                node_deadline_s = self._clock() + remaining_s / min(len(urls) - index, 3)
-                outcome, is_confirmed = yield from self._withdraw_at(url, node_deadline_s, not outcomes)
+                outcomes.append((yield from at_node.run()))
             except RequestError as error:
                 self._failing[url] = error
                 continue
-            outcomes.append(outcome)
-            if is_confirmed:
+            if at_node.is_confirmed:
                 break
-        if Withdrawal.REPLACED in outcomes:
-            self.withdrawal = Withdrawal.REPLACED
-        elif outcomes:
-            self.withdrawal = Withdrawal.DONE
+        if outcomes:
+            self.withdrawal = max(outcomes, key=lambda outcome: outcome is not Withdrawal.DONE)
         else:
             self.withdrawal = Withdrawal.FAILED
             self._say(f"not deleted, so it expires within {self._ttl_s:g}s: {self._describe_failures()}")
@@ -190,6 +207,9 @@ class Keeper:
             attempts = [(self._urls[0], self._full_timeout_s)]
         for url, timeout_s in attempts:  # the loop appends retries to this list
             try:
+                if not self._is_write_in_doubt:
+                    with suppress(RejectedError):  # the write reports the cause, if it is affected too
+                        self._predecessor = yield Send(url, self._calls.get(), timeout_s)
                 if (yield from self._put(url, None, timeout_s)) is None:
                     raise RequestError(f"{url.redacted}: the write was rejected; does a proxy alter it?")
             except RequestError as error:
@@ -202,6 +222,9 @@ class Keeper:
                     attempts.append((url, self._full_timeout_s))
             else:
                 self._failing.pop(url, None)
+                if (yield from self._claim_for_predecessor(url, timeout_s)):
+                    with suppress(RequestError):
+                        yield from self._outlast_claims(url)
                 return True
         return False
 
@@ -214,9 +237,10 @@ class Keeper:
             raise
         self._is_write_in_doubt = was_in_doubt
         if written is not None:
+            if self._own is None and written.stamp:  # an estimate, which the first touch corrects
+                self._node_clock_offset_s = written.stamp[0] / 1_000 - self._clock()
             self._adopt(url, written)
             self._overwritten_stamp = self._newest_stamp if written.stamp < self._newest_stamp else None
-            self._read_node_clock(written)
         return written
 
     def _adopt(self, url: NodeUrl, version: Version) -> None:
@@ -224,6 +248,12 @@ class Keeper:
         self._held[url] = version
         self._newest_stamp = max(self._newest_stamp, version.stamp)
         if self._own is None or version.stamp >= self._own.stamp:
+            if self._own is not None and self._own.etag != version.etag:
+                now_s = self._node_time_s()
+                self._former_etags = {
+                    etag: end_s for etag, end_s in self._former_etags.items() if end_s > now_s
+                }
+                self._former_etags[self._own.etag] = now_s + self._renewal_ttl_s()
             self._own, self._is_write_in_doubt = version, False
 
     def _is_own(self, version: Version) -> bool:
@@ -231,7 +261,8 @@ class Keeper:
         if version.body != self._calls.body:
             return False
         if self._is_write_in_doubt or self._own is None:
-            return self._is_write_in_doubt
+            is_predecessor = self._predecessor is not None and version.etag == self._predecessor.etag
+            return self._is_write_in_doubt and not is_predecessor
         return version.etag == self._own.etag or version.stamp < self._own.stamp
 
     # -- a round
@@ -270,35 +301,29 @@ class Keeper:
         )
 
     def _renew_at(self, url: NodeUrl) -> Steps[Version]:
-        """Renew the value if the node has it, and return what the node holds."""
-        expected = self._held.get(url, self._own)
+        """Renew the keeper's own version if the node has it, and return what the node holds."""
+        expected = None if self._is_standby else self._held.get(url, self._own)
         if expected is not None and (yield from self._touch(url, expected)):
             self._held[url] = expected
             return expected
         found: Version = yield Send(url, self._calls.get(), self._timeout_s)
         self._observe(url, found)
-        if self._is_own(found):
-            self._adopt(url, found)
-        elif found.body != self._calls.body or not self._expires_sooner(found):
+        if not self._is_own(found):
             return found
+        self._adopt(url, found)
         return found if (yield from self._touch(url, found)) else Version(None)
 
     def _touch(self, url: NodeUrl, version: Version) -> Steps[bool]:
+        ttl_s = self._renewal_ttl_s()
         touched: Version | None = yield Send(
-            url, self._calls.touch(version, self._calls.ttl), self._timeout_s
+            url, self._calls.touch(version, format_ttl(ttl_s)), self._timeout_s
         )
-        if touched is not None:
-            self._read_node_clock(touched)
+        if touched is not None and touched.expires_ms is not None:
+            self._node_clock_offset_s = touched.expires_ms / 1_000 - ttl_s - self._clock()
         return touched is not None
 
-    def _read_node_clock(self, renewed: Version) -> None:
-        if renewed.expires_ms is not None:
-            self._node_clock_offset_s = renewed.expires_ms / 1_000 - self._ttl_s - self._clock()
-
-    def _expires_sooner(self, version: Version) -> bool:
-        """Whether a renewal would extend this version's life. A successor may have chosen a longer TTL."""
-        renewed_s = self._clock() + self._node_clock_offset_s + self._ttl_s
-        return version.expires_ms is not None and version.expires_ms / 1_000 < renewed_s
+    def _renewal_ttl_s(self) -> float:
+        return max(self._ttl_s, self._expiry_s_min - self._node_time_s())
 
     def _observe(self, url: NodeUrl, found: Version) -> None:
         """Notice a replacement, or its end."""
@@ -325,7 +350,9 @@ class Keeper:
             is_needed = is_missing and (visit.is_cut_off or visit.url in lacked or not has_majority)
             # The newest version would expire unrenewed, and take the value with it when it arrives.
             is_doomed = not self._has_newest(visits) and (is_missing or self._is_own(visit.version))
-            if not (is_needed or is_doomed):
+            if self._must_take_over(visit.version):
+                self._predecessor = visit.version
+            elif not (is_needed or is_doomed):
                 self._lacking.update([visit.url] if is_missing else [])
                 continue
             try:
@@ -351,7 +378,68 @@ class Keeper:
                 return
         yield Pause(max(0, due_s - self._clock()), is_retry=bool(self._failing))
 
-    # -- nodes and timeouts
+    # -- other holders
+
+    def _must_take_over(self, version: Version) -> bool:
+        if version.body != self._calls.body or self._is_own(version):
+            return False
+        return (
+            version.expires_ms is None or version.expires_ms / 1_000 < self._node_time_s() + self._ttl_s / 2
+        )
+
+    def _replacement_expiry_s(self, visits: Sequence[_Visit]) -> float:
+        """Return a time just after another value expires, as it does if its holder has been killed."""
+        others = [visit.version for visit in visits if visit.version.body not in (None, self._calls.body)]
+        expires_ms = min((version.expires_ms or inf for version in others), default=inf)
+        return max(expires_ms / 1_000 - self._node_clock_offset_s, self._clock()) + RETRY_S_MIN
+
+    def _maintain_claims(self, visits: Sequence[_Visit]) -> Steps[None]:
+        if not visits or self._own is None:
+            return
+        yield from self._claim_for_predecessor(visits[0].url, self._timeout_s)
+        self._is_standby = self._own.stamp < self._newest_stamp or not any(
+            self._is_own(visit.version) for visit in visits
+        )
+        if self._is_standby and self._clock() >= self._claim_due_s:
+            version = self._own._replace(content_type=self._calls.content_type)
+            for visit in visits:
+                claim = Claim(version, self._node_time_s() + self._ttl_s)
+                if (yield from self._file_claim(visit.url, claim, self._timeout_s)):
+                    self._claim_due_s = self._clock() + self._ttl_s / 2
+
+    def _claim_for_predecessor(self, url: NodeUrl, timeout_s: float) -> Steps[bool]:
+        version, is_filed = self._predecessor, False
+        if version is not None and version.body is not None and version.expires_ms is not None:
+            # Whatever its TTL, a holder has its next round within the first third of the time that is left.
+            now_s, expires_s = self._node_time_s(), version.expires_ms / 1_000
+            until_s = min(now_s + (expires_s - now_s) / 3 + LATE_ROUND_S, expires_s)
+            is_filed = yield from self._file_claim(url, Claim(version, until_s), timeout_s)
+        self._predecessor = None
+        return is_filed
+
+    def _outlast_claims(self, url: NodeUrl) -> Steps[None]:
+        """Keep a short TTL from ending before a holder of the same value has had a round."""
+        roster = yield from self._claim_calls.read(lambda call: Send(url, call, self._timeout_s))
+        claim = roster.next_owner(self._calls.body)
+        if claim is not None and claim.version.body == self._calls.body:
+            self._expiry_s_min = claim.until_s
+            yield from self._renew_at(url)
+
+    def _file_claim(self, url: NodeUrl, claim: Claim, timeout_s: float) -> Steps[bool]:
+        call = self._claim_calls.claim(claim, self._node_time_s())
+        try:
+            yield Send(url, call, timeout_s)
+        except RequestError as error:
+            message = f"cannot write the map {self._calls.name}{MAP_SUFFIX}, which a handover needs: {error}"
+            self._report("claim", message)
+            return False
+        self._report("claim", None)
+        return True
+
+    # -- nodes, clocks and timeouts
+
+    def _node_time_s(self) -> float:
+        return self._clock() + self._node_clock_offset_s
 
     def _responsive_first(self) -> list[NodeUrl]:
         return sorted(self._urls, key=self._failing.__contains__)
@@ -374,41 +462,6 @@ class Keeper:
             self._timeout_s = min(2 * self._timeout_s, self._long_timeout_s)
         elif visits and round_s < self._short_timeout_s:
             self._timeout_s = self._short_timeout_s
-
-    # -- withdrawing
-
-    def _withdraw_at(
-        self, url: NodeUrl, deadline_s: float, may_confirm: bool
-    ) -> Steps[tuple[Withdrawal, bool]]:
-        """Return the outcome at one node, and whether it holds for all of them."""
-
-        def timeout_s() -> float:
-            return max(deadline_s - self._clock(), RETRY_S_MIN)
-
-        found: Version | None = None
-        if may_confirm:
-            try:
-                call = ReplicaGoal("all", CONFIRMATION_WAIT_S).apply(self._calls.get())
-                found = yield Send(url, call, timeout_s())
-            except RejectedError:
-                pass  # the plain read reports any cause other than a missing member
-        is_confirmed = found is not None
-        if found is None:
-            found = yield Send(url, self._calls.get(), timeout_s())
-        if not self._is_own(found):
-            is_current = is_confirmed or found.stamp >= self._newest_stamp
-            is_replaced = found.body is not None and is_current
-            return Withdrawal.REPLACED if is_replaced else Withdrawal.DONE, is_confirmed
-        if is_confirmed:
-            removed = yield Send(url, self._calls.delete(found), timeout_s(), joins_session=True)
-        else:
-            removed = yield Send(url, self._calls.touch(found, str(_SHORTEST_TTL_S)), timeout_s())
-            yield Pause(2 * _SHORTEST_TTL_S)
-        if removed is None:  # it has just expired, or been replaced
-            found = yield Send(url, self._calls.get(), timeout_s())
-            if found.body is not None:
-                return Withdrawal.REPLACED, is_confirmed
-        return Withdrawal.DONE, is_confirmed
 
     # -- warnings
 

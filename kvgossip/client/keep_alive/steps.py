@@ -15,6 +15,7 @@ T = TypeVar("T")
 
 TTL_S_MIN = 1
 """A shorter TTL leaves no time for a slow commit, or to repeat a renewal that has failed."""
+SHORTEST_TTL_S = 0.001
 
 
 class Send(NamedTuple):
@@ -53,6 +54,7 @@ class Version(NamedTuple):
     stamp: tuple[int, ...] = ()
     """The timestamp of the write or delete. Empty if the node has neither, or is embedded."""
     expires_ms: int | None = None
+    content_type: str = ""
 
 
 class KeyCalls:
@@ -69,7 +71,7 @@ class KeyCalls:
         self.body = body
         self.ttl = ttl
         """In seconds."""
-        self._content_type = content_type
+        self.content_type = content_type
         self._target = target_of("kv", key)
 
     @classmethod
@@ -87,19 +89,25 @@ class KeyCalls:
             return _version_of(response, response.body if response.status == 200 else None)
 
         def finish(entry: Entry | None) -> Version:
-            return Version(None) if entry is None else Version(entry.body, entry.etag, (), entry.expires_ms)
+            if entry is None:
+                return Version(None)
+            return Version(entry.body, entry.etag, (), entry.expires_ms, entry.type)
 
         operation = ClientOperation("get", "kv", self.key)
         return Call(Request("GET", self._target, must_be_from_node=True, operation=operation), read, finish)
 
     def put(self, over: Version | None) -> Call[Version | None]:
         """Write the value in place of ``over``, or unconditionally without it."""
-        operation = ClientOperation("put", "kv", self.key, None, self.body, self._content_type, self.ttl)
+        return self.put_value(Version(self.body, content_type=self.content_type), over, self.ttl)
+
+    def put_value(self, value: Version, over: Version | None, ttl: str) -> Call[Version | None]:
+        assert value.body is not None
+        operation = ClientOperation("put", "kv", self.key, None, value.body, value.content_type, ttl)
         if over is not None and over.body is None:
             operation = operation._replace(if_absent=True)
         elif over is not None:
             operation = operation._replace(if_match=over.etag)
-        return self._write(operation, lambda written: Version(self.body, written.etag))
+        return self._write(operation, lambda written: Version(value.body, written.etag))
 
     def touch(self, version: Version, ttl: str) -> Call[Version | None]:
         operation = ClientOperation("touch", "kv", self.key, duration=ttl, if_match=version.etag)
@@ -116,7 +124,7 @@ class KeyCalls:
             if response.status == 412 or response.problem == "not-found":
                 return None
             expect_status(response, 201, 204)
-            return _version_of(response, self.body)
+            return _version_of(response, operation.body if operation.action == "put" else self.body)
 
         # A PUT is not sent again automatically, because the keeper must learn that its outcome is unknown.
         request = build_write_request(
@@ -136,6 +144,10 @@ def is_cut_off() -> Call[bool]:
     return Call(Request("GET", "/readyz", must_be_from_node=True), read)
 
 
+def format_ttl(ttl_s: float) -> str:
+    return f"{max(ttl_s, SHORTEST_TTL_S):.3f}"
+
+
 def _version_of(response: HttpResponse, body: bytes | None) -> Version:
     headers = response.headers
     stamp = tuple(int(part) for part in headers["Kv-Stamp"].split(".") if part.isdecimal())
@@ -143,4 +155,5 @@ def _version_of(response: HttpResponse, body: bytes | None) -> Version:
     etag = headers["ETag"].removeprefix("W/")  # a compressing proxy weakens ETags
     if body is not None and not etag and response.status != 204:
         raise RequestError("the response has no ETag, which renewals need; does a proxy remove it?")
-    return Version(body, etag, stamp, int(expires) if expires.isdecimal() else None)
+    expires_ms = int(expires) if expires.isdecimal() else None
+    return Version(body, etag, stamp, expires_ms, headers["Content-Type"])

@@ -95,6 +95,19 @@ def test_signal_deletes_the_key(start: Start, log: Path, signum: signal.Signals)
 
 
 @pytest.mark.long
+def test_key_is_handed_back_with_a_permission_for_it_alone(start: Start, log: Path, tmp_path: Path) -> None:
+    accounts = write_accounts(tmp_path / "accounts", app=[token("sesame"), "write services/a"])
+    headers = {"Authorization": "Bearer sesame"}
+    (tmp_path / "token").write_text("sesame")
+    with serving(memory_node(accounts=accounts)) as server:
+        server.call("PUT", f"{TARGET}?ttl=1000", b"older", headers=headers)
+        process = start(server, "--token-file", tmp_path / "token", **headers)
+        assert signal_and_wait(process, signal.SIGTERM) == ExitCode.OK
+        assert server.call("GET", TARGET, headers=headers).body == b"older"
+    assert "handed over" in log.read_text()
+
+
+@pytest.mark.long
 def test_replacement_stays(start: Start, log: Path) -> None:
     with serving(memory_node()) as server:
         process = start(server)
