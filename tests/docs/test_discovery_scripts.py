@@ -24,6 +24,7 @@ WITH_DEFAULT_SIGNALS = (
     " os.execvp('bash', ['bash', '-c', sys.argv[1]])"
 )
 RUNS_UNTIL_STOPPED = 'echo $$ >"$0.new"; mv "$0.new" "$0.pid"; exec tail -f /dev/null'
+SHORT_SLEEP = "command -p sleep 0.02"
 NGINX_THAT_MISSES_AN_INSTANCE = """
 case "$*" in
 *reload) if [ -e nginx.pid ]; then cp upstream loaded; else touch nginx.pid; exit 1; fi;;
@@ -54,7 +55,9 @@ def running(script: str, directory: Path, **programs: str) -> Iterator[subproces
 
 @pytest.mark.parametrize("stop", ["ctrl-c", "SIGINT", "SIGTERM", "SIGHUP", "instance"])
 def test_registration_leaves_no_process_behind(tmp_path: Path, stop: str) -> None:
-    with running(INSTANCE, tmp_path, python3=RUNS_UNTIL_STOPPED, kvgossip=RUNS_UNTIL_STOPPED) as script:
+    with running(
+        INSTANCE, tmp_path, python3=RUNS_UNTIL_STOPPED, kvgossip=RUNS_UNTIL_STOPPED, sleep=SHORT_SLEEP
+    ) as script:
         files = [tmp_path / "python3.pid", tmp_path / "kvgossip.pid"]
         until(lambda: all(file.exists() for file in files))
         pids = [int(file.read_text()) for file in files]
@@ -72,3 +75,28 @@ def test_instance_that_registers_while_nginx_starts_is_loaded(tmp_path: Path) ->
     with running(BALANCER, tmp_path, nginx=NGINX_THAT_MISSES_AN_INSTANCE, kvgossip="", sleep="") as script:
         script.wait(DEADLINE_S)
     assert (tmp_path / "loaded").read_text().split() == ["a", "b"]
+
+
+@pytest.mark.parametrize("script", [INSTANCE, BALANCER], ids=["instance", "balancer"])
+def test_script_waits_for_its_nodes(tmp_path: Path, script: str) -> None:
+    kvgossip = f"[ -e refused ] || {{ touch refused; exit 4; }}; {RUNS_UNTIL_STOPPED}"
+    with running(
+        script, tmp_path, python3=RUNS_UNTIL_STOPPED, kvgossip=kvgossip, nginx="", sleep=SHORT_SLEEP
+    ):
+        until((tmp_path / "kvgossip.pid").exists)
+
+
+def test_draining_stops_only_the_registration(tmp_path: Path) -> None:
+    def is_running(name: str) -> bool:
+        file = tmp_path / f"{name}.pid"
+        return file.exists() and Path(f"/proc/{int(file.read_text())}").exists()
+
+    with running(
+        INSTANCE, tmp_path, python3=RUNS_UNTIL_STOPPED, kvgossip=RUNS_UNTIL_STOPPED, sleep=SHORT_SLEEP
+    ):
+        until(lambda: is_running("kvgossip") and is_running("python3"))
+        (tmp_path / "drained").touch()
+        until(lambda: not is_running("kvgossip"))
+        assert is_running("python3")
+        (tmp_path / "drained").unlink()
+        until(lambda: is_running("kvgossip"))

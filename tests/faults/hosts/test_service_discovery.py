@@ -93,7 +93,7 @@ class Host:
 
 @pytest.fixture
 def site(make_cluster: MakeCluster, tmp_path: Path) -> Iterator[tuple[Network, list[Host]]]:
-    """Three hosts whose nodes are ready. The end of the network kills all that runs on them."""
+    """Three hosts whose nodes have not started yet. The end of the network kills all that runs on them."""
     need("nginx", "unshare", "hostname", root=True)
     (tmp_path / "bin").mkdir()
     for name, words in {"kvgossip": "-m kvgossip", "python3": ""}.items():
@@ -112,8 +112,6 @@ def site(make_cluster: MakeCluster, tmp_path: Path) -> Iterator[tuple[Network, l
             host.directory.mkdir()
             (host.directory / "index.html").write_text(host.name)
             (host.directory / "nginx.conf").write_text(NGINX_CONF)
-        cluster.start()
-        cluster.wait_ready(DEADLINE_S)
         yield net, hosts
         for host in hosts:  # pytest shows this if the test fails
             lines = (host.directory / "log").read_text().splitlines()
@@ -167,10 +165,19 @@ def test_no_request_fails_through_a_kill_a_restart_a_freeze_and_partitions(
 ) -> None:
     net, hosts = site
     a, b, c = hosts
-    instances = [host.start_script(INSTANCE) for host in hosts]
+    # One instance and one balancer start before any node, and the others afterwards, in both orders.
+    for host, script in ((a, INSTANCE), (b, BALANCER)):
+        host.start_script(script)
+        until(lambda host=host: "refused" in (host.directory / "log").read_text(), "it finds no node")
+    for host in hosts:
+        host.node.start()
+    for host in hosts:
+        host.node.wait_ready(DEADLINE_S)
+    b.start_script(INSTANCE)
+    doomed = c.start_script(INSTANCE)
     for host in hosts:
         until(lambda host=host: registered(host) == set(NAMES), "the instances register")
-    for host in hosts:
+    for host in (a, c):
         host.start_script(BALANCER)
     for host in hosts:
         until(lambda host=host: host.request() in NAMES, "nginx starts")
@@ -178,8 +185,13 @@ def test_no_request_fails_through_a_kill_a_restart_a_freeze_and_partitions(
         host.expected = frozenset(NAMES[:2])
 
     with traffic(hosts):
+        (c.directory / "drained").touch()
+        check_service(hosts, NAMES[:2], "an instance was drained")
+        (c.directory / "drained").unlink()
+        until(lambda: all(host.upstreams() == set(NAMES) for host in hosts), "the instance is restored")
+
         # nginx retries elsewhere, so not even the requests that it sends to the killed instance fail.
-        os.killpg(instances[2].pid, signal.SIGKILL)
+        os.killpg(doomed.pid, signal.SIGKILL)
         a.node.stop()
         outlast_the_ttl(b)
         assert registered(b) == set(NAMES[:2])
