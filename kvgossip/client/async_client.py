@@ -59,7 +59,8 @@ class AsyncClient:
         Args:
             url: The URLs of one or more nodes, as a comma-separated string or an iterable. Defaults to
                 ``KVGOSSIP_URL``, or else ``http://127.0.0.1:7700``.
-            token: An account's token. Defaults to ``KVGOSSIP_TOKEN``, or the file in ``KVGOSSIP_TOKEN_FILE``.
+            token: An account's token. Defaults to ``KVGOSSIP_TOKEN``, or the file in ``KVGOSSIP_TOKEN_FILE``,
+                which is read again when a node denies access.
             ca_file: The CA certificate that signed the nodes' certificates. Defaults to ``KVGOSSIP_CA_FILE``.
             timeout: How long to wait for a node, in seconds or as a ``timedelta``. None means no limit. A
                 batch, or the delete of a prefix, set or map, may take longer as long as it advances.
@@ -322,6 +323,7 @@ class AsyncClient:
             cache_file: A file that stores the keys, so that the process can start while no node is reachable.
             wait: How long to wait for the initial keys before raising ``UnreachableError``, unless there is a
                 cache file. With 0, the mapping starts empty and fills later. None means no limit.
+                With a cache file, it waits up to a second, and only if a TTL in the file has run out.
         """
         wait_s = seconds_or_forever(wait)
         return AsyncFollower(
