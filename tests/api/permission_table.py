@@ -1,6 +1,6 @@
-"""Generates the path, method and permission columns of the endpoint tables in docs/reference/http.md.
+"""Generates the path, method and permission columns of the endpoint tables in http.md and admin-api.md.
 
-Run ``python -m tests.api.permission_table`` to print the rows. The page adds a description to each, and may
+Run ``python -m tests.api.permission_table`` to print the rows. The pages add a description to each, and may
 combine paths with the same methods and permissions.
 """
 

@@ -13,7 +13,7 @@ from tests.api.server import memory_node, serving
 from tests.docs.markdown import ROOT, read, rows, section
 from tests.waiting import until
 
-EVENTS = section(read("docs/reference/http.md"), "Membership events")
+EVENTS = section(read("docs/reference/admin-api.md"), "Membership events")
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]
 PACKAGES = "|".join(sorted(path.parent.name for path in ROOT.glob("kvgossip/*/__init__.py")))
 DOTTED = re.compile(rf"\bkvgossip\.(?:{PACKAGES})\.[\w.]*\w")

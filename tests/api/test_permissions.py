@@ -328,11 +328,11 @@ def test_a_node_without_accounts_ignores_the_header() -> None:
         assert request_as(server, "", "GET", "/v1/kv?keys").json() == {"keys": ["a"], "cursor": None}
 
 
-@pytest.mark.parametrize("heading", [APPLICATIONS, OPERATORS])
-def test_docs_list_every_endpoint_with_methods_and_permission(heading: str) -> None:
+@pytest.mark.parametrize(("page", "heading"), [("http.md", APPLICATIONS), ("admin-api.md", OPERATORS)])
+def test_docs_list_every_endpoint_with_methods_and_permission(page: str, heading: str) -> None:
     documented = [
         [path, methods, permission]
-        for paths, methods, permission, _ in rows(section(read("docs/reference/http.md"), heading))
+        for paths, methods, permission, _ in rows(section(read(f"docs/reference/{page}"), heading))
         for path in paths.split(", ")
     ]
     assert sorted(documented) == sorted(endpoint_rows(heading)), (

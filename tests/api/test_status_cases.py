@@ -20,6 +20,7 @@ from tests.api.status_cases import CAUSES, OPERATORS_CAUSES, Cause, table
 from tests.docs.markdown import read, rows, section
 
 PAGE = read("docs/reference/http.md")
+ADMIN_PAGE = read("docs/reference/admin-api.md")
 NAME = re.compile(r"[`?&{]([\w-]+)")
 """A name at the start of a code span, in a query string, or in a path template."""
 STANDARD_HEADERS = {"Content-Type", "WWW-Authenticate"}
@@ -49,7 +50,7 @@ def test_every_cause_has_its_status(
 def test_documented_tables_match_causes() -> None:
     for causes, documented in (
         (CAUSES, section(PAGE, "Status codes")),
-        (OPERATORS_CAUSES, section(PAGE, "Admin status codes")),
+        (OPERATORS_CAUSES, section(ADMIN_PAGE, "Admin status codes")),
     ):
         assert rows(documented) == rows(table(causes)), "python -m tests.api.status_cases prints them"
 
@@ -64,15 +65,15 @@ def test_every_header_is_on_the_page_and_no_other() -> None:
     headers = {name for name in (*HEADERS, *PARAMETERS) if name[0].isupper()}
     assert headers - STANDARD_HEADERS - INFRASTRUCTURE_HEADERS <= set(NAME.findall(PAGE))
     in_table = {row[0].strip("`") for row in rows(section(PAGE, "Headers"))}
-    assert in_table | set(re.findall(r"Kv-[\w-]+", PAGE)) <= headers | STANDARD_HEADERS
+    assert in_table | set(re.findall(r"Kv-[\w-]+", PAGE + ADMIN_PAGE)) <= headers | STANDARD_HEADERS
 
 
 def test_every_parameter_is_in_the_reference_and_no_other() -> None:
-    reference = PAGE + read("docs/reference/data-types.md")
+    reference = PAGE + ADMIN_PAGE + read("docs/reference/data-types.md")
     assert set(PARAMETERS) <= set(NAME.findall(reference))
     own_requests = reference.replace(section(PAGE, "Coming from Consul or etcd"), "")
     assert set(re.findall(r"[?&]([a-z-]+)", own_requests)) <= set(PARAMETERS)
-    assert all(f"`{metric}`" in section(PAGE, "Aggregates") for metric in METRICS)
+    assert all(f"`{metric}`" in section(ADMIN_PAGE, "Aggregates") for metric in METRICS)
 
 
 def test_the_limits_of_listings_batches_and_expiry_are_on_the_page() -> None:

@@ -1,4 +1,4 @@
-"""Runs the examples of docs/reference/http.md against a real node."""
+"""Runs the examples of docs/reference/http.md and docs/reference/admin-api.md against a real node."""
 
 import os
 import subprocess
@@ -18,6 +18,7 @@ from tests.docs.nodes import has_curl, run_page
 from tests.waiting import DEADLINE_S, until
 
 PAGE = read("docs/reference/http.md")
+ADMIN_PAGE = read("docs/reference/admin-api.md")
 
 LIMITS = {
     "key length": f"1 to {config.KEY_BYTES_MAX:,} bytes of UTF-8",
@@ -48,7 +49,7 @@ LIMITS = {
 
 @has_curl
 def test_the_http_examples_do_what_they_say(tmp_path: Path) -> None:
-    run_page(PAGE, tmp_path)
+    run_page(PAGE + ADMIN_PAGE, tmp_path)
 
 
 def test_every_field_of_the_fault_endpoint_is_documented() -> None:
@@ -56,7 +57,7 @@ def test_every_field_of_the_fault_endpoint_is_documented() -> None:
         server.put("/v1/kv/a", b"1")
         until(lambda: server.get("/v1/faults?after=0").json()["arrivals"])
         response = server.get("/v1/faults?after=0").json()
-    text = section(PAGE, "Fault injection")
+    text = section(ADMIN_PAGE, "Fault injection")
     listed = {name.strip("`") for names, _ in rows(text) for name in names.split(", ")}
     assert listed == {*response, "block", "for_s"}
     assert [name for name in response["arrivals"][0] if f"`{name}`" not in text] == []
