@@ -403,7 +403,7 @@ def test_own_value_without_a_ttl_does_not_outlive_its_holder(end, after_s):
 
 @pytest.mark.parametrize("pause_s", [0, 2, 45])
 @pytest.mark.parametrize("values", [(MINE, MINE), (b"second", b"third"), (b"second", MINE)])
-@pytest.mark.parametrize("ttls_s", [(TTL_S, TTL_S), (300, 6)])
+@pytest.mark.parametrize("ttls_s", [(TTL_S, TTL_S), (60, 20)])
 def test_key_has_a_running_holders_value_until_the_last_one_stops(ttls_s, values, pause_s):
     for order in permutations(range(3)):
         world = World().register()
@@ -433,7 +433,7 @@ def test_holders_stop_at_once(values, survivor_count):
 
 
 @pytest.mark.parametrize("after_s", [0, 2, 25])
-@pytest.mark.parametrize("ttl_s", [2, TTL_S, 60])
+@pytest.mark.parametrize("ttl_s", [15, TTL_S, 60])
 def test_key_outlives_a_killed_holder_but_not_the_last_one(ttl_s, after_s):
     world = World().register()
     world.run(2)
@@ -445,12 +445,24 @@ def test_key_outlives_a_killed_holder_but_not_the_last_one(ttl_s, after_s):
     assert world.value(world.nodes[0]) is None
 
 
-def test_key_outlives_several_killed_holders_with_a_short_ttl():
+@pytest.mark.parametrize("end", ["stop", "kill"])
+@pytest.mark.parametrize("value", [MINE, b"drained"])
+def test_overwritten_value_with_a_long_ttl_neither_returns_nor_prolongs_the_key(value, end):
+    world = World()
+    world.write(world.nodes[0], value, 3_600)
+    world.register().run(2)
+    getattr(world, end)(*world.holders)
+    world.run(TTL_S if end == "kill" else 0)
+    assert world.value(world.nodes[0]) is None
+
+
+def test_holder_with_a_far_longer_ttl_gets_the_key_once_it_has_filed_its_own_claim():
     world = World(ttl_s=300).register()
     world.run(2)
-    for _ in range(3):
-        world.kill(world.join(ttl_s=3))
-    world.run(300, present_at=world.nodes)
+    newest = world.join(b"newer", ttl_s=6)
+    world.run(101)
+    world.stop(newest)
+    world.run(200, present_at=world.nodes)
 
 
 def test_value_returns_as_soon_as_that_of_a_killed_holder_expires():

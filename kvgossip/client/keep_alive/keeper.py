@@ -26,7 +26,7 @@ from kvgossip.client.errors import RejectedError, RequestError
 from kvgossip.client.http.connection_errors import TimedOut
 from kvgossip.client.http.failover import FAILOVER_TIMEOUT_S, combine_errors
 from kvgossip.client.keep_alive.claims import MAP_SUFFIX, Claim, ClaimCalls
-from kvgossip.client.keep_alive.steps import KeyCalls, Pause, Send, Steps, Version, format_ttl, is_cut_off
+from kvgossip.client.keep_alive.steps import KeyCalls, Pause, Send, Steps, Version, is_cut_off
 from kvgossip.client.keep_alive.withdrawal import NodeWithdrawal, Withdrawal
 from kvgossip.client.nodes.node_url import NodeUrl
 
@@ -101,8 +101,6 @@ class Keeper:
         """The earlier versions of this keeper, and the node's time at which no claim for them is left."""
         self._predecessor: Version | None = None
         """A version of another client that is being overwritten, until a claim for it has been filed."""
-        self._expiry_s_min = -inf
-        """The earliest expiry that a renewal may set, by the node's clock."""
 
         self._failing: dict[NodeUrl, RequestError] = {}
         self._lacking: set[NodeUrl] = set()
@@ -166,7 +164,7 @@ class Keeper:
         outcomes: list[Withdrawal] = []
         own_etags = {etag: end_s for etag, end_s in self._former_etags.items() if end_s > self._node_time_s()}
         if self._own is not None:
-            own_etags[self._own.etag] = self._node_time_s() + self._renewal_ttl_s()
+            own_etags[self._own.etag] = self._node_time_s() + self._ttl_s
         urls = self._responsive_first()
         for index, url in enumerate(urls):
             remaining_s = deadline_s - self._clock()
@@ -222,9 +220,7 @@ class Keeper:
                     attempts.append((url, self._full_timeout_s))
             else:
                 self._failing.pop(url, None)
-                if (yield from self._claim_for_predecessor(url, timeout_s)):
-                    with suppress(RequestError):
-                        yield from self._outlast_claims(url)
+                yield from self._claim_for_predecessor(url, timeout_s)
                 return True
         return False
 
@@ -253,7 +249,7 @@ class Keeper:
                 self._former_etags = {
                     etag: end_s for etag, end_s in self._former_etags.items() if end_s > now_s
                 }
-                self._former_etags[self._own.etag] = now_s + self._renewal_ttl_s()
+                self._former_etags[self._own.etag] = now_s + self._ttl_s
             self._own, self._is_write_in_doubt = version, False
 
     def _is_own(self, version: Version) -> bool:
@@ -314,16 +310,12 @@ class Keeper:
         return found if (yield from self._touch(url, found)) else Version(None)
 
     def _touch(self, url: NodeUrl, version: Version) -> Steps[bool]:
-        ttl_s = self._renewal_ttl_s()
         touched: Version | None = yield Send(
-            url, self._calls.touch(version, format_ttl(ttl_s)), self._timeout_s
+            url, self._calls.touch(version, self._calls.ttl), self._timeout_s
         )
         if touched is not None and touched.expires_ms is not None:
-            self._node_clock_offset_s = touched.expires_ms / 1_000 - ttl_s - self._clock()
+            self._node_clock_offset_s = touched.expires_ms / 1_000 - self._ttl_s - self._clock()
         return touched is not None
-
-    def _renewal_ttl_s(self) -> float:
-        return max(self._ttl_s, self._expiry_s_min - self._node_time_s())
 
     def _observe(self, url: NodeUrl, found: Version) -> None:
         """Notice a replacement, or its end."""
@@ -407,23 +399,17 @@ class Keeper:
                 if (yield from self._file_claim(visit.url, claim, self._timeout_s)):
                     self._claim_due_s = self._clock() + self._ttl_s / 2
 
-    def _claim_for_predecessor(self, url: NodeUrl, timeout_s: float) -> Steps[bool]:
-        version, is_filed = self._predecessor, False
+    def _claim_for_predecessor(self, url: NodeUrl, timeout_s: float) -> Steps[None]:
+        """The value may have no holder at all, so this claim never lasts longer than the keeper's own TTL."""
+        version = self._predecessor
         if version is not None and version.body is not None and version.expires_ms is not None:
-            # Whatever its TTL, a holder has its next round within the first third of the time that is left.
-            now_s, expires_s = self._node_time_s(), version.expires_ms / 1_000
-            until_s = min(now_s + (expires_s - now_s) / 3 + LATE_ROUND_S, expires_s)
-            is_filed = yield from self._file_claim(url, Claim(version, until_s), timeout_s)
+            now_s = self._node_time_s()
+            remaining_s = version.expires_ms / 1_000 - now_s
+            next_round_s = remaining_s / RENEWALS_PER_TTL  # at the latest, whatever its holder's TTL
+            if next_round_s <= self._ttl_s:
+                until_s = now_s + min(next_round_s + LATE_ROUND_S, remaining_s, self._ttl_s)
+                yield from self._file_claim(url, Claim(version, until_s), timeout_s)
         self._predecessor = None
-        return is_filed
-
-    def _outlast_claims(self, url: NodeUrl) -> Steps[None]:
-        """Keep a short TTL from ending before a holder of the same value has had a round."""
-        roster = yield from self._claim_calls.read(lambda call: Send(url, call, self._timeout_s))
-        claim = roster.next_owner(self._calls.body)
-        if claim is not None and claim.version.body == self._calls.body:
-            self._expiry_s_min = claim.until_s
-            yield from self._renew_at(url)
 
     def _file_claim(self, url: NodeUrl, claim: Claim, timeout_s: float) -> Steps[bool]:
         call = self._claim_calls.claim(claim, self._node_time_s())
