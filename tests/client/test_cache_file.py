@@ -176,6 +176,14 @@ def test_checks_end_with_the_first_renewal(renewed_s, expected_s):
     assert checks.is_renewed(ENTRY)
 
 
+@pytest.mark.parametrize(("body", "is_renewed"), [(ENTRY.body, True), (b"other", False)])
+def test_a_value_that_another_holder_has_taken_over_still_counts_as_renewed(body, is_renewed):
+    checks, rewritten = RenewalChecks(), Entry("a", body, "", "2", 200_000)
+    checks.mark_renewed(ENTRY)
+    checks.note("a", rewritten, 0)
+    assert checks.is_renewed(rewritten) is is_renewed
+
+
 def test_a_failed_check_is_repeated_until_the_key_is_gone():
     checks = RenewalChecks()
     checks.note("a", ENTRY, 0)

@@ -146,8 +146,10 @@ class LiveMapping(Mapping[str, Any]):
         return error is not None and not isinstance(error, UnreachableError | Unavailable)
 
     def _initial_load_error(self, node_order: NodeOrder) -> RequestError:
+        problems = ", ".join(self._tracker.health.problems)
+        cause = problems and f", because the node is not ready ({problems}); raise wait, or add another node"
         return self._last_error or UnreachableError(
-            f"{node_order.first.redacted}: timed out waiting for the initial keys"
+            f"{node_order.first.redacted}: timed out waiting for the initial keys{cause}"
         )
 
     # -- watch events

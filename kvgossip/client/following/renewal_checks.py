@@ -49,7 +49,9 @@ class RenewalChecks:
 
     def note(self, key: str, entry: Entry | None, now_ms: float) -> None:
         """Note the new value of a key, or that it is gone."""
-        self._renewed.pop(key, None)
+        previous = self._renewed.pop(key, None)
+        if previous is not None and entry is not None and entry.body == previous.body:
+            self.mark_renewed(entry)  # another holder has taken the key over
         self._noted[key] = None if entry is None or entry.expires_ms is None else _plan(entry, now_ms, now_ms)
 
     def take_due(self, now_ms: float) -> list[Entry]:

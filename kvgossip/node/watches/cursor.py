@@ -12,7 +12,7 @@ The node calls ``notify`` with changed keys, and the connection calls ``take`` f
     Streaming   Resuming    the client is so slow that its queue overflows, or memory runs short
     Streaming   Resetting   expired elements of the watched set or map have become live again
 
-In each state, a watch may also be *held* while the node catches up with its peers (``expiry_hold``).
+A scan or a reset may also be *held* while the node catches up with its peers (``expiry_hold``).
 """
 
 from collections.abc import Callable
@@ -224,10 +224,6 @@ class Watch:
 
         If the node does not catch up in time, its reason to wait becomes the reason for a reset.
         """
-        hold = self._source.expiry_hold
-        if hold.is_active and hold.blocks_resume(self.target, token):
-            self.is_held = True
-            return False
         reason_to_wait = find_reason_to_wait(self._source, token)
         has_time_left = now.monotonic_ms < self._catch_up_deadline_ms
         if reason_to_wait and (has_time_left or not self._source.may_reset()):
@@ -236,6 +232,10 @@ class Watch:
         if reset_reason:
             self._restart(reset_reason)
         else:
+            source = self._source
+            if source.expiry_hold.is_active and token.wall_ms < token.expires_ms:
+                source.expiry_poller.rewind(token.wall_ms)
+                source.expiries_notified_until_ms = source.expiry_poller.notified_until_ms
             self._state = Streaming()
             self._delivery.resume_from(token, round_keys_max=PENDING_KEYS_MAX)
         return True

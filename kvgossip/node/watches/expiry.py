@@ -101,6 +101,12 @@ class ExpiryPoller:
     def skip_poll(self, monotonic_ms: int) -> None:
         self.next_poll_ms = monotonic_ms + EXPIRY_POLL_MS
 
+    def rewind(self, wall_ms: int) -> None:
+        """Make the next poll report all expiries after this time, even if that repeats some."""
+        if wall_ms < self._polled_ms:
+            self._deferred_until_ms = max(self._deferred_until_ms, self._polled_ms)
+            self._polled_ms, self._stopped_at = wall_ms, None
+
     def try_defer(self, entry: Entry | None, wall_ms: int) -> bool:
         """Return True if a value has expired since the last poll, so that the next one reports the entry."""
         is_due = any(self.notified_until_ms < time_ms <= wall_ms for time_ms in expiries(entry))

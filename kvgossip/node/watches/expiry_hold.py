@@ -1,11 +1,11 @@
 """Keeps watches from reporting an expiry while the node is catching up (``node/lifecycle/catch_up.py``).
 
-After a pause or a restart, a value may look expired only because its renewals have not arrived yet. Until the
-catch-up ends, the node therefore does not poll for expiries, and the time in new tokens stands still. The
-first poll afterwards reports the values that nobody has renewed. Meanwhile::
+After a pause or a restart, a value may look expired only because its renewals have not arrived yet. Until
+shortly after the catch-up, the node therefore does not poll for expiries, and the time in new tokens stands
+still. The first poll afterwards reports the values that nobody has renewed. Meanwhile::
 
     a running watch   sends all changes, except those that leave a value expired since the last poll
-    a resuming watch  waits if one of its keys expired between its token and the last poll
+    a resuming watch  does the same, and makes that poll begin at the time of its token
     a reset           waits, because the client would drop every key that it omits
     a first scan      waits for up to ``FIRST_SCAN_WAIT_MS``, and after that only at a key that looks expired
 
@@ -16,17 +16,17 @@ from enum import Enum, auto
 
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
-from kvgossip.model.ids import Key, Kind, is_element, kind_of
-from kvgossip.model.tokens.watch_token import WatchToken
+from kvgossip.model.ids import Key, is_element
 from kvgossip.node.read_path.view import read_collection_expiry
-from kvgossip.node.watches.changes import PENDING_KEYS_MAX
-from kvgossip.node.watches.expiry import ExpiryPoller, expiries
-from kvgossip.node.watches.target import WatchTarget
+from kvgossip.node.watches.expiry import expiries
 from kvgossip.node.write_path.committed_rows import RowReader
 
 FIRST_SCAN_WAIT_MS = 8_000
 """Counted from the start of the catch-up. Clients wait 10 s for their first keys by default, and an
 application that follows only its configuration must be able to start during a long catch-up."""
+GRACE_MS = 2_000
+"""How long the hold outlasts the catch-up. After an outage of all nodes, no peer has the renewals either, and
+clients retry them once a second."""
 
 
 class _Stage(Enum):
@@ -38,18 +38,25 @@ class _Stage(Enum):
 class ExpiryHold:
     """The queries apply only while ``is_active``."""
 
-    def __init__(self, poller: ExpiryPoller, rows: RowReader) -> None:
+    def __init__(self, rows: RowReader) -> None:
         self.is_active = False
-        self._poller = poller
         self._rows = rows
         self._stage = _Stage.CAUGHT_UP
+        self._started_ms: int | None = None
+        self._ends_ms: int | None = None
 
-    def update(self, catch_up_started_ms: int | None, now_ms: int) -> bool:
-        """Follow the catch-up. Return True if the watches that wait must check again."""
+    def note_catch_up(self, started_ms: int | None, now_ms: int) -> None:
+        if started_ms is None and self._started_ms is not None:
+            self._ends_ms = now_ms + GRACE_MS
+        self._started_ms = started_ms
+
+    def advance(self, now_ms: int) -> bool:
+        """Return True if the watches that wait must check again."""
         previous = self._stage
-        if catch_up_started_ms is None:
-            self._stage = _Stage.CAUGHT_UP
-        elif now_ms < catch_up_started_ms + FIRST_SCAN_WAIT_MS:
+        if self._started_ms is None:
+            is_over = self._ends_ms is None or now_ms >= self._ends_ms
+            self._stage = _Stage.CAUGHT_UP if is_over else _Stage.SCANS_WAIT_AT_EXPIRIES
+        elif now_ms < self._started_ms + FIRST_SCAN_WAIT_MS:
             self._stage = _Stage.ALL_SCANS_WAIT
         else:
             self._stage = _Stage.SCANS_WAIT_AT_EXPIRIES
@@ -67,14 +74,3 @@ class ExpiryHold:
         expiry = read_collection_expiry(self._rows, key) if is_element(key) else None
         times = expiries(entry) if expiry is None else (*expiries(entry), expiry.at_ms)
         return any(0 < time_ms <= wall_ms for time_ms in times)
-
-    def blocks_resume(self, target: WatchTarget, token: WatchToken) -> bool:
-        """Return True if the client may have missed an expiry that no later poll would report."""
-        poller = self._poller
-        if token.wall_ms >= min(token.expires_ms, poller.notified_until_ms):
-            return False
-        has_siblings = any(kind_of(prefix) is Kind.MV for prefix in target.prefixes)
-        keys = poller.find_expired(token.wall_ms, poller.notified_until_ms, include_earlier=has_siblings)
-        if len(keys) > PENDING_KEYS_MAX or not poller.is_index_complete:
-            return True  # some keys may be missing
-        return target.collection in keys or any(map(target.matches, keys))

@@ -122,10 +122,12 @@ class WatchRegistry:
         clock: WallClock,
         *,
         swept_until_ms: Callable[[int], int],
+        sweep_cutoff_ms: Callable[[], int],
         may_reset: Callable[[], bool],
         tuning: Tuning,
     ) -> None:
-        """``WatchSource`` describes the two callbacks."""
+        """``sweep_cutoff_ms`` reads this node's own cutoff. ``WatchSource`` describes the other callbacks."""
+        self._sweep_cutoff_ms = sweep_cutoff_ms
         self._expiries = ExpiryPoller(store, group_commit, self._collect)
         self._group_commit = group_commit
         self._wall_clock = clock
@@ -141,7 +143,7 @@ class WatchRegistry:
             clock=clock,
             drift_ms_max=tuning.clock_drift_ms_max,
             expiry_poller=self._expiries,
-            expiry_hold=ExpiryHold(self._expiries, rows),
+            expiry_hold=ExpiryHold(rows),
             horizon_state=horizon_state,
             swept_until_ms=swept_until_ms,
         )
@@ -175,6 +177,7 @@ class WatchRegistry:
         """Create a ``Watch`` with these arguments. ``on_update`` must not raise or call the replica."""
         if not self._watches:
             # Nothing was polled while there were no watches.
+            self._advance_hold(now)
             self._expiries.start(wall_ms=self._wall_clock.wall_ms(now), monotonic_ms=now.monotonic_ms)
             self._source.expiries_notified_until_ms = self._expiries.notified_until_ms
         if target not in self._logs:
@@ -256,6 +259,7 @@ class WatchRegistry:
         is_due = now.monotonic_ms >= self._expiries.next_poll_ms
         if not is_due or not self._watches or self._source.has_unnotified_rows:
             return
+        self._advance_hold(now)
         if self._source.expiry_hold.is_active:
             self._expiries.skip_poll(now.monotonic_ms)
         else:
@@ -268,14 +272,8 @@ class WatchRegistry:
 
     def handle_catch_up(self, started_ms: int | None, now: Now) -> None:
         """Note since when the node has been catching up, or with None that it no longer is."""
-        source = self._source
-        if not source.expiry_hold.update(started_ms, now.monotonic_ms):
-            return
-        # After a long pause, GC may have removed expired values before any poll could find them.
-        swept_until_ms = source.swept_until_ms(self._wall_clock.wall_ms(now))
-        may_miss_expiries = started_ms is None and swept_until_ms > self._expiries.notified_until_ms
-        for watch in self._watches:
-            watch.release(may_miss_expiries=may_miss_expiries)
+        self._source.expiry_hold.note_catch_up(started_ms, now.monotonic_ms)
+        self._advance_hold(now)
 
     def next_deadline_ms(self) -> int | None:
         return self._expiries.next_poll_ms if self._watches else None
@@ -308,6 +306,15 @@ class WatchRegistry:
         assert self.queue_budget.log_bytes == log_bytes, "the memory of the queues is miscounted"
 
     # -- details
+
+    def _advance_hold(self, now: Now) -> None:
+        hold = self._source.expiry_hold
+        if hold.advance(now.monotonic_ms):
+            # GC may have removed expired values before any poll could find them.
+            removed_until_ms = max(self._sweep_cutoff_ms(), self._source.horizon_state.effective.expired_ms)
+            may_miss_expiries = not hold.is_active and removed_until_ms > self._expiries.notified_until_ms
+            for watch in self._watches:
+                watch.release(may_miss_expiries=may_miss_expiries)
 
     def _if_complete(self, clock: NodeClock) -> NodeClock | None:
         """Return ``clock``, or None if it may not cover all stored rows yet.

@@ -9,6 +9,7 @@ import kvgossip
 from kvgossip.api.keys import watch as watch_api
 from kvgossip.cli.remote.client import Client
 from kvgossip.cli.watch.event_stream import follow
+from kvgossip.node.watches import expiry_hold
 from kvgossip.runtime.streams import watch_feed
 from tests.api.keys.test_watch import open_watch
 from tests.api.server import memory_node, serving
@@ -31,7 +32,9 @@ def wait_for_held_watch(server):
 
 
 @pytest.fixture
-def behind():
+def behind(monkeypatch):
+    monkeypatch.setattr(expiry_hold, "FIRST_SCAN_WAIT_MS", 3_600_000)
+    monkeypatch.setattr(expiry_hold, "GRACE_MS", 0)
     with serving(memory_node()) as server:
         server.put("/v1/kv/a", b"1")
         set_catching_up(server, True)

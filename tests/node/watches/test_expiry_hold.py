@@ -7,9 +7,8 @@ from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Key, Kind, element_bounds, make_element_key, make_key
 from kvgossip.model.tokens.watch_token import encode_token
 from kvgossip.node.lifecycle.catch_up import CONTACT_MS
-from kvgossip.node.watches import expiry_hold
 from kvgossip.node.watches.expiry import EXPIRY_POLL_MS
-from kvgossip.node.watches.expiry_hold import FIRST_SCAN_WAIT_MS
+from kvgossip.node.watches.expiry_hold import FIRST_SCAN_WAIT_MS, GRACE_MS
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.operations import Increment, Touch, Write
 from tests.node.lifecycle.test_catch_up import WAIT_MS_MAX, carries_data, cluster, is_catching_up
@@ -62,14 +61,14 @@ class Fleet:
         self.node.replica.check_invariants()
 
     def catch_up(self, client):
-        """Return all the states that the client has on the way. It reads only when it is woken."""
+        """Return the client's state, and each complete one after it. It reads only when it is woken."""
         states = [set(client.state)]
         for _ in range(100):
             wake_count = client.wake_count
             self.run(100)
             if client.wake_count > wake_count:
                 client.read()
-                states.append(set(client.state))
+                states += [set(client.state)] * client.is_caught_up
         assert not is_catching_up(self.node)
         return states
 
@@ -147,14 +146,33 @@ def test_clients_that_want_only_changes_and_resumed_ones_without_expired_keys_do
     assert [client.read() for client in clients] == [["flag"]] * 3
 
 
-@pytest.mark.parametrize("has_ttl", [False, True])
-def test_a_resumed_client_with_ttls_waits_if_too_many_keys_have_expired_to_check(has_ttl, monkeypatch):
-    monkeypatch.setattr(expiry_hold, "PENDING_KEYS_MAX", 1)
+def test_a_resumed_client_gets_writes_while_its_expiries_are_held_back():
     fleet = Fleet()
-    commit_each(fleet.node, [CREATE["value"]("flag", has_ttl * (fleet.expires_ms + HOUR_MS))])
-    token = fleet.follow(FLAGS).token
+    token = fleet.follow().token
     fleet.interrupt(HealthProblem.CATCHING_UP)
-    assert fleet.follow(FLAGS, token).is_caught_up is not has_ttl
+    for name in ("first", "second"):  # like a long poll
+        fleet.node.write(kv(name), b"on")
+        client = WatchClient(fleet.node, token=token)
+        assert client.read() == [name]
+        token = client.token
+        fleet.node.replica.end_watch(client.watch)
+    fleet.run(10_000)
+    assert sorted(WatchClient(fleet.node, token=token).read()) == ["dead", "live"]
+
+
+def test_after_an_outage_of_all_nodes_clients_have_time_to_register_again():
+    fleet = Fleet()
+    old = fleet.follow()
+    for node in (fleet.peer, fleet.node):
+        node.ms += 2 * TTL_MS
+        node.replica.begin_catch_up(HealthProblem.PAUSED, node.now)
+    fleet.run(1_200)
+    assert not is_catching_up(fleet.node)
+    assert (old.read(), fleet.follow().is_caught_up, fleet.follow(FLAGS).is_caught_up) == ([], False, True)
+    commit_each(fleet.peer, [CREATE["value"]("live", fleet.expires_ms + HOUR_MS)])
+    states = fleet.catch_up(old)
+    assert all("live" in state for state in states)
+    assert states[-1] == {"live"}
 
 
 def test_in_a_long_catch_up_only_lists_with_expired_keys_wait_until_its_limit():
@@ -170,7 +188,7 @@ def test_in_a_long_catch_up_only_lists_with_expired_keys_wait_until_its_limit():
 
     assert have_lists_after(FIRST_SCAN_WAIT_MS - 1) == [False, False, False]
     assert have_lists_after(WAIT_MS_MAX - FIRST_SCAN_WAIT_MS) == [True, False, False]
-    assert have_lists_after(1) == [True, True, True]
+    assert have_lists_after(1 + GRACE_MS + EXPIRY_POLL_MS) == [True, True, True]
 
 
 def test_a_node_that_is_cut_off_reports_the_expiries():
@@ -178,7 +196,7 @@ def test_a_node_that_is_cut_off_reports_the_expiries():
     old = fleet.follow()
     fleet.interrupt()
     new = fleet.follow()
-    run([fleet.node], CONTACT_MS + EXPIRY_POLL_MS)
+    run([fleet.node], CONTACT_MS + GRACE_MS + EXPIRY_POLL_MS)
     for client in (old, new):
         client.read()
         assert (client.is_caught_up, client.state) == (True, {})
