@@ -23,9 +23,10 @@ NODES, NODES_MAX = 5, 32
 KEYS, KEYS_MAX = 20_000, 10_000_000
 SIMULATED_NODES_MAX, SIMULATED_KEYS = 256, 500
 DIFFERENCES_MAX = 1_000_000
-SWEEP_RUNS, RUNS_MAX = 3, 100
-SIMULATED_SWEEP_RUNS, LARGE_SWEEP_RUNS = 10, 5
-"""A simulation is large if it has more than ``NODES_MAX`` nodes. Each run then takes up to minutes."""
+SWEEP_RUNS, RUNS_MAX = 5, 100
+"""With fewer than five runs, bimodal noise often looks like an effect."""
+SIMULATED_SWEEP_RUNS = 10
+"""Only up to ``NODES_MAX`` nodes, because a larger run takes up to minutes."""
 PARTITION_S, PARTITION_S_MAX = 10.0, 3_600
 WRITE_RATE_MAX = 1_000
 RTT_MS_MAX = 1_000
@@ -159,9 +160,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             f"{count:,} keys would differ, and the limit is {DIFFERENCES_MAX:,}; lower --differences or"
             " --write-rate"
         )
-    sweep_runs = (
-        LARGE_SWEEP_RUNS if is_large else SIMULATED_SWEEP_RUNS if arguments.is_simulated else SWEEP_RUNS
-    )
+    sweep_runs = SIMULATED_SWEEP_RUNS if arguments.is_simulated and not is_large else SWEEP_RUNS
     run_count = arguments.run_count or (sweep_runs if arguments.varied else 1)
     return exit_code_of(
         run_partition(
@@ -198,7 +197,7 @@ def _add_size_options(parser: argparse.ArgumentParser) -> None:
         (
             *("--runs", "run_count", _count_between(1, RUNS_MAX)),
             f"repeat the benchmark, and report medians (default: 1; with --vary {SWEEP_RUNS}, or"
-            f" {SIMULATED_SWEEP_RUNS} if simulated, or {LARGE_SWEEP_RUNS} above {NODES_MAX} nodes)",
+            f" {SIMULATED_SWEEP_RUNS} for up to {NODES_MAX} simulated nodes)",
         ),
     ):
         parser.add_argument(flag, dest=dest, metavar="N", type=parse, help=text)

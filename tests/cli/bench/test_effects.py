@@ -3,9 +3,11 @@
 from collections.abc import Callable, Sequence
 from itertools import combinations
 from random import Random
+from statistics import fmean
 
 import pytest
 
+from kvgossip.cli.bench.reporting.changes import FIGURES, changes_of
 from kvgossip.cli.bench.reporting.effects import Comparison, compare_points, critical_t
 
 Noise = Callable[[Random, int], list[float]]
@@ -15,6 +17,10 @@ Noise = Callable[[Random, int], list[float]]
 def independent(rng: Random, count: int) -> list[float]:
     """Runs vary by about 30%, and the seed does not matter."""
     return [rng.lognormvariate(0, 0.3) for _ in range(count)]
+
+
+def steady(rng: Random, count: int) -> list[float]:
+    return [rng.lognormvariate(0, 0.1) for _ in range(count)]
 
 
 def shared(rng: Random, count: int) -> list[float]:
@@ -34,6 +40,11 @@ def retransmitted(rng: Random, count: int) -> list[float]:
 def uneven(rng: Random, count: int) -> list[float]:
     """The first point is five times as noisy as the others."""
     return [rng.lognormvariate(0, 0.1 if point else 0.5) for point in range(count)]
+
+
+def bimodal(rng: Random, count: int) -> list[float]:
+    """The worst case: two narrow modes that are equally likely."""
+    return [rng.choice((0.1, 1)) * rng.lognormvariate(0, 0.03) for _ in range(count)]
 
 
 def thousand_sweeps(noise: Noise, factors: Sequence[float], run_count: int) -> list[list[Comparison]]:
@@ -80,6 +91,59 @@ def test_a_real_effect_is_found_or_left_open_but_not_denied(noise, factors, run_
         for sweep in sweeps
     )
     assert covered_count >= 930
+
+
+def named_figures(noise: Noise, factors: Sequence[float], run_count: int) -> list[set[str]]:
+    """Return what each of 400 sweeps names. All figures are independent, and the factors scale the first."""
+    rng, pairs, sweeps = Random(1), list(combinations(range(len(factors)), 2)), []
+    scales = {figure.name: 1_000 * figure.resolution for figure in FIGURES} | {"converged_s": 1}
+    for _ in range(400):
+        points: list[list[dict[str, float]]] = [[{} for _ in range(run_count)] for _ in factors]
+        for name, scale in scales.items():
+            for seed in range(run_count):
+                for runs, value, factor in zip(points, noise(rng, len(factors)), factors, strict=True):
+                    runs[seed][name] = value * scale * (factor if name == FIGURES[0].name else 1)
+        changes = changes_of(points, dict.fromkeys(pairs, "nodes"))
+        sweeps.append({each.figure.name for each in changes if each.is_significant})
+        times_s = [[run["converged_s"] for run in runs] for runs in points]
+        if any(each.is_effect for each in compare_points(times_s, pairs)):
+            sweeps[-1].add("converged_s")
+    return sweeps
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("noise", [independent, shared, skewed, retransmitted, bimodal])
+@pytest.mark.parametrize(("point_count", "run_count"), [(2, 3), (4, 3), (2, 5), (2, 10)])
+def test_false_findings_among_all_figures_are_bounded(noise: Noise, point_count: int, run_count: int) -> None:
+    sweeps = named_figures(noise, [1] * point_count, run_count)
+    rate = fmean(map(bool, sweeps))
+    other_rate = fmean(bool(each - {"converged_s"}) for each in sweeps)
+    print(f"{noise.__name__}, {point_count} points, {run_count} runs: {rate:.1%}, others {other_rate:.1%}")
+    # Few runs may all land in one mode by chance, which is documented.
+    unavoidable = {("bimodal", 3): 0.42, ("bimodal", 5): 0.04, ("retransmitted", 3): 0.13}
+    assert other_rate <= 0.04 + unavoidable.get((noise.__name__, run_count), 0)
+    assert rate <= other_rate + 0.08
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("noise", "factor", "run_count", "power_min"),
+    [
+        (steady, 3, 3, 0.8),
+        (independent, 30, 3, 0.85),
+        (independent, 4, 3, 0.12),
+        (independent, 4, 5, 0.85),
+        (independent, 4, 10, 0.99),
+        (independent, 2, 10, 0.75),
+        (skewed, 10, 10, 0.98),
+    ],
+)
+def test_a_large_change_is_found_among_noisy_figures(
+    noise: Noise, factor: int, run_count: int, power_min: float
+) -> None:
+    power = fmean(FIGURES[0].name in each for each in named_figures(noise, [1, factor], run_count))
+    print(f"{noise.__name__}, factor {factor}, {run_count} runs: found in {power:.1%}")
+    assert power >= power_min
 
 
 @pytest.mark.parametrize(("time_s", "is_effect"), [(0.02, False), (0.025, False), (0.04, True), (0, True)])

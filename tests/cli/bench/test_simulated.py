@@ -161,7 +161,7 @@ def test_real_and_simulated_nodes_agree_on_entries_and_bytes(capsys: pytest.Capt
         ("--simulate", (1, 200)),
         ("--simulate --vary nodes=2,32", (10, 200)),
         ("--simulate --vary nodes=2,64", (5, 50)),
-        ("--keys 500 --vary nodes=2,3", (3, 50)),
+        ("--keys 500 --vary nodes=2,3", (5, 50)),
     ],
 )
 def test_the_default_numbers_of_runs_and_timed_writes(flags, counts, monkeypatch):

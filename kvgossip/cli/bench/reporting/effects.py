@@ -1,4 +1,4 @@
-"""Estimates by what factor the time to converge differs between the points of a sweep.
+"""Estimates by what factor the time to converge differs within a sweep, and tests its other figures.
 
 Runs with the same seed share their workload. In the simulator they also share most of their timing, and on
 real nodes they follow each other directly. So two points are compared seed by seed, with a paired t interval
@@ -9,6 +9,10 @@ many differences. A few runs say little about the noise of one pair of points. T
 over all points, as in a randomized block design, unless the pair's own is larger. Without pooling, three runs
 would show almost nothing. Its price is that the intervals are too narrow for a point that is far noisier than
 the others.
+
+The other figures are many, so each is tested at a far stricter level. Three pairs of runs have too few
+degrees of freedom for that. Those figures also get an unpaired test, which has more, and is conservative if
+the seed matters. Either test may show a difference, so each runs at half the level.
 """
 
 from collections.abc import Sequence
@@ -55,23 +59,27 @@ def compare_points(times_s: Sequence[Sequence[float]], pairs: Sequence[tuple[int
     """
     logs = [[log(max(time_s, _TIME_S_MIN)) for time_s in row] for row in times_s]
     means = list(map(fmean, logs))
-    run_count = len(logs[0])
-    freedom, pooled_variance = run_count - 1, 0.0
-    if run_count <= POOLED_RUNS_MAX:
-        freedom *= len(logs) - 1
-        pooled_variance = fmean(_difference_variance(*rows) for rows in combinations(logs, 2))
-    critical = critical_t(1 - (1 - CONFIDENCE) / len(pairs), freedom)
     comparisons = []
-    for pair in pairs:
+    for pair, noise in zip(pairs, _margins(logs, pairs, 1 - CONFIDENCE, is_paired=True), strict=True):
         faster, slower = sorted(pair, key=means.__getitem__)
-        variance = max(pooled_variance, _difference_variance(logs[slower], logs[faster]))
-        noise = critical * sqrt(variance / run_count)
         resolution = log1p(RESOLUTION_S / exp(means[faster]))
         ratio, margin = exp(means[slower] - means[faster]), exp(max(noise, resolution))
         comparisons.append(
             Comparison(slower, faster, ratio, ratio / margin, ratio * margin, noise <= resolution)
         )
     return comparisons
+
+
+def significant_pairs(
+    logs: Sequence[Sequence[float]], pairs: Sequence[tuple[int, int]], error_rate: float
+) -> list[tuple[int, int]]:
+    """Return the ``pairs`` of rows that differ. Normal noise yields any with at most ``error_rate``."""
+    paired, unpaired = (_margins(logs, pairs, error_rate / 2, is_paired=each) for each in (True, False))
+    return [
+        (first, second)
+        for (first, second), *margins in zip(pairs, paired, unpaired, strict=True)
+        if abs(fmean(logs[first]) - fmean(logs[second])) > min(margins)
+    ]
 
 
 @cache
@@ -94,7 +102,28 @@ def _t_probability(angle: float, freedom: int) -> float:
     return (angle + sin(angle) * series) * 2 / pi if is_odd else sin(angle) * series
 
 
-def _difference_variance(first: Sequence[float], second: Sequence[float]) -> float:
-    differences = [one - other for one, other in zip(first, second, strict=True)]
-    mean = fmean(differences)
-    return sum((each - mean) ** 2 for each in differences) / (len(differences) - 1)
+def _margins(
+    logs: Sequence[Sequence[float]], pairs: Sequence[tuple[int, int]], error_rate: float, *, is_paired: bool
+) -> list[float]:
+    """Return the half-widths of simultaneous intervals for the difference between each pair's means."""
+
+    def difference_variance(first: Sequence[float], second: Sequence[float]) -> float:
+        if is_paired:
+            return _variance([one - other for one, other in zip(first, second, strict=True)])
+        return _variance(first) + _variance(second)
+
+    run_count, point_count, pooled = len(logs[0]), 2, 0.0
+    if run_count <= POOLED_RUNS_MAX:
+        point_count = len(logs)
+        pooled = fmean(difference_variance(*rows) for rows in combinations(logs, 2))
+    freedom = (run_count - 1) * (point_count - 1 if is_paired else point_count)
+    critical = critical_t(1 - error_rate / len(pairs), freedom)
+    return [
+        critical * sqrt(max(pooled, difference_variance(logs[first], logs[second])) / run_count)
+        for first, second in pairs
+    ]
+
+
+def _variance(values: Sequence[float]) -> float:
+    mean = fmean(values)
+    return sum((each - mean) ** 2 for each in values) / (len(values) - 1)

@@ -249,17 +249,17 @@ def sweep_document(results: Sequence[BenchmarkResult], *, is_complete: bool) -> 
 
 def describe_cluster(results: Sequence[BenchmarkResult]) -> str:
     """Name every number of nodes and every mechanism in the results, whether or not they were varied."""
-    counts = _alternatives(map(str, sorted({result.node_count for result in results})))
+    counts = alternatives(map(str, sorted({result.node_count for result in results})))
     place = "local " if results[0].is_local and not results[0].is_simulated else ""
     tunings = [result.tuning or {} for result in results]
-    fanouts = _alternatives(_fanout_of(each) for each in tunings if each.get("mechanism") == "rumors")
+    fanouts = alternatives(_fanout_of(each) for each in tunings if each.get("mechanism") == "rumors")
     phrases: dict[object, str] = {
         "default": "the replication log",
         "rumors": f"gossip with fan-out {fanouts}",
         "anti-entropy": "anti-entropy alone",
         "mixed": "different mechanisms",
     }
-    mechanisms = _alternatives(phrases.get(each.get("mechanism"), "an unknown mechanism") for each in tunings)
+    mechanisms = alternatives(phrases.get(each.get("mechanism"), "an unknown mechanism") for each in tunings)
     return f"{counts} {place}nodes using {mechanisms}"
 
 
@@ -272,6 +272,12 @@ def shared_parameters(results: Sequence[BenchmarkResult]) -> list[str]:
 def entry_curve(outcome: RunMeasurements, mechanism: str) -> list[tuple[float, int]]:
     """The new entries that a mechanism had delivered at each reading, by seconds since the heal."""
     return [(sample.at_s, sample.received[mechanism, "entries"]) for sample in outcome.samples]
+
+
+def alternatives(texts: Iterable[str]) -> str:
+    """Join the distinct texts, as in ``3, 6 or 9``."""
+    *others, last = list(dict.fromkeys(texts)) or [""]
+    return f"{', '.join(others)} or {last}" if others else last
 
 
 def _link_parameters(shape: LinkShape | None) -> dict[str, str]:
@@ -302,12 +308,6 @@ def _tuning_parameters(tuning: Mapping[str, object] | None, zone_count: int) -> 
 def _fanout_of(tuning: Mapping[str, object]) -> str:
     fanout, own_fanout = tuning["fanout"], tuning["own_fanout"]
     return str(fanout) if own_fanout == fanout else f"{fanout} ({own_fanout} for a node's own writes)"
-
-
-def _alternatives(texts: Iterable[str]) -> str:
-    """Join the distinct texts, as in ``3, 6 or 9``."""
-    *others, last = list(dict.fromkeys(texts)) or [""]
-    return f"{', '.join(others)} or {last}" if others else last
 
 
 def _document_source(result: BenchmarkResult) -> str:

@@ -35,7 +35,7 @@ TOLERANCE = 0.1
 SHARE_MIN = 0.05
 """A mechanism is omitted unless it delivered this share of the entries at some point."""
 _AMOUNTS = {"keys", "differences", "divergence"}
-_WORKLOAD = {*_AMOUNTS, "duration", "write-rate", "one-way"}
+WORKLOAD_PARAMETERS = {*_AMOUNTS, "duration", "write-rate", "one-way"}
 """These parameters cannot affect the ordinary writes, which are timed before the keys are loaded."""
 
 Point = tuple[Mapping[str, str], Sequence[Figures]]
@@ -124,7 +124,7 @@ def _possible_panels(
         shares.append(Curve(figure_name(name, "share"), metric, MECHANISM_COLORS[name]))
     yield Panel("Healed by", "{:.0%}".format, shares, top_min=1)
     yield Panel("Duplicates", "{:g}".format, [curve("duplicates_per_missing_entry")], top_min=1)
-    if not _WORKLOAD.issuperset(varied):
+    if not WORKLOAD_PARAMETERS.issuperset(varied):
         latencies = [curve("replication_p50_ms"), curve("replication_p99_ms", "darkgray")]
         yield Panel("Replication latency", "{:,g} ms".format, latencies)
         yield Panel("Duplicates", "{:g}".format, [curve("duplicates_per_write")], top_min=1)
