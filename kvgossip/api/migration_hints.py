@@ -29,6 +29,7 @@ _WATCH_HINT = (
     "GET /v1/kv?watch&prefix=app/ streams the current values and then the changes; add wait=30 for long"
     " polling"
 )
+_CONTEXT_HINT = "send the causal context in the Kv-Context header, which applies only to /v1/mv/KEY"
 _LOCK_HINT = f"kvgossip has no locks or lock sessions; {_TTL_HINT}"
 _NAMESPACE_HINT = "a cluster has a single namespace; send the request to a node of the cluster that you want"
 
@@ -38,6 +39,7 @@ _PARAMETER_HINTS = {
     **dict.fromkeys(("lease", "expire", "expires", "expiry", "ex"), _TTL_HINT),
     **dict.fromkeys(("index", "waitIndex"), _WATCH_HINT),
     **dict.fromkeys(("dc", "ns", "partition"), _NAMESPACE_HINT),
+    **dict.fromkeys(("context", "ctx", "kv-context", "Kv-Context", "vclock"), _CONTEXT_HINT),
     "consistent": "use copies=majority, which sees every write that a majority has stored",
     "flags": "values have no flags, only a media type, which you set with the Content-Type header",
     "value": "send the value as the body of the PUT request",
@@ -100,12 +102,15 @@ def hint_for_path(path: str) -> str | None:
 
 
 def hints_for_headers(headers: Mapping[str, str], parameters: Collection[str]) -> list[str]:
-    """Return a hint for each request header that was meant as one of the endpoint's ``parameters``."""
-    return [
+    """Return a hint for each request header that was meant as a context or as one of ``parameters``."""
+    hints = [
         f"the {header} request header was ignored; use a query parameter, as in ?{parameter}={example}"
         for header, parameter, example in _PARAMETERS_AS_HEADERS
         if header in headers and parameter in parameters
     ]
+    if "X-Riak-Vclock" in headers and "Kv-Context" not in headers:
+        hints.append(f"the X-Riak-Vclock request header was ignored; {_CONTEXT_HINT}")
+    return hints
 
 
 def hint_for_missing_key(method: str, base: str) -> str:

@@ -33,6 +33,7 @@ from kvgossip.model.tokens.causal_context import decode_context
 from kvgossip.node.write_path.operations import Change, Write
 from kvgossip.service import validation
 from kvgossip.service.caller import Caller
+from kvgossip.service.context_hints import explain_context
 from kvgossip.service.errors import OperationError
 
 KindName = Literal["kv", "mv", "set", "map"]
@@ -52,7 +53,7 @@ class BatchOperation(Struct, tag_field="op", forbid_unknown_fields=True, gc=Fals
         kind = _KINDS[self.kind]
         has_member, has_field = self.member is not UNSET, self.map_field is not UNSET
         if (has_member and kind is not Kind.SET) or (has_field and kind is not Kind.MAP):
-            detail = "member is valid only with kind set, and field only with kind map"
+            detail = "member is valid only with kind set, and field only with kind map; set kind to match"
             raise ProblemError(Problem.BAD_LINE, detail)
         if self.kind in ("kv", "mv"):
             return make_key(kind, self.name.encode())
@@ -148,7 +149,9 @@ def parse_context(secret: ClusterSecret, operation: Get | Put | Delete, key: Key
     try:
         return decode_context(secret, key, operation.context)
     except ContextError as error:
-        detail = f"{error}; to store a value from another key or cluster, omit the context"
+        detail = explain_context(operation.context) or (
+            f"{error}; to store a value from another key or cluster, omit the context"
+        )
         raise ProblemError(Problem.BAD_CONTEXT, detail) from None
 
 

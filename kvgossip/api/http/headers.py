@@ -4,7 +4,7 @@
 proxies and tracers may add what they like. To read another header, add it here; a test fails otherwise.
 """
 
-ROUTER_HEADERS = frozenset({"content-encoding", "content-range", "kv-copies", "kv-ttl"})
+ROUTER_HEADERS = frozenset({"content-encoding", "content-range", "kv-copies", "kv-ttl", "x-riak-vclock"})
 """These cause an error or a hint, which only the router produces."""
 
 STABLE_HEADERS = ROUTER_HEADERS | {

@@ -35,6 +35,8 @@ HEADERS_MAX = 100
 HEAD_TERMINATOR = b"\r\n\r\n"
 
 _REQUEST_LINE = re.compile(rb"([A-Z-]+) ([!-~]+)(?: HTTP/([0-9]\.[0-9]))?\r\n")
+_STRAY_CARRIAGE_RETURN = re.compile(rb"\r\n([\w-]{1,64}):[^\r\n]*+\r[^\n]")
+"""Finds a header whose value was cut out of a response with its line ending, as by ``curl -i | grep``."""
 _REQUEST_LINE_OVERHEAD_BYTES = 32
 """The maximum length of a request line, excluding its target."""
 _NO_CALLBACKS = object()
@@ -91,6 +93,11 @@ def _version_of(text: bytes | None) -> HttpVersion:
 def _to_problem(error: HttpParserError, data: bytes) -> ProblemError:
     if isinstance(error, HttpParserInvalidMethodError):
         return unknown_method_error(data) or malformed(_INVALID_REQUEST)
+    if header := _STRAY_CARRIAGE_RETURN.search(data):
+        return malformed(
+            f"the {header[1].decode()} header contains a carriage return; remove it, for example with"
+            " tr -d '\\r'"
+        )
     is_about_length = "Content-Length" in str(error) or "Transfer-Encoding" in str(error)
     return malformed(AMBIGUOUS_LENGTH if is_about_length else _INVALID_REQUEST)
 

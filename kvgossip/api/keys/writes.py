@@ -41,6 +41,7 @@ from kvgossip.node.write_path.operations import NO_CONDITION, Condition, Write
 from kvgossip.runtime.node import Node
 from kvgossip.service import operations, validation
 from kvgossip.service.caller import Caller, check_ready
+from kvgossip.service.context_hints import resembles_context
 from kvgossip.service.errors import OperationError
 from kvgossip.service.replica_wait import Confirmation
 from kvgossip.service.validation import parse_condition, parse_copies
@@ -49,6 +50,10 @@ _SIBLING_HINT = (
     "the value was added as a sibling, because If-Match does not prove that you have seen the other values;"
     " to replace them, GET the key and send its Kv-Context header with the PUT"
 )
+_NO_CONTEXT_HINT = (
+    "the key has siblings, and Kv-Context was missing or empty; to replace them, send the Kv-Context of a GET"
+)
+"""curl omits a header whose value is empty, so an unset shell variable looks like a missing header."""
 
 
 async def put(
@@ -85,8 +90,9 @@ def build_delete_response(caller: Caller, key: Key, written: Written | None) -> 
 
 def build_put_response(caller: Caller, request: Request, key: Key, written: Written) -> BufferedResponse:
     response = build_write_response(caller, key, written, 201 if written.created else 204)
-    if written.sibling_count > 1 and "If-Match" in request.headers and "Kv-Context" not in request.headers:
-        response.add_headers({"Kv-Hint": _SIBLING_HINT})
+    if written.sibling_count > 1 and "Kv-Context" not in request.headers:
+        hint = _SIBLING_HINT if "If-Match" in request.headers else _NO_CONTEXT_HINT
+        response.add_lines(f"Kv-Hint: {hint}\r\n")
     return response
 
 
@@ -118,6 +124,7 @@ def version_lines(etag: str, stamp: Stamp, dot: Dot | None, expires_ms: int = 0)
 # -- preconditions
 
 
+_CONTEXT_AS_ETAG_HINT = "If-Match takes an ETag, but this is a causal context; send it unquoted as Kv-Context"
 _WEAK_ETAG_HINT = (
     "a weak ETag (one that starts with W/) never satisfies If-Match; send the ETag without W/, or if nginx"
     " weakened it by compressing the response, set gzip off for kvgossip"
@@ -131,7 +138,8 @@ def read_condition(headers: MultiMapping[str]) -> Condition:
     try:
         return parse_condition(headers.getall("If-Match", None), headers.getall("If-None-Match", None))
     except OperationError as error:
-        raise ProblemError(Problem.BAD_PRECONDITION, str(error), must_close=True) from None
+        detail = _CONTEXT_AS_ETAG_HINT if resembles_context(headers.get("If-Match", "")) else str(error)
+        raise ProblemError(Problem.BAD_PRECONDITION, detail, must_close=True) from None
 
 
 def is_not_modified(condition: Condition, etag: str) -> bool:
@@ -155,6 +163,8 @@ def explain_failure(request: Request, view: View) -> str:
     too, and a weak ETag differs only in its prefix.
     """
     if_match = ",".join(request.headers.getall("If-Match", ()))
+    if resembles_context(if_match):
+        return _CONTEXT_AS_ETAG_HINT
     if 'W/"' in if_match:
         return _WEAK_ETAG_HINT
     if if_match.strip() == '"*"':

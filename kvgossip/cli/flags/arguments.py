@@ -119,9 +119,16 @@ def add_wide(parser: argparse.ArgumentParser) -> None:
 
 
 def check_context(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> None:
-    """End the command with a usage error if ``--context`` is given for a ``kv`` key."""
-    if arguments.context is not None and not arguments.mv:
+    """End the command if ``--context`` is given for a ``kv`` key, or was copied incorrectly."""
+    if arguments.context is None:
+        return
+    from kvgossip.cli.terminal.exit_code import CommandError
+    from kvgossip.service.context_hints import explain_context
+
+    if not arguments.mv:
         parser.error("--context requires --mv, because only multi-value keys have a causal context")
+    if mistake := explain_context(arguments.context):
+        raise CommandError(f"--context: {mistake}")
 
 
 def comma_separated(text: str) -> tuple[str, ...]:

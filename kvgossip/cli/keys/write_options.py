@@ -59,6 +59,13 @@ def run_write(arguments: argparse.Namespace, value: "TypedValue") -> ExitCode:
     if arguments.if_absent:
         headers["If-None-Match"] = "*"
     if arguments.if_match is not None:
+        from kvgossip.service.context_hints import resembles_context
+
+        if resembles_context(arguments.if_match):
+            raise CommandError(
+                "--if-match takes an ETag, but this is a causal context; pass it with --mv --context",
+                ExitCode.CONFLICT,
+            )
         headers["If-Match"] = arguments.if_match
     if arguments.context is not None:
         headers["Kv-Context"] = arguments.context
