@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence, Set
 from typing import Any
 
 from kvgossip.formats.kubernetes import is_manifest, is_resource, read_resources
+from kvgossip.formats.own_output import describe_output, sibling_encoding, with_siblings_as_values
 from kvgossip.formats.parsed import (
     KEY_LIMIT,
     MAPPING_LIMIT,
@@ -135,10 +136,14 @@ def _read_object(document: Fields, options: ReadOptions) -> ParsedFile | None:
         return _read_etcd(pairs)
     if describes_one_key(document):
         is_ambiguous = may_be_settings(document)  # {"key": "a", "value": "b"} could also be two settings
-        if is_ambiguous and options.expects_settings:
-            return None
-        notices = [READ_AS_ONE_KEY] if is_ambiguous else []
-        return ParsedFile("the output of kvgossip get", [_read_native(document)], notices)
+        if not (is_ambiguous and options.expects_settings):
+            notices = [READ_AS_ONE_KEY] if is_ambiguous else []
+            return ParsedFile("the output of kvgossip get", [_read_native(document)], notices)
+    if options.explicit_format is None and (output := describe_output(document)):
+        raise ImportFormatError(
+            f"looks like {output} from kvgossip: copy keys with kvgossip export and import, or if its fields"
+            " are settings, use --input-format json"
+        )
     return None
 
 
@@ -221,11 +226,11 @@ def _read_native(item: dict[str, Any]) -> ParsedKey:
     location = key_location(_name(item))
     if not isinstance(item["key"], str):
         return ParsedKey(location, {}, "its name is not a string")
-    if isinstance(item.get("siblings"), list) and "values" not in item:  # get --mv: values are text
-        item = {name: field for name, field in item.items() if name != "siblings"} | {
-            "values": item["siblings"]
-        }
-    if not item.keys() & {"value", "value_base64", "values", "status"}:
+    if sibling_encoding(item) == "base64":
+        return ParsedKey(location, item)
+    if isinstance(item.get("siblings"), list) and "values" not in item:
+        item = with_siblings_as_values(item)
+    if not item.keys() & {"value", "value_base64", "values", "member", "status"}:
         return ParsedKey(
             location, {}, "it has no value; use get --prefix -o json, or ?values, to include values"
         )

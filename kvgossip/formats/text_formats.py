@@ -57,6 +57,8 @@ _KUBERNETES = re.compile(
 )
 _SHELL_ASSIGNMENT = re.compile(r"(?:export )?[\w.-]+=")
 _LIST_OF_OBJECTS = re.compile(r"\s*+\[\s*+[{\]]")
+_WATCH_TABLE = re.compile(r"\d\d:\d\d:\d\d  (?:put|delete|expire|conflict|present|reset)\b")
+"""Matches a row of ``kvgossip watch``, whose time would pass for the assignment ``HOUR: REST``."""
 _ETCD_FIELDS_PREFIX = '"ClusterID" :'
 
 _SUPPORTED_FORMATS = (
@@ -75,6 +77,8 @@ def read_text_format(text: str, name: str, options: ReadOptions) -> ParsedFile:
         raise ImportFormatError("starts with a Markdown code fence: remove the lines with ```")
     if first_line.startswith(_ETCD_FIELDS_PREFIX):
         raise ImportFormatError("was written by etcdctl -w fields: use -w json instead")
+    if options.explicit_format is None and _WATCH_TABLE.match(first_line):
+        raise ImportFormatError("was written by kvgossip watch: use kvgossip export instead")
     if _starts_like_json(text, first_line, file_format):
         try:
             return read_json(text, options, is_strict=file_format == "yaml")

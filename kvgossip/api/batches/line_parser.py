@@ -41,6 +41,10 @@ _CONSUL_HINT = (
     " the output of consul kv export with kvgossip import"
 )
 _NOT_AN_OBJECT = "the line is not a UTF-8 encoded JSON object"
+_JSON_LINES_HINT = f"{_NOT_AN_OBJECT}; put each object on one line, as jq -c and kvgossip export do"
+_NO_VALUE_HINT = "to read keys with their values, use kvgossip export, or a listing with ?values"
+_EVENT_HINT = "a watch event is not an operation; to copy keys, use kvgossip export or kvgossip mirror"
+_VERSION_HINT = "a version from the history is not an operation; to restore it, use kvgossip revert"
 _ELEMENTS_MAX = 50_000
 """The most JSON elements in a line that is parsed in full, estimated from its commas and brackets."""
 
@@ -144,11 +148,17 @@ def _diagnose_invalid_json(raw: bytes) -> str:
     rest = raw.decode(errors="replace").lstrip()[end:].lstrip() if end else ""
     if rest.startswith("{"):
         return _SEVERAL_OBJECTS
-    return _ARRAY_HINT if rest.startswith(",") or raw.lstrip().startswith(b"[") else _NOT_AN_OBJECT
+    return _ARRAY_HINT if rest.startswith(",") or raw.lstrip().startswith(b"[") else _JSON_LINES_HINT
 
 
 def _check_values(fields: Mapping[str, object]) -> None:
     """Raise ``ProblemError`` unless a line without ``op`` has exactly one value."""
+    if "event" in fields or "events" in fields:
+        raise ProblemError(Problem.BAD_LINE, _EVENT_HINT)
+    if "parents" in fields or "versions" in fields:
+        raise ProblemError(Problem.BAD_LINE, _VERSION_HINT)
+    if "items" in fields:
+        raise ProblemError(Problem.BAD_LINE, "the line is a page of a listing; load it with kvgossip import")
     values = fields.get("values", fields.get("siblings"))
     if isinstance(values, list) and len(values) > 1:
         raise ProblemError(
@@ -157,8 +167,9 @@ def _check_values(fields: Mapping[str, object]) -> None:
             " merged value as value with this context, or to keep all values, send each on its own line"
             " without a context",
         )
-    if not values and not {"value", "value_base64", "member"} & fields.keys():
-        raise ProblemError(Problem.BAD_LINE, _NO_OP)
+    is_count = isinstance(values, int)
+    if (is_count or not values) and not {"value", "value_base64", "member"} & fields.keys():
+        raise ProblemError(Problem.BAD_LINE, f"{_NO_OP}; {_NO_VALUE_HINT}")
 
 
 def _check_fields(fields: Mapping[str, object]) -> None:

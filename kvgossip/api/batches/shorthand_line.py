@@ -52,7 +52,7 @@ class ShorthandLine(Struct, forbid_unknown_fields=True, gc=False):
     values: list[ShorthandSibling] | UnsetType = UNSET
     """The siblings, in the format of a listing."""
     siblings: int | list[ShorthandSibling] | UnsetType = UNSET
-    """The sibling count in a listing. In the result of a get, the siblings with ``value`` in base64."""
+    """The sibling count in a listing. In the result of a get, the siblings (see ``has_text_siblings``)."""
     expiries: Expiries | UnsetType = UNSET
     """Ignored here, because a put cannot set the TTL of a whole set or map. ``kvgossip import`` reads it."""
     etag: Raw = Raw()
@@ -83,11 +83,26 @@ def as_put(line: ShorthandLine) -> Put:
     )
 
 
+def has_text_siblings(line: ShorthandLine) -> bool:
+    """Return whether ``siblings`` comes from ``kvgossip get -o json``, which prints ``value`` as text.
+
+    Only those siblings have a ``dot`` but no ``stamp``. In all others, ``value`` is Base64.
+    """
+    return (
+        isinstance(line.siblings, list)
+        and not line.status
+        and any(sibling.dot for sibling in line.siblings)
+        and not any(sibling.stamp or sibling.text for sibling in line.siblings)
+    )
+
+
 def _values_of(line: ShorthandLine) -> Sequence[ShorthandLine | ShorthandSibling]:
     """Return the objects that hold the values of a line: its siblings, or the line itself."""
     if line.values is not UNSET:
         return line.values
     if isinstance(line.siblings, list):
+        if has_text_siblings(line):
+            return line.siblings
         # Two siblings are enough to reject the line, so the rest are not decoded.
         return [_decode_base64_value(value) for value in line.siblings[:2]]
     # A set member has no value, so its name alone is enough for a put.

@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from kvgossip.api.batches.line_parser import PARSE_ERRORS, diagnose_line, is_session_line, parse_operation
 from kvgossip.api.batches.operation import Put, Touch, checked_expiry, to_write
-from kvgossip.api.batches.shorthand_line import Expiries, ShorthandLine, as_put
+from kvgossip.api.batches.shorthand_line import Expiries, ShorthandLine, as_put, has_text_siblings
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.cli.data.key_writer import CollectionTtls, KeyValues, collection_expiry_ms
 from kvgossip.cli.terminal.exit_code import CommandError
@@ -168,6 +168,8 @@ def _parse_siblings(text: bytes) -> list[Put]:
     """Return a put for each sibling. A get lists them in ``siblings``, and a listing in ``values``."""
     line = _decode_shorthand(text)
     if isinstance(line.siblings, list):
+        if has_text_siblings(line):
+            return [as_put(replace(line, values=[sibling])) for sibling in line.siblings]
         return [as_put(replace(line, siblings=[sibling])) for sibling in line.siblings]
     return [as_put(replace(line, values=[sibling])) for sibling in line.values or ()]
 

@@ -2,6 +2,8 @@
 
 import sys
 from argparse import ArgumentTypeError
+from collections.abc import Mapping
+from contextlib import suppress
 from errno import ENAMETOOLONG, ENOENT
 from pathlib import Path
 from typing import NamedTuple
@@ -50,11 +52,12 @@ def from_json(name: str) -> TypedValue:
     from json import loads
 
     from kvgossip.config import VALUE_BYTES_MAX
-    from kvgossip.formats.text import body_from_json
 
     try:
         document = loads(_read(name, VALUE_BYTES_MAX * _JSON_BYTES_PER_BYTE))
-        siblings = document.get("siblings", [document])
+        if "member" in document:
+            raise CommandError("a set member has no value; add it to a set with `kvgossip set-add`")
+        siblings = document.get("values", document.get("siblings", [document]))
         if len(siblings) > 1:
             raise CommandError(
                 f"the key has {len(siblings)} siblings; resolve them with `get --mv --resolve`",
@@ -62,12 +65,28 @@ def from_json(name: str) -> TypedValue:
             )
         (value,) = siblings
         expires_ms = int(value["expires_ms"]) if "expires_ms" in value else None
-        return TypedValue(body_from_json(value), header_text(value["type"]), expires_ms)
+        return TypedValue(_body_of(value, document), header_text(value["type"]), expires_ms)
     except (AttributeError, KeyError, TypeError, ValueError, ArgumentTypeError):
         raise CommandError(
             "--from-json expects the output of `kvgossip get KEY -o json`; to store other JSON, use"
             " --type application/json"
         ) from None
+
+
+def _body_of(value: Mapping[str, str], document: Mapping[str, object]) -> bytes:
+    """Decode ``value``, which is ``document`` or its only sibling. Raises ``KeyError`` or ``ValueError``."""
+    from base64 import b64decode
+
+    from kvgossip.formats.own_output import sibling_encoding
+    from kvgossip.formats.text import body_from_json
+
+    if "value" in value and sibling_encoding(document) == "base64":
+        return b64decode(value["value"], validate=True)
+    if document.keys() - {"text", "expires_ms"} == {"value", "type", "dot", "stamp"}:
+        # This is one sibling of an HTTP response or, if it is not Base64, a kv key without its name.
+        with suppress(ValueError):
+            return b64decode(value["value"], validate=True)
+    return body_from_json(value)
 
 
 def _read(name: str, bytes_max: int) -> bytes:

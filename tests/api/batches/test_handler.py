@@ -167,7 +167,11 @@ def test_invalid_line_fails_without_affecting_others(
         ),
         ({"op": "put", "key": "x", "value": "v", "ttl": "1"}, "ttl must be a number of seconds"),
         ({"op": ["put"], "key": "x"}, "op must be put, get, delete, add or touch"),
-        (b'{"op": "get", "key": "x"', "the line is not a UTF-8 encoded JSON object"),
+        (
+            b'{"op": "get", "key": "x"',
+            "the line is not a UTF-8 encoded JSON object; put each object on one line, as jq -c and"
+            " kvgossip export do",
+        ),
     ],
 )
 def test_invalid_line_error_gives_reason(server: RunningServer, line: object, detail: str) -> None:
