@@ -56,9 +56,13 @@ class Deployment:
     """Returns once all nodes of a cluster have the same data."""
 
     def cpu_s(self) -> float:
-        """The CPU time of all threads so far."""
-        # This is the clock of clock_getcpuclockid(3) on Linux. /proc counts only in steps of 10 ms.
-        return sum(time.clock_gettime(~pid << 3 | 2) for pid in self.pids)
+        return read_cpu_s(self.pids)
+
+
+def read_cpu_s(pids: Sequence[int]) -> float:
+    """Return the CPU time of all threads of these processes so far."""
+    # This is the clock of clock_getcpuclockid(3) on Linux. /proc counts only in steps of 10 ms.
+    return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
 
 
 def is_installed(name: str) -> bool:

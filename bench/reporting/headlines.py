@@ -1,70 +1,53 @@
-"""The README's figures: heals, latency between sites, and the throughput of a cluster.
+"""The README's figures, beside etcd and Serf. docs/reference/benchmarks.md shows the same medians."""
 
-They are medians. The method, the hardware and the variation are in docs/reference/benchmarks.md.
-"""
+from bench.harness.environment import Result, mechanism_note
+from bench.reporting.comparisons import Row, rate_and_ratio, three_nodes
+from bench.reporting.heal import format_time
+from bench.reporting.serf import serf_rows
+from bench.reporting.visibility import format_ms, render_table
 
-from bench.harness.environment import Result, mechanism_of
-from bench.reporting.comparisons import cluster_loads, format_rate, is_limited, three_nodes
-from bench.reporting.heal import describe_writers, format_time, median_time
-from bench.reporting.visibility import CASES, format_ms, render_table
-
-_OMITTED_LOADS = ("mixed", "majority_sequential", "list_changed")
-"""Only the benchmark page has these."""
-
-
-def render_heal_summary(heal: Result, short: Result) -> str:
-    """Render each store's median heal after the longest of the short partitions, and after long ones."""
-    parameters = heal["parameters"]
-    stores, timeout_s = list(parameters["versions"]), parameters["timeout_s"]
-    sizes: dict[int, dict[str, Result]] = {}
-    for point in heal["points"]:
-        sizes.setdefault(point["parameters"]["keys"], {})[point["parameters"]["store"]] = point
-    writers = [
-        describe_writers(store, [trial for points in sizes.values() for trial in points[store]["trials"]])
-        for store in stores
-    ]
-    short_s, long_s = max(short["parameters"]["partitions_s"]), parameters["partitions_s"]
-    short_heals = {
-        point["parameters"]["store"]: median_time(
-            [trial["heal_s"] for trial in point["trials"] if trial["planned_s"] == short_s]
-        )
-        for point in short["points"]
-    }
-    short_times = [
-        format_time(short_heals[store], timeout_s) if store in short_heals else "–" for store in stores
-    ]
-    note = "" if mechanism_of(short) == mechanism_of(heal) else f" ({mechanism_of(short)})"
-    rows = [
-        [three_nodes(heal), *stores],
-        [f"{short_s:g} s partition, {short['points'][0]['parameters']['keys']:,} keys{note}", *short_times],
-    ]
-    for keys, points in sizes.items():
-        times = [format_time(points[store]["median"]["heal_s"], timeout_s) for store in stores]
-        rows.append([f"{min(long_s):.0f}–{max(long_s):.0f} s partition, {keys:,} keys", *times])
-    rows.append(["accepts writes", *writers])
-    return render_table(rows)
-
-
-def render_sites(sites: Result) -> str:
-    medians = sites["points"][0]["median"]
-    rows = [[three_nodes(sites), "acknowledged", "visible at another site"]]
-    for case, title in CASES.items():
-        rows.append([title, *(format_ms(medians[f"{case}_{at}_p50_ms"]) for at in ("ack", "first"))])
-    return render_table(rows)
+_LOADS = {"get": "cached reads", "put": "writes", "majority": "majority writes", "renew": "TTL renewals"}
+_SERF_ROWS = ("heading", "median_ms", "update_bytes", "update_cpu_ms", "resident_mib")
 
 
 def render_cluster_summary(cluster: Result) -> str:
-    """Render the median rates of both clusters, and their CPU time per request."""
-    servers, version = ("kvgossip", "etcd"), cluster["parameters"]["versions"]["etcd"]
-    rows = [[f"{three_nodes(cluster)} unless stated", "kvgossip", f"etcd {version}"]]
-    for load, title in cluster_loads(cluster).items():
-        if load in _OMITTED_LOADS:
-            continue
-        cpu_us = {server: cluster["median"][f"{load}_cpu_us_{server}"] for server in servers}
-        rows.append([title, *(f"{_rate(cluster, load, each)} ({cpu_us[each]:,.0f} µs)" for each in servers)])
+    """Render paired ratios. A reader who divided two median rates would get other ones."""
+    rows = [
+        [three_nodes(cluster), "requests/s", f"ratio to etcd {cluster['parameters']['versions']['etcd']}"]
+    ]
+    for load, title in _LOADS.items():
+        if f"{load}_to_etcd" in cluster["median"]:
+            rows.append([title, *rate_and_ratio(cluster, Row(title, load), "etcd")])
     return render_table(rows)
 
 
-def _rate(result: Result, load: str, server: str) -> str:
-    bound = "≥ " if is_limited(result, load, server) else ""
-    return bound + format_rate(result["median"][f"{load}_per_s_{server}"])
+def render_network_summary(sites: Result, heal: Result) -> str:
+    return render_table([["three nodes", "kvgossip", "etcd"], _sites_row(sites), _heal_row(heal)])
+
+
+def render_serf_summary(result: Result) -> str:
+    rows = serf_rows(result)
+    return render_table([rows[name] for name in _SERF_ROWS])
+
+
+def _sites_row(sites: Result) -> list[str]:
+    """Compare with etcd's best case, a write at its leader."""
+    point = sites["points"][0]
+    title = f"write latency, with {point['parameters']['rtt_ms']:g} ms round trips{mechanism_note(sites)}"
+    return [
+        title,
+        *(format_ms(point["median"][f"{case}_ack_p50_ms"]) for case in ("kvgossip", "etcd_leader")),
+    ]
+
+
+def _heal_row(heal: Result) -> list[str]:
+    """Show the largest heal, in which a quick reconnection helps kvgossip least."""
+    lengths_s, timeout_s = heal["parameters"]["partitions_s"], heal["parameters"]["timeout_s"]
+    keys = max(point["parameters"]["keys"] for point in heal["points"])
+    times = {
+        point["parameters"]["store"]: format_time(point["median"]["heal_s"], timeout_s)
+        for point in heal["points"]
+        if point["parameters"]["keys"] == keys
+    }
+    title = f"healing {keys:,} keys after partitions of {min(lengths_s):.0f}–{max(lengths_s):.0f} s"
+    return [title + mechanism_note(heal), *(times.get(store, "–") for store in ("kvgossip", "etcd"))]

@@ -16,7 +16,7 @@ def render_mechanisms(result: Result) -> str:
         "|---|---|--:|--:|--:|--:|",
     ]
     for cluster, (node_count, is_simulated) in CLUSTERS.items():
-        for mechanism, title in (("log", "log"), ("rumors", f"rumors, fan-out {FANOUT}")):
+        for mechanism, title in (("rumors", f"gossip, fan-out {FANOUT}"), ("log", "log")):
             p50_ms, p99_ms = (median[f"{cluster}_replication_p{rank}_ms_{mechanism}"] for rank in (50, 99))
             cpu_ms = [median[f"{load}_cpu_us_{mechanism}"] / 1_000 for load in ("put", "majority")]
             cells = (

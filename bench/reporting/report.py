@@ -15,13 +15,10 @@ from pathlib import Path
 
 from bench.harness.environment import RESULTS, Result, describe_machine
 from bench.reporting.comparisons import COMPARISONS, render_cluster, render_comparison, render_workloads
-from bench.reporting.headlines import (
-    render_cluster_summary,
-    render_heal_summary,
-    render_sites,
-)
+from bench.reporting.headlines import render_cluster_summary, render_network_summary, render_serf_summary
 from bench.reporting.heal import draw_heal, render_agreement, render_heal, render_short_heals
 from bench.reporting.mechanisms import render_mechanisms
+from bench.reporting.serf import render_serf
 from bench.reporting.soak_table import render_soak
 from bench.reporting.visibility import render_visibility
 from bench.wide_area.tables import render_wan
@@ -157,12 +154,14 @@ def _render_block(name: str, results: dict[str, Result]) -> str:
     match name:
         case "host":
             return _hosts(results)
-        case "heal-summary":
-            return render_heal_summary(results["heal"], results["heal-short"])
         case "cluster-summary":
             return render_cluster_summary(results["cluster"])
-        case "sites":
-            return render_sites(results["visibility-sites"])
+        case "network-summary":
+            return render_network_summary(results["visibility-sites"], results["heal"])
+        case "serf-summary":
+            return render_serf_summary(results["serf"])
+        case "serf":
+            return render_serf(results[name])
         case "visibility" | "visibility-sites":
             return render_visibility(results[name])
         case "cluster" | "workloads" | "soak" | "catch-up" | "heal" | "mechanisms" if name not in results:
@@ -191,6 +190,7 @@ def _hosts(results: dict[str, Result]) -> str:
         *COMPARISONS,
         "cluster",
         "workloads",
+        "serf",
         "soak",
         "catch-up",
         *_HEAL_TABLES,

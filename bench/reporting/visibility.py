@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from bench.harness.environment import Result, mechanism_of
+from bench.harness.environment import Result, mechanism_note
 
 CASES = {
     "kvgossip": "kvgossip",
@@ -14,7 +14,7 @@ CASES = {
 
 def render_visibility(result: Result) -> str:
     """Render the median and the p99 of each case and cluster size."""
-    heading = f"write (kvgossip: {mechanism_of(result)})"
+    heading = f"write{mechanism_note(result)}"
     rows = [[heading, "nodes", "acknowledged", "at another node", "at all nodes"]]
     for point in result["points"]:
         for case, title in CASES.items():

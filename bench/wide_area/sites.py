@@ -175,6 +175,15 @@ class Loopback:
         return nullcontext()
 
 
+@contextmanager
+def private_loopback() -> Iterator[None]:
+    """Sockets and processes that this thread creates in the block get a loopback interface of their own."""
+    with _restoring_namespace():
+        _call_libc("unshare", _CLONE_NEWNET)
+        _run("ip link set lo up")
+        yield
+
+
 def busiest_algorithm(listing: str) -> str | None:
     """The congestion control of the connection that has delivered the most, from the output of ``ss -ti``."""
     connections = re.findall(r"\b(\w+) wscale:.* bytes_acked:(\d+)", listing)

@@ -153,7 +153,7 @@ def test_the_cluster_tables_have_rates_cpu_times_and_the_version_of_etcd():
     blocks = "<!-- bench cluster -->\n<!-- end --><!-- bench cluster-summary -->\n<!-- end -->"
     page = render_page(blocks, {"cluster": result})
     assert "| writes | 440 | **0.25** (0.25 to 0.25) | 1200.0 / 300.0 |" in page
-    assert "| writes | 440 (1,200 µs) | 1,800 (300 µs) |" in page
+    assert "| writes | 440 | **0.25** |" in page
     assert page.count("etcd 3.5") == 2
 
 
