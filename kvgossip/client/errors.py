@@ -42,7 +42,7 @@ class RejectedError(RequestError):
         self.status = status
         """The HTTP status code."""
         self.problem = problem
-        """The problem type, such as ``value-too-large``. docs/reference/http.md lists them all."""
+        """The problem type, such as ``value-too-large``. The HTTP and admin API references list them all."""
 
 
 class InvalidArgument(RejectedError, ValueError):

@@ -86,7 +86,7 @@ def test_the_story_gives_the_responses_shown_from_top_to_bottom(trial: TrialClus
     assert "correct on all 5 nodes" in trial.paste(f"{benchmark.strip()} --keys 200 --duration 1s")
     trial.wait_converged()
     for api in trial.apis().values():
-        assert api.get("cart", kind="mv").body == b"milk, eggs"
+        assert api.get("cart").body == b"eggs"
 
 
 def test_the_trial_cluster_gossips(trial: TrialCluster) -> None:

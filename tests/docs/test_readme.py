@@ -25,16 +25,20 @@ BENCHMARK = "Measure convergence after a partition"
 
 @pytest.mark.long
 @has_curl
-def test_curl_writes_at_one_node_and_reads_at_another(tmp_path: Path) -> None:
+def test_curl_reads_at_another_node_and_resolves_a_conflict(tmp_path: Path) -> None:
     api, peer, page = on_free_ports(f"127.0.0.1:7700 127.0.0.1:7701 {PAGE}").split(" ", 2)
     settings = {"KVGOSSIP_LISTEN": api, "KVGOSSIP_PEER_LISTEN": peer, "KVGOSSIP_URL": f"http://{api}"}
-    ((script, shown),) = steps(section(page, HTTP))
+    (script, shown), (conflict, resolution) = steps(section(page, HTTP))
     (get,) = re.findall(r"^curl -w.*", script, re.MULTILINE)
     with shell(tmp_path, settings) as terminal:
         # On a busy host, the GET could overtake replication.
         output = terminal.run("set -e\n" + script.replace(get, f"kvgossip check --wait 60\n{get}"))
         assert is_shown(output, shown), output
         assert '"status": 404' in terminal.run(get)
+        output = terminal.run(
+            conflict.replace("curl -i", "kvgossip check --wait 60 >/dev/null 2>&1\ncurl -i")
+        )
+        assert is_shown(output, resolution), output
         (ui,) = re.findall(r"<(http://.*?/ui)>", page)
         assert "<html" in terminal.run(f"curl --fail {ui}")
         (stop,) = re.findall(r"`(kill %.*?)`", PAGE)
@@ -51,6 +55,10 @@ def test_the_merkle_tree_heals_the_benchmarks_gossiping_cluster(tmp_path: Path) 
     assert (tmp_path / "heal.png").is_file()
     assert is_shown(done.stdout, shown), done.stdout
     assert re.search(r"anti-entropy \(Merkle tree\) +[1-9]", done.stdout), done.stdout
+
+
+def test_no_command_selects_a_mechanism() -> None:
+    assert not re.search("--mechanism|--fanout|KVGOSSIP_", "".join(scripts(PAGE)))
 
 
 def test_make_test_installs_what_the_plot_needs() -> None:
