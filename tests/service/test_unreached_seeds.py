@@ -47,7 +47,7 @@ def test_saving_succeeds_and_names_the_seed(site, command, tmp_path, capsys):
 
 
 def test_mirroring_names_the_seed_once(site, tmp_path, capsys, monkeypatch):
-    def deliver_and_stop(consumer, *_):
+    def deliver_and_stop(consumer, *_, **options):
         for name in ("present", "mark"):
             consumer.handle_event({"event": name})
         raise CommandError("stopped")
@@ -58,7 +58,7 @@ def test_mirroring_names_the_seed_once(site, tmp_path, capsys, monkeypatch):
 
 
 def test_a_restarted_mirror_keeps_files_until_their_keys_are_deleted(site, tmp_path, capsys, monkeypatch):
-    def deliver_and_stop(consumer, *_):
+    def deliver_and_stop(consumer, *_, **options):
         consumer.handle_event({"event": "present"})
         consumer.handle_event({"event": "delete", "key": "deleted"})
         consumer.handle_event({"event": "put", "key": "resent", "value": "new"})

@@ -126,6 +126,7 @@ def test_a_multipart_form_is_stored_with_a_hint_how_to_send_only_the_file(
     assert "-T FILE" in response.headers["kv-hint"]
     stored = server.get(target)
     assert (stored.body, stored.headers["content-type"]) == (b"--x\r\n", form)
+    server.call("DELETE", target)  # a second sibling would get a hint of its own
     assert "kv-hint" not in server.put(target, b"text", Content_Type="text/plain").headers
 
 

@@ -55,7 +55,7 @@ def watch(files, monkeypatch):
     monkeypatch.setattr(subscription, "DELAY_S_MAX", 0.0)
 
     def run(*servers, flags=(), then=()):
-        def consume(sync, nodes, handlers):
+        def consume(sync, nodes, handlers, **_):
             [target] = handlers
             events = event_stream.follow(Client(nodes), target, is_copied=True)
             for action, awaited in [(lambda: None, "present"), *then]:
