@@ -5,13 +5,15 @@ A sibling's ``value`` has two released encodings, which the fields around it tel
     {"value": "bWlsaw==", "type": …, "dot": …, "stamp": …}     Base64, from a GET or a batch result
     {"value": "milk", "type": …, "dot": …}                     text, from ``kvgossip get --mv -o json``
 
-A sibling that has neither shape was written by hand. It is Base64 in a JSON line, and otherwise text. The
-node applies the same rule in ``api/batches/shorthand_line.py``.
+A sibling that has neither shape was written by hand. It is Base64 in a JSON line that does not come from
+``get``, and otherwise text. The node applies the same rule in ``api/batches/shorthand_line.py``.
 """
 
+import re
 from collections.abc import Mapping
 from typing import Literal
 
+_DOT = re.compile(r"[0-9a-f]{16}-\d+")
 _WATCH_FIELDS = {"token", "reason", "health", "cut_off"}
 
 
@@ -23,7 +25,8 @@ def sibling_encoding(item: Mapping[str, object]) -> Literal["base64", "text"] | 
     names = {name for sibling in siblings if isinstance(sibling, dict) for name in sibling}
     if "status" in item or "stamp" in names or "text" in names:
         return "base64"
-    return "text" if "dot" in names else None
+    is_from_get = item.keys() >= {"etag", "stamp"} and "line" not in item
+    return "text" if "dot" in names or is_from_get else None
 
 
 def with_siblings_as_values(item: Mapping[str, object]) -> dict[str, object]:
@@ -53,6 +56,8 @@ def describe_output(document: Mapping[str, object]) -> str | None:
         case {"clock": [{"writer": str(), "counter": str()}, *_]}:
             name = "a vector clock"
         case {"dot": str(), "stamp": str(), "value": str()}:
+            name = "a sibling without its key"
+        case {"dot": str(dot), "type": str()} if _DOT.fullmatch(dot) and "key" not in document:
             name = "a sibling without its key"
         case {"key": str(), "etag": str(), "size": int(), "type": str()}:
             name = "a listing without values"

@@ -14,6 +14,7 @@ _MISTAKES = (
     ),
     (r".*\r", "the context ends with a carriage return; remove it, for example with tr -d '\\r'"),
     (r"(?s).*[\r\n].*", "the context contains a line break; send only the context itself"),
+    (r"%header\{.*", "curl has not expanded %header, which needs curl 7.84; copy the context from curl -i"),
     (r"\$.*", "the context is a shell variable that was not expanded; use double quotes around it"),
     (
         r'(W/)?"?[0-9a-f]{32}([-.][\w.-]+)?"?',

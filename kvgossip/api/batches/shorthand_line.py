@@ -86,12 +86,15 @@ def as_put(line: ShorthandLine) -> Put:
 def has_text_siblings(line: ShorthandLine) -> bool:
     """Return whether ``siblings`` comes from ``kvgossip get -o json``, which prints ``value`` as text.
 
-    Only those siblings have a ``dot`` but no ``stamp``. In all others, ``value`` is Base64.
+    Only those siblings have a ``dot`` but no ``stamp``. If they were edited, the key's fields still tell.
+    In all others, ``value`` is Base64.
     """
     return (
         isinstance(line.siblings, list)
         and not line.status
-        and any(sibling.dot for sibling in line.siblings)
+        and (
+            any(sibling.dot for sibling in line.siblings) or bool(line.etag and line.stamp and not line.line)
+        )
         and not any(sibling.stamp or sibling.text for sibling in line.siblings)
     )
 

@@ -25,7 +25,7 @@ from kvgossip.cli.files.input_file import open_input, seekable
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.remote.batches import display_name, key_fields
 from kvgossip.cli.remote.client import Client, raw
-from kvgossip.cli.remote.current_values import CurrentValues, read_current_values, read_range
+from kvgossip.cli.remote.current_values import CurrentValues, as_served, read_current_values, read_range
 from kvgossip.cli.remote.databases import stored_prefixes
 from kvgossip.cli.remote.expiry import node_time_ms
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
@@ -209,7 +209,7 @@ def _snapshot_of(current: CurrentValues) -> KeySnapshot:
 
 
 def _digested(values: Iterable[Value]) -> Content:
-    return frozenset(value._replace(body=sha256(value.body).digest()) for value in values)
+    return frozenset(as_served(value)._replace(body=sha256(value.body).digest()) for value in values)
 
 
 # -- the comparison

@@ -33,7 +33,7 @@ from kvgossip.cli.files.input_file import open_input, seekable
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.remote.batches import display_name
 from kvgossip.cli.remote.client import Client
-from kvgossip.cli.remote.current_values import CurrentValues, read_current_values
+from kvgossip.cli.remote.current_values import CurrentValues, as_served, read_current_values
 from kvgossip.cli.remote.expiry import node_time_ms
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.output import Listing, escape, print_note, prompt_for_stdin
@@ -200,4 +200,5 @@ class _Importer:
 
 def _missing_from(values: Sequence[Value], *, candidates: Sequence[Value]) -> list[Value]:
     """Return the candidates that ``values`` lacks, or has only with an earlier expiry time."""
-    return [candidate for candidate in candidates if not any(value.subsumes(candidate) for value in values)]
+    served = list(map(as_served, values))
+    return [each for each in candidates if not any(value.subsumes(as_served(each)) for value in served)]

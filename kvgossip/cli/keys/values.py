@@ -80,12 +80,19 @@ def _body_of(value: Mapping[str, str], document: Mapping[str, object]) -> bytes:
     from kvgossip.formats.own_output import sibling_encoding
     from kvgossip.formats.text import body_from_json
 
-    if "value" in value and sibling_encoding(document) == "base64":
+    is_http_sibling = document.keys() >= {"text", "dot"}
+    if "value" in value and (is_http_sibling or sibling_encoding(document) == "base64"):
         return b64decode(value["value"], validate=True)
-    if document.keys() - {"text", "expires_ms"} == {"value", "type", "dot", "stamp"}:
-        # This is one sibling of an HTTP response or, if it is not Base64, a kv key without its name.
+    # A binary sibling of a GET has the fields of a kv key without its name. Only get prints stamp first.
+    if (
+        document.keys() - {"expires_ms"} == {"value", "type", "dot", "stamp"}
+        and next(iter(document)) != "stamp"
+    ):
         with suppress(ValueError):
-            return b64decode(value["value"], validate=True)
+            b64decode(value["value"], validate=True)
+            raise CommandError(
+                "value may be text or Base64; remove dot for text, or else rename value to value_base64"
+            )
     return body_from_json(value)
 
 

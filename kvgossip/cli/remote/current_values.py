@@ -10,6 +10,7 @@ from kvgossip.cli.remote.batches import error_from_result, key_fields, send_batc
 from kvgossip.cli.remote.client import Client, key_target, raw
 from kvgossip.client import listings
 from kvgossip.client.http.urls import FLAG, prefix_target
+from kvgossip.client.values import FORM
 from kvgossip.formats.text import body_from_json
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
 from kvgossip.model.ids import (
@@ -70,6 +71,15 @@ def read_range(
         else:
             values = tuple(_value_of(value, body_from_json(value)) for value in item.get("values", [item]))
             yield key, CurrentValues(values, item.get("context"), item["etag"])
+
+
+def as_served(value: Value) -> Value:
+    """Give a value the type that ``get`` prints, which is plain text for one that ``curl -d`` has stored."""
+    if not value.content_type.startswith(FORM):
+        return value
+    from kvgossip.node.read_path.view import response_content_type
+
+    return value._replace(content_type=response_content_type(value))
 
 
 def _read_elements(

@@ -9,6 +9,7 @@ from tests.cli.in_process import run_in_process
 
 MISTAKES = [
     ("", "empty"),
+    ("%header{{kv-context}}", "curl 7.84"),
     ("null", "empty"),
     ("$context", "not expanded"),
     ('"{context}"', "remove the quotes"),

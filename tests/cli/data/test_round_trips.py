@@ -238,7 +238,8 @@ def test_output_is_read_back_unchanged_or_refused(source: RunningServer, capfdbi
                     else:
                         assert rows == {each for each in stored if each[0] in keys}, (name, data)
                     accepting |= {name} if rows else set()
-        assert accepting == set(PRODUCERS[producer].split())
+        is_ambiguous = (producer, key) == ("GET /v1/mv/KEY", "r/binary")  # it looks like text of a kv key
+        assert accepting == set(() if is_ambiguous else PRODUCERS[producer].split())
 
 
 @pytest.mark.parametrize(
@@ -258,6 +259,19 @@ def test_command_keeps_a_sibling_that_is_valid_base64(
     result = run(server, *consumer.replace("KEY", key).split(), file, *flags)
     assert (result.returncode == 0) is ("restore" not in consumer), result.stderr
     assert server.get(f"/v1/mv/{key}").body == b"milk"
+
+
+@pytest.mark.parametrize("kind", ["kv", "mv"])
+def test_a_value_from_curl_equals_its_own_output(tmp_path: Path, kind: str) -> None:
+    key, file = f"curl/{kind}", tmp_path / "line"
+    with serving(memory_node()) as server:
+        server.put(f"/v1/{kind}/{key}", b"milk", Content_Type="application/x-www-form-urlencoded")
+        file.write_text(run(server, "get", *["--mv"] * (kind == "mv"), key, "-o", "json").stdout)
+        assert run(server, "diff", file).returncode == 0
+        assert run(server, "import", file).returncode == 0
+        server.call("DELETE", f"/v1/{kind}/{key}")
+        server.put(f"/v1/{kind}/{key}", b"milk", Content_Type="text/html")
+        assert run(server, "diff", file).returncode == 6
 
 
 def test_batch_command_sends_text_siblings_in_the_form_that_older_nodes_read(tmp_path: Path) -> None:
@@ -289,6 +303,11 @@ def test_batch_command_does_not_buffer_an_endless_line() -> None:
         ("batch", {"key": "a", "siblings": [{"text": "milk", "value": "bWlsaw==", "dot": "1:1"}]}),
         ("import", {"key": "a", "siblings": [{"value": "bWlsaw=="}]}),
         ("import", [{"key": "a", "siblings": [{"value": "milk"}]}]),
+        ("put", {"stamp": "1", "value": "milk", "type": "a/b", "dot": "1:1"}),
+        ("put", {"text": "milk", "value": "bWlsaw==", "type": "a/b", "dot": "1:1", "stamp": "1", "key": "a"}),
+        ("batch", {"key": "a", "etag": "1", "stamp": "1", "siblings": [{"value": "milk"}]}),
+        ("post", {"key": "a", "etag": "1", "stamp": "1", "siblings": [{"value": "milk"}]}),
+        ("post", {"key": "a", "etag": "1", "stamp": "1", "line": 1, "siblings": [{"value": "bWlsaw=="}]}),
         ("put", {"siblings": [{"value": "milk", "type": "a/b"}]}),
         ("put", {"value": "milk", "type": "a/b", "dot": "1:1"}),
         ("put", {"value": "milk", "type": "a/b", "dot": "1:1", "stamp": "1", "etag": "1"}),
