@@ -22,7 +22,7 @@ def render_cluster_summary(cluster: Result) -> str:
 
 
 def render_network_summary(sites: Result, heal: Result) -> str:
-    return render_table([["three nodes", "kvgossip", "etcd"], _sites_row(sites), _heal_row(heal)])
+    return render_table([["three nodes", "kvgossip", "etcd"], *_sites_rows(sites), _heal_row(heal)])
 
 
 def render_serf_summary(result: Result) -> str:
@@ -30,13 +30,16 @@ def render_serf_summary(result: Result) -> str:
     return render_table([rows[name] for name in _SERF_ROWS])
 
 
-def _sites_row(sites: Result) -> list[str]:
+def _sites_rows(sites: Result) -> list[list[str]]:
     """Compare with etcd's best case, a write at its leader."""
     point = sites["points"][0]
-    title = f"write latency, with {point['parameters']['rtt_ms']:g} ms round trips{mechanism_note(sites)}"
+    setting = f"with {point['parameters']['rtt_ms']:g} ms round trips{mechanism_note(sites)}"
     return [
-        title,
-        *(format_ms(point["median"][f"{case}_ack_p50_ms"]) for case in ("kvgossip", "etcd_leader")),
+        [
+            f"{title}, {setting}",
+            *(format_ms(point["median"][f"{each}_ack_p50_ms"]) for each in (case, "etcd_leader")),
+        ]
+        for case, title in (("kvgossip", "write latency"), ("kvgossip_majority", "majority write latency"))
     ]
 
 
