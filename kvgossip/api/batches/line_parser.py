@@ -167,7 +167,7 @@ def _check_values(fields: Mapping[str, object]) -> None:
             " merged value as value with this context, or to keep all values, send each on its own line"
             " without a context",
         )
-    is_count = isinstance(values, int)
+    is_count = isinstance(values, int) and "status" not in fields  # as in a listing
     if (is_count or not values) and not {"value", "value_base64", "member"} & fields.keys():
         raise ProblemError(Problem.BAD_LINE, f"{_NO_OP}; {_NO_VALUE_HINT}")
 
