@@ -9,6 +9,7 @@ import pytest
 
 from bench.replication import serf
 from tests.faults.conftest import cannot_run
+from tests.forked_process import PatientProcess, starting_nodes_as
 from tests.waiting import DEADLINE_S
 
 
@@ -55,6 +56,7 @@ def test_real_nodes_deliver_every_update(name, monkeypatch):
     for constant in ("IDLE_S", "SETTLE_S", "UPDATE_INTERVAL_S"):
         monkeypatch.setattr(serf, constant, 0.01)
     monkeypatch.setattr(serf, "DELIVERY_TIMEOUT_S", DEADLINE_S)
-    figures = serf.measure(name, 2, update_count=2, burst_count=3)
+    with starting_nodes_as(PatientProcess):  # the fork server is in another network namespace
+        figures = serf.measure(name, 2, update_count=2, burst_count=3)
     assert (figures["share"], figures["burst_share"]) == (1, 1)
     assert figures["resident_mib"] > 0
