@@ -11,6 +11,7 @@ import pytest
 from kvgossip.client.errors import AccessDeniedError, Unavailable, UnreachableError, rejection_error
 from kvgossip.client.http.connection_errors import TimedOut
 from kvgossip.client.http.request import Headers, HttpResponse
+from kvgossip.client.keep_alive.claims import ClaimCalls
 from kvgossip.client.keep_alive.keeper import WITHDRAWAL_S_MAX, Keeper
 from kvgossip.client.keep_alive.steps import KeyCalls, Pause, resume
 from kvgossip.client.keep_alive.withdrawal import Withdrawal
@@ -520,12 +521,19 @@ def test_foreign_field_is_no_claim(claim):
     assert world.withdraw() is Withdrawal.DONE
 
 
+@pytest.mark.parametrize("separator", "./:-_")
+def test_permission_for_the_keys_below_a_key_does_not_cover_its_claims(separator):
+    listing = next(ClaimCalls("web").read(lambda call: call))
+    assert listing.request.operation.key.startswith("web")
+    assert not listing.request.operation.key.startswith(f"web{separator}")
+
+
 def test_holders_behind_a_proxy_that_rejects_maps_recover_in_a_round():
     world = World().register()
     world.allows_maps = False
     newest = world.join()
     world.run(TTL_S, present_at=world.nodes)
-    assert ["k.holders" in warning for warning in world.warnings] == [True, True]
+    assert ["k~holders" in warning for warning in world.warnings] == [True, True]
     world.stop(newest)
     world.run(TTL_S / 3)
     world.run(TTL_S, present_at=world.nodes)

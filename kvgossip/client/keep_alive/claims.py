@@ -1,6 +1,6 @@
 """Tells the holders of one key about each other, so that only the last one deletes it.
 
-The map ``KEY.holders`` has two kinds of fields, each named after the ETag of a version, and each with a TTL:
+The map ``KEY~holders`` has two kinds of fields, each named after the ETag of a version, and each with a TTL:
 
 * A *claim* says that the holder which wrote that version still wants the key, and with which value.
 * A *release* says that no holder is behind that version any more. It is a field of its own, so it cancels
@@ -24,8 +24,12 @@ from kvgossip.client.http.request import Call, ClientOperation, HttpResponse, ex
 from kvgossip.client.http.urls import RawText, Text
 from kvgossip.client.keep_alive.steps import Send, Steps, Version, format_ttl
 
-MAP_SUFFIX = ".holders"
-"""A permission is a prefix, so one for the key also covers the map."""
+MAP_SUFFIX = "~holders"
+"""A permission is a prefix, so one for the key also covers the map.
+
+Whoever can write a claim can choose the key's next value. The suffix therefore starts with none of the usual
+separators, or a permission for ``web.`` would cover the claims of ``web``.
+"""
 
 
 class Claim(NamedTuple):
