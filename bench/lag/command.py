@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from bench.lag.combinations import ALL, Combination, select_pairwise
-from bench.lag.regressions import SEED_COUNT_MAX, Measure, build_table, compare_tables, find_regressions
+from bench.lag.regressions import CHECK_SEED_COUNT, Measure, build_table, compare_tables, find_regressions
 from bench.lag.simulation import Figures
 from bench.lag.table import Table, TableError, format_rows, read_table, write_table
 from bench.lag.workers import measure_all
@@ -79,7 +79,7 @@ def _check(measure: Measure, table: Table, selected: list[Combination], seed: in
             raise TableError(f"the table lacks '{combination}'; run `make lag-table`")
     regressions = find_regressions(measure, {each: table[each] for each in selected}, seed=seed)
     for regression in regressions:
-        print(f"FAILED {regression} or more, with each of {SEED_COUNT_MAX} seeds")
+        print(f"FAILED {regression} or more, with each of {CHECK_SEED_COUNT} seeds")
     print(f"{len({each.combination for each in regressions})} of {len(selected)} combinations got worse")
     if regressions:
         print("If that is intended, run `make lag-table`, and give the reason in the commit.")

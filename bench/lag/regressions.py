@@ -2,7 +2,7 @@
 
 Any change that reorders random draws acts like another seed, so neither side relies on one run. A limit
 derives from the highest value of several seeds, and of more seeds where these disagree. A figure fails only
-if it exceeds its limit with each of ``SEED_COUNT_MAX`` seeds. The check ends at the first seed that clears
+if it exceeds its limit with each of ``CHECK_SEED_COUNT`` seeds. The check ends at the first seed that clears
 it, so most combinations run once. In return, a regression that only some seeds show may pass.
 """
 
@@ -17,7 +17,8 @@ from bench.lag.table import Summary, Table, TableError
 Measure = Callable[[Sequence[Combination], int], dict[Combination, Figures]]
 """Measures combinations with a seed."""
 
-SEED_COUNT_MAX = 8
+CHECK_SEED_COUNT = 12
+NOISY_SEED_COUNT = 8
 
 
 class Margin(NamedTuple):
@@ -54,9 +55,9 @@ class Regression(NamedTuple):
 def build_table(
     measure: Measure, combinations: Sequence[Combination], *, seed: int, seed_count: int
 ) -> Table:
-    """Run ``seed_count`` seeds, and ``SEED_COUNT_MAX`` for the combinations on which they disagree."""
+    """Run ``seed_count`` seeds, and ``NOISY_SEED_COUNT`` for the combinations on which they disagree."""
     samples: dict[Combination, dict[str, list[int]]] = {combination: {} for combination in combinations}
-    for index in range(max(seed_count, SEED_COUNT_MAX)):
+    for index in range(max(seed_count, NOISY_SEED_COUNT)):
         due = [each for each in combinations if index < seed_count or _is_noisy(samples[each])]
         for combination, figures in measure(due, seed + index).items():
             for figure, value in figures.items():
@@ -72,7 +73,7 @@ def find_regressions(measure: Measure, table: Table, *, seed: int) -> list[Regre
     suspects: dict[tuple[Combination, str], list[int]] = {
         (combination, figure): [] for combination, row in table.items() for figure in row
     }
-    for index in range(SEED_COUNT_MAX):
+    for index in range(CHECK_SEED_COUNT):
         results = measure(list(dict.fromkeys(combination for combination, _ in suspects)), seed + index)
         for combination, figures in results.items():
             if figures.keys() != table[combination].keys():
