@@ -3,6 +3,9 @@
 The state machines cannot see a link's queues, so they infer its speed from the delay of responses. Without a
 measurement, they assume a *slow link* of 256 kbit/s.
 
+A push is *in flight* until the peer has committed and acknowledged it. Windows count it only while it is *in
+transit*, which an early acknowledgment ends sooner (``node/replication/early_acks.py``).
+
 * ``allowance``: a peer's *allowance*, which is how much data may be ahead of a new write on the way to it.
 * ``fair_queue``: lets small writes and renewals overtake an import.
 * ``congestion_window``: a delay-based limit on the bytes in flight.
