@@ -34,7 +34,8 @@ WAIT_MS_MAX = 30_000
 """How long to wait for replication after the last write."""
 MAJORITY_WAIT_MS = 5_000
 SEND_QUEUE_BYTES = 8 << 20
-PARTITION_COUNT = 4
+PARTITION_COUNT = 6
+"""With fewer, some seeds miss a stall that depends on the order of the exchanges."""
 PARTITION_PAUSE_MS = 3_000
 """Heals are 6 s or more apart, so a node still remembers whose exchanges it refused in the previous one."""
 
