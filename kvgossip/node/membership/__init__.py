@@ -21,5 +21,6 @@ In reading order: ``peer_registry`` creates the components and keeps the member 
 exchanges the Hellos, ``seed_list`` tracks where the seeds lead, and ``seed_discovery`` decides when the node
 settles. ``cluster_check`` admits a peer, rejects it by the ``merge_rule`` or decides to adopt its identity,
 and ``local_cluster`` carries out an adoption. ``ttl_format`` and ``member_views`` derive answers from the
-member table. ``node/peer_events.py`` passes membership changes on to the other components.
+member table, and ``member_events`` describes its changes. ``node/peer_events.py`` passes them on to the other
+components.
 """
