@@ -64,6 +64,7 @@ PAST_REGRESSIONS = [
     Combination("3", "lan", "400ms", "majority"),
     Combination("3", "lan", "400ms", "stop"),
     Combination("3", "narrow", "fast", "overtake"),
+    Combination("3", "far", "fast", "heals"),
     Combination("2+2", "far", "fast", "heals"),
 ]
 

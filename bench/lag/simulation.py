@@ -35,7 +35,8 @@ WAIT_MS_MAX = 30_000
 MAJORITY_WAIT_MS = 5_000
 SEND_QUEUE_BYTES = 8 << 20
 PARTITION_COUNT = 6
-"""With fewer, some seeds miss a stall that depends on the order of the exchanges."""
+MANY_PARTITIONS_COUNT = 40
+"""For three nodes with fast disks, which are cheap to simulate. Every seed then meets even a rare stall."""
 PARTITION_PAUSE_MS = 3_000
 """Heals are 6 s or more apart, so a node still remembers whose exchanges it refused in the previous one."""
 
@@ -69,8 +70,9 @@ class Simulation:
         if slow := DISKS[disk]:
             for node in self._nodes[slow.nodes]:
                 node.disk.sync_us = (slow.sync_ms * 900, slow.sync_ms * 1_100)
-        scenarios = {
-            "heals": self._run_heals,
+        partition_count = PARTITION_COUNT if slow or len(self._nodes) > 3 else MANY_PARTITIONS_COUNT
+        scenarios: dict[str, Callable[[Load], Figures]] = {
+            "heals": partial(self._run_heals, partition_count),
             "majority": self._run_majority_writes,
             "overtake": self._run_beside_import,
             "stop": self._run_stop,
@@ -86,11 +88,11 @@ class Simulation:
             self._write(self._writer, load, self._track)
         return {"lag_ms": self._wait_for_replication()}
 
-    def _run_heals(self, load: Load) -> Figures:
+    def _run_heals(self, partition_count: int, load: Load) -> Figures:
         """Partition the cluster repeatedly, and write on both sides."""
         half = len(self._nodes) // 2
         sides = self._nodes[:half], self._nodes[half:]
-        for partition in range(PARTITION_COUNT):
+        for partition in range(partition_count):
             self._run(PARTITION_PAUSE_MS if partition else 0)
             heal = self._harness.partition(*sides)
             for request in range(load.request_count):

@@ -138,7 +138,7 @@ def test_the_lag_includes_the_link_and_the_slowest_disk(monkeypatch):
 def test_the_figures_tell_an_isolated_writer_from_a_healthy_one(monkeypatch, load, figure, when_isolated):
     monkeypatch.setitem(LOADS, load, Load(1, 200, 5, 100))
     monkeypatch.setattr(simulation, "WAIT_MS_MAX", 6_000)
-    monkeypatch.setattr(simulation, "PARTITION_COUNT", 1)
+    monkeypatch.setattr(simulation, "MANY_PARTITIONS_COUNT", 1)
     healthy, isolated = Simulation("3", "lan", 1), Simulation("3", "lan", 1)
     isolated._harness.partition([isolated._writer], isolated._peers)
     assert healthy.measure("fast", load)[figure] < when_isolated / 5
