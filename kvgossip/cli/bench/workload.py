@@ -9,6 +9,7 @@ on what any node reports later.
 import json
 from array import array
 from collections.abc import Callable, Iterator
+from copy import copy
 from dataclasses import dataclass
 from functools import reduce
 from random import Random
@@ -101,6 +102,21 @@ class Workload:
         """The acknowledged writes during the partition, as CRDT entries, by key and then by side."""
         self.uncertain: set[TypedKey] = set()
         """Keys with a failed write, which may or may not have been applied."""
+        self.partition_number = 1
+        self._settled: dict[TypedKey, Digests] = {}
+        """The values of the keys that earlier partitions changed."""
+        self.earlier_versions: set[str] = set()
+        """The version IDs of the writes during earlier partitions."""
+
+    def for_next_partition(self) -> "Workload":
+        """Continue from the healed data. This workload then still has its writes, but cannot verify keys."""
+        for name, by_side in self._written.items():
+            self._settled[name] = self.expected(name) or frozenset()
+            self.earlier_versions.update(str(dot) for entry in by_side.values() for dot in entry.dots())
+        following = copy(self)
+        following._written = {}
+        following.partition_number += 1
+        return following
 
     def name_at(self, index: int) -> TypedKey:
         return TypedKey(Kind.KV, f"{self._prefix}{index:09d}")
@@ -134,10 +150,14 @@ class Workload:
                 end = max(end, start + 1)
             for position in range(start, end):
                 key = self.name_at(changed[position]).key
+                name = TypedKey(Kind.MV if "mv" in words else Kind.KV, key)
+                if name.kind is Kind.MV and self.partition_number > 1:  # siblings must not pile up
+                    name = TypedKey(Kind.MV, f"{key}-{self.partition_number}")
+                # Deleting a key again would make no difference, so it is put instead.
+                may_be_deleted = name in self.uncertain or self._settled.get(name) == frozenset()
                 # Counting from the key's position alternates the side that gets the pattern's first write.
                 for side, word in enumerate(words.split(), start=position):
-                    body = None if word == "delete" else self._make_value(self._rng)
-                    name = TypedKey(Kind.MV if word == "mv" else Kind.KV, key)
+                    body = None if word == "delete" and not may_be_deleted else self._make_value(self._rng)
                     operations.append(PlannedWrite(side % side_count, name, body))
             start = end
         self._rng.shuffle(operations)
@@ -180,7 +200,8 @@ class Workload:
 
     def all_names(self) -> Iterator[TypedKey]:
         yield from map(self.name_at, range(self._key_count))
-        yield from sorted(name for name in {*self._written, *self.uncertain} if name.kind is Kind.MV)
+        changed = {*self._settled, *self._written, *self.uncertain}
+        yield from sorted(name for name in changed if name.kind is Kind.MV)
 
     def expected(self, name: TypedKey) -> Digests | None:
         """Return a key's expected values after the heal, or None if a failed write makes them unknown."""
@@ -188,6 +209,8 @@ class Workload:
             return None
         if name in self._written:
             return digests_of([value.body for value in live_values(self._joined(name), 0)])
+        if name in self._settled:
+            return self._settled[name]
         return frozenset({self._initial[int(name.key.removeprefix(self._prefix))]})
 
     def _joined(self, name: TypedKey) -> Entry:

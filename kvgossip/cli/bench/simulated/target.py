@@ -80,8 +80,9 @@ def simulate(
 
     with asyncio.Runner(loop_factory=lambda: SimulatedLoop(Scheduler())) as runner:
         outcome = runner.run(run())
-    outcome.host_load = HostLoad()  # it has no effect on simulated time
-    outcome.seed = seed
+    for heal in outcome.heals:
+        heal.host_load = HostLoad()  # it has no effect on simulated time
+        heal.seed = seed
     return outcome
 
 

@@ -65,7 +65,7 @@ async def simulate_all(
             except CommandError as error:
                 raise CommandError(f"in the simulation of {name}: {error}", error.code) from None
             del uncollected[future]
-            if not done[-1].is_correct:
+            if not done[-1].heals[-1].is_correct:
                 uncollected.clear()  # the report of a wrong result does not depend on the workers' speed
                 return
     except BrokenExecutor:
