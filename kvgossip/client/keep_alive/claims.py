@@ -9,6 +9,8 @@ The map ``KEY~holders`` has two kinds of fields, each named after the ETag of a 
 A holder that ends writes its releases, and then reads the map. Of several that end at once, at least one
 therefore finds no claim. A lone holder never writes to the map. Claims are advisory: without them, a standby
 writes the key again in its next round.
+
+Redis listings omit these fields, which a node recognizes by their format (``service/keyspace/claims.py``).
 """
 
 import json

@@ -15,5 +15,5 @@ In reading order: ``keyspace`` is the context that every operation takes, ``nami
 storage keys, ``binary_names`` escapes fields and members, ``key_types`` finds the type of a name, and
 ``staging`` writes. The commands build on those: ``strings``, ``collections``, ``sets``, ``generic`` (DEL,
 EXPIRE, COPY), ``listing`` (SCAN), ``databases`` (FLUSHDB), ``fingerprint`` (WATCH), ``wait`` (WAIT) and
-``events`` (keyspace notifications).
+``events`` (keyspace notifications). ``claims`` recognizes the rows that listings and notifications omit.
 """

@@ -21,6 +21,7 @@ from kvgossip.model.permissions import Action
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.keyspace.claims import is_claim
 from kvgossip.service.keyspace.key_types import COLLECTION_TYPES, TYPES, has_live_element, may_be_collection
 from kvgossip.service.keyspace.keyspace import Keyspace
 from kvgossip.service.keyspace.naming import redis_key_of, stored_key
@@ -79,7 +80,7 @@ class KeyEvents:
             if event.name == "reset":  # the watch cannot continue without a gap
                 raise OperationError(Reason.BEHIND, f"notifications were lost, because {event.reason}")
             row = event.view
-            if row is None:
+            if row is None or is_claim(row):
                 continue
             redis_key = redis_key_of(self._keyspace, row.key)
             if redis_key is None:
