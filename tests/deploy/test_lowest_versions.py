@@ -1,5 +1,7 @@
 """``make test-oldest`` installs exactly the lower bounds that pyproject.toml declares."""
 
+import tomllib
+
 import pytest
 
 from scripts.lowest_versions import lowest_versions
@@ -22,3 +24,9 @@ def test_every_dependency_needs_a_lower_bound() -> None:
     assert lowest_versions((ROOT / "pyproject.toml").read_text("utf-8"))
     with pytest.raises(ValueError, match="'extra' has no lower bound"):
         lowest_versions(PYPROJECT.replace("extra>=1", "extra"))
+
+
+def test_rocksdict_has_an_upper_bound_because_recovery_parses_its_files() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
+    (requirement,) = (item for item in project["dependencies"] if item.startswith("rocksdict"))
+    assert ",<" in requirement

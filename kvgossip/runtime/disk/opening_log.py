@@ -1,4 +1,4 @@
-"""Logs what the store is doing if it takes long to open. A quick start logs nothing."""
+"""Logs what the store is doing if it takes long to open, and what its recovery cuts from files."""
 
 import threading
 import time
@@ -7,11 +7,19 @@ from contextlib import contextmanager
 
 from kvgossip.node.interface.effects import Event
 from kvgossip.store.rocks.progress import ReportStep, Step
+from kvgossip.store.rocks.tails import Tail
 
 FIRST_LINE_S = 2.0
 INTERVAL_S = 5.0
 HANDOVER_S = 0.02
 """How long the log's thread gets to write a line before RocksDB takes the GIL."""
+
+
+def describe_tail(tail: Tail) -> Event:
+    outcome = {"copy_error": tail.copy_error} if tail.copy_error else {"copy": str(tail.copy_path)}
+    return Event(
+        "log-truncated", {"file": str(tail.file), "offset": tail.offset, "bytes": tail.size, **outcome}
+    )
 
 
 @contextmanager

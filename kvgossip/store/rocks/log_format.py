@@ -37,8 +37,11 @@ _FULL, _FIRST, _MIDDLE, _LAST = 1, 2, 3, 4
 _TYPES = (_FULL, _FIRST, _MIDDLE, _LAST)
 """Fragment types: a complete record, or its first, a middle or its last fragment.
 
-RocksDB writes other types only with options that this store does not set.
+RocksDB writes other types only with options that this store does not set: 5 to 8 for recycled files, 9 for
+compression, 10 and 11 for timestamps, and in later releases 130 and 131 for ``track_and_verify_wals``.
 """
+_RECYCLED_HEADER_BYTES = _HEADER.size + 4
+"""In a recycled file, the header ends with the file's number, which the checksum covers too."""
 _INVALID_TYPE = 0x7F
 _ALL_BITS = 0xFFFF_FFFF
 _MASK_DELTA = 0xA282_EAD8
@@ -117,6 +120,21 @@ def find_record_starts(path: Path, start: int, prefix: bytes) -> Iterator[Record
             if _is_valid_fragment(block, position):
                 end = match.end() + _HEADER.unpack_from(block, position)[1]
                 yield Record(offset + position, offset + end, block[match.end() : end])
+
+
+def find_unknown_type(path: Path) -> tuple[int, int] | None:
+    """Return the offset and type of the first fragment that has an unknown type but a valid checksum."""
+    header_sizes = (_HEADER.size, _RECYCLED_HEADER_BYTES)
+    for offset, block in _read_blocks(path):
+        position = 0
+        while position + _HEADER.size <= len(block):
+            _, length, kind = _HEADER.unpack_from(block, position)
+            if kind not in _TYPES:
+                if any(_is_valid_fragment(block, position, size) for size in header_sizes):
+                    return offset + position, kind
+                break
+            position += _HEADER.size + length
+    return None
 
 
 def find_fragment_end(path: Path, position: int) -> int:
@@ -219,9 +237,9 @@ def _read_blocks(path: Path, start: int = 0) -> Iterator[tuple[int, bytes]]:
 # -- checksums
 
 
-def _is_valid_fragment(block: bytes, position: int) -> bool:
+def _is_valid_fragment(block: bytes, position: int, header_size: int = _HEADER.size) -> bool:
     checksum, length, _ = _HEADER.unpack_from(block, position)
-    end = position + _HEADER.size + length
+    end = position + header_size + length
     if end > len(block):
         return False
     crc, table = _ALL_BITS, _crc_table()

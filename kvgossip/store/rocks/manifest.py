@@ -7,8 +7,12 @@ The edits of a flush form an *atomic group*, which RocksDB applies entirely or n
 damaged, the tail therefore begins with the group.
 
 RocksDB deletes a file only after it has synced the edit that makes the file obsolete. If every file that the
-intact edits need still exists, removing the tail therefore loses nothing: a flush or a compaction is merely
-repeated. Otherwise the tail had been synced, and it stays, so that the corruption is reported.
+intact edits need still exists, the tail is therefore removed (``tails.py``), and its flush or compaction is
+repeated. If a file is missing, or edits of several later syncs follow, the tail had been synced. It then
+stays, so that the corruption is reported.
+
+A synced edit does not always leave such evidence. Ingesting the files of a snapshot transfer makes no file
+obsolete, so a damaged edit among the last two is removed then, although it had been synced.
 
 Sources: RocksDB 9.8, ``db/version_edit.cc`` and ``db/version_set.cc``.
 """
@@ -17,7 +21,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from kvgossip.store.rocks.files import current_manifest, log_files, table_numbers
+from kvgossip.store.rocks.files import MANIFEST_TAIL, current_manifest, log_files, table_numbers
 from kvgossip.store.rocks.log_format import (
     Fields,
     find_fragment_end,
@@ -27,6 +31,7 @@ from kvgossip.store.rocks.log_format import (
     truncate,
 )
 from kvgossip.store.rocks.schema import Family
+from kvgossip.store.rocks.tails import ReportTail, keep_tails
 
 UNSYNCED_BYTES_MAX = 1 << 20
 """Checksums are verified within this distance of the end. One sync covers far less."""
@@ -102,8 +107,8 @@ def read_manifest(path: Path) -> Manifest:
     return manifest
 
 
-def remove_unsynced_edits(path: Path) -> None:
-    """Remove the tail of the MANIFEST, unless it had been synced. Raises ``OSError``."""
+def remove_unsynced_edits(path: Path, report_tail: ReportTail) -> None:
+    """Remove the tail of the MANIFEST, unless it is known to have been synced. Raises ``OSError``."""
     file, manifest = current_manifest(path), read_manifest(path)
     if (
         manifest.intact_bytes < file.stat().st_size
@@ -114,6 +119,7 @@ def remove_unsynced_edits(path: Path) -> None:
         and not _has_later_syncs(file, manifest)
         and not has_recoverable_header(file)
     ):
+        keep_tails({file: manifest.intact_bytes}, path / MANIFEST_TAIL, report_tail)
         truncate(file, manifest.intact_bytes)
 
 

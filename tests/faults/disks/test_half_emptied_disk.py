@@ -10,8 +10,7 @@ import pytest
 
 from kvgossip.errors import StoreFullError
 from kvgossip.store.interface import Batch
-from kvgossip.store.rocks.disk_space import VALUES_BYTES_MIN
-from kvgossip.store.rocks.limits import RESERVE_BYTES, free_bytes
+from kvgossip.store.rocks.limits import RESERVE_BYTES, VALUES_BYTES_MIN, free_bytes
 from kvgossip.store.rocks.store import LOW_SPACE_DIVISOR, RocksStore
 from tests.faults.disks.test_full_disk import fill, small_disk
 from tests.store.rows import SEED, change, commit, key

@@ -196,7 +196,7 @@ def test_reads_continue_while_the_database_cannot_be_reopened(
     store.check_invariants()
 
 
-def refuse_to_open(path: Path, cache_bytes: int) -> Database:
+def refuse_to_open(path: Path, cache_bytes: int, **_options: object) -> Database:
     raise StoreError("not now")
 
 
