@@ -20,7 +20,7 @@ from kvgossip.runtime.clock import wait_until
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.streams.watch_health import event_fields
 from kvgossip.service.caller import Caller
-from kvgossip.service.watch import Watcher, keys_target
+from kvgossip.service.watch import Watcher, keys_target, read_scan_wait_ms
 
 # A placeholder for the node list that the base class requires. Nothing connects to it.
 _THIS_NODE = NodeUrl(False, "", 0, "", None, "the node in this process")
@@ -37,14 +37,15 @@ class InProcessWatchPool(AsyncConnectionPool):
         assert request.operation is not None
         prefix, token = request.operation.key, request.operation.token or ""
         await wait_until(lambda: self._caller.node.is_ready, TIMEOUT_S)
-        events = self._events(str(prefix).encode(), token, is_urgent="Prefer" in (request.headers or {}))
+        scan_wait_ms = read_scan_wait_ms((request.headers or {}).get("Prefer", ""), default=None)
+        events = self._events(str(prefix).encode(), token, scan_wait_ms)
         await anext(events)  # a watch that cannot begin fails here
         return HttpResponse(200, Headers(), b"", events)
 
-    async def _events(self, prefix: bytes, token: str, *, is_urgent: bool) -> AsyncIterator[Event]:
+    async def _events(self, prefix: bytes, token: str, scan_wait_ms: int | None) -> AsyncIterator[Event]:
         watcher = None
         try:
-            target = keys_target(self._caller, (Kind.KV,), prefix)._replace(is_scan_urgent=is_urgent)
+            target = keys_target(self._caller, (Kind.KV,), prefix)._replace(scan_wait_ms=scan_wait_ms)
             watcher = Watcher(self._caller, target, token=token)
             watcher.report_health_changes()
             # ``send`` consumes this empty event, which signals that the watch has started.

@@ -11,6 +11,7 @@ token's base cannot resume from that token, and the watch starts over.
 
 If the watched set or map has a cutoff, the body ends with that. During the initial scan of many keys, each
 event has its own token, of the form ``<token for the start of the scan>.<last delivered key in base64url>``.
+An exact token (``WatchToken.is_exact``) ends with a dot and no key, which releases up to 0.11.0 ignore.
 """
 
 from base64 import b64decode, urlsafe_b64encode
@@ -32,6 +33,7 @@ from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.model.tokens.envelope import seal, unseal
 
 TOKEN_FORMAT = 1
+EXACT_SUFFIX = "."
 CLOCKS_BYTES_MAX = 2_250
 """The size limit for a token's clocks. It allows about 150 writers, and makes 3,000 characters in base64.
 
@@ -73,6 +75,12 @@ class WatchToken:
     """
     cutoff: Stamp = STAMP_ZERO
     """In a watch of a set or map, the timestamp below which the client considers elements expired."""
+    is_exact: bool = False
+    """True if the client holds no value that expires by ``wall_ms``, so that no expiry need be repeated.
+
+    Only the end of a complete long poll guarantees that. A stream can break just after a node with a slower
+    clock has sent such a value, and before its own token. ``encode_token`` therefore drops this field.
+    """
 
     def writers(self) -> set[ReplicaId]:
         """Return the writers of all writes that the client may have received."""
@@ -159,6 +167,7 @@ def decode_token(
     ``find_base`` maps the ID of a GC horizon or checkpoint to its clock. Raises ``TokenError`` (the client's
     fault) unless this cluster issued the token.
     """
+    is_exact = text.endswith(EXACT_SUFFIX)
     text, _, last_key = text.partition(".")
     body = unseal(secret, _LABEL, text)
     format_, *fields = msgpack.unpackb(body)
@@ -179,6 +188,7 @@ def decode_token(
         None if after is None else Key(after),
         None if required is None else _apply_delta(base, required),
         cutoff=optional[0] if optional else STAMP_ZERO,
+        is_exact=is_exact and after is None,
     )
 
 
