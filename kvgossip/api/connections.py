@@ -53,7 +53,7 @@ class Connections:
         self.is_shutting_down = False
         self.limits = node.connection_limits
         self.watches_max = self.limits.watches_max
-        self.upload_budget = UploadBudget(node.streams)
+        self.upload_budget = UploadBudget(node.streams, node.is_disk_behind)
         self.opened: set[Connection] = set()
         self._watching: set[Connection] = set()
         """The subset of ``_active`` that is streaming a watch."""

@@ -3,8 +3,8 @@
 A result uses memory twice: while it is built, and until its client has read it. The first is limited by
 ``PageTurns``, and the second by the stream budget (``runtime/streams/stream_budget.py``).
 
-The size of a result is not known in advance, and a small one must not wait behind large ones. While large
-reads have to wait, a read therefore begins as a *trial*, which is given up once it exceeds
+The size of a result is not known in advance, and a small one must not wait behind large ones. While memory
+is short, a read therefore begins as a *trial*, which is given up once it exceeds
 ``SMALL_BYTES_MAX``. It keeps nothing while it waits, and starts again in its turn, with the data and the
 permissions of that time.
 
@@ -24,6 +24,8 @@ from kvgossip.service.caller import Caller
 from kvgossip.service.ranges import PageTooLargeError
 
 RECORDED_TOTALS_MAX = 4
+PAGE_BUILD_BYTES = 16 << 20
+"""A page can take several times its 4 MiB to build."""
 
 T = TypeVar("T")
 
@@ -48,6 +50,13 @@ async def build_page(caller: Caller, build: Callable[[int | None], Awaitable[T]]
     budget = caller.node.streams
     if budget.page_turns.large.locked() or not budget.has_room:
         async with budget.page_turns.trials:
+            if budget.has_free(budget.page_turns.extra_bytes + PAGE_BUILD_BYTES):
+                budget.page_turns.extra_bytes += PAGE_BUILD_BYTES
+                try:
+                    caller.check_may_continue()
+                    return await build(None)
+                finally:
+                    budget.page_turns.extra_bytes -= PAGE_BUILD_BYTES
             with suppress(PageTooLargeError):
                 return await build(SMALL_BYTES_MAX)
         _restart_recording(caller)

@@ -140,7 +140,7 @@ def test_a_shared_scan_shows_each_account_only_its_keys(tmp_path) -> None:
     accounts = write_accounts(
         tmp_path / "accounts", ada=[token("ada"), "read big/", "write big/"], bob=[token("bob"), "read big/b"]
     )
-    with serving(memory_node(accounts=accounts)) as server:
+    with serving(memory_node(tuning=Tuning(stream_bytes_max=1 << 20), accounts=accounts)) as server:
         for name in "ab":
             assert server.put(f"/v1/kv/big/{name}", VALUE, Authorization="Bearer ada").status == 201
         clients = []

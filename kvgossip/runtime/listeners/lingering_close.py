@@ -15,6 +15,7 @@ Source: RFC 9112, sections 9.6 and 9.8.
 
 import asyncio
 import select
+from collections.abc import Callable
 from selectors import EVENT_READ, DefaultSelector
 
 from kvgossip.runtime.transport import tcp
@@ -28,11 +29,16 @@ class LingeringClose:
     """Closes a connection after its final response. Call ``stop`` when the connection is lost."""
 
     def __init__(
-        self, transport: asyncio.Transport, *, linger_s: float, credits_progress: bool = False
+        self,
+        transport: asyncio.Transport,
+        *,
+        linger_s: float,
+        credits_progress: bool = False,
+        on_unread: Callable[[], None] = lambda: None,
     ) -> None:
         """With ``credits_progress``, the timeout starts again if the write buffer has shrunk."""
         self._unsent_bytes = transport.get_write_buffer_size() if credits_progress else 0
-        self._transport = transport
+        self._transport, self._on_unread = transport, on_unread
         self._loop = asyncio.get_running_loop()
         self._is_tls = not transport.can_write_eof()
         self._linger_until_s = self._loop.time() + linger_s
@@ -69,6 +75,7 @@ class LingeringClose:
         if self._has_progressed():
             self._timer = self._loop.call_later(UNREAD_TIMEOUT_S, self._abort_unless_reading)
         else:
+            self._on_unread()
             self._transport.abort()
 
     def _has_progressed(self) -> bool:
@@ -86,6 +93,8 @@ class LingeringClose:
         if self.poll_unsent() and self._loop.time() < self._linger_until_s + UNREAD_TIMEOUT_S:
             self._timer = self._loop.call_later(_POLL_INTERVAL_S, self._abort_when_flushed)
         else:
+            if self.poll_unsent():
+                self._on_unread()
             self._transport.abort()
 
 

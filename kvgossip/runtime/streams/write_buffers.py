@@ -6,6 +6,7 @@ process, where the stream budget counts it. Data in flight is not limited, so ne
 """
 
 import asyncio
+from collections.abc import Callable
 from math import inf
 from time import monotonic
 
@@ -77,13 +78,13 @@ class WriteBuffers:
         if self._reservation is not None:
             self._budget.resize(self._reservation, max(len(data), self._reservation.copied_bytes))
 
-    def on_full(self) -> None:
+    def on_full(self, evict: Callable[[], None]) -> None:
         """Count the transport's buffer against the budget, until ``release`` is called."""
         if self._reservation is None:
             self.is_client_reading()  # starts the measurement
             size_bytes = self._transport.get_write_buffer_size()
             self._reservation = BufferReservation(
-                (), self._transport.abort, size_bytes, monotonic(), is_client_reading=self.is_client_reading
+                (), evict, size_bytes, monotonic(), is_client_reading=self.is_client_reading
             )
             self._budget.add(self._reservation)
 

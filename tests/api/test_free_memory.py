@@ -1,0 +1,132 @@
+"""While memory is free, transfers do not wait for each other. Disconnected clients are logged."""
+
+import asyncio
+import io
+from collections.abc import Iterator
+from contextlib import ExitStack
+
+import pytest
+
+from kvgossip.api.http import body
+from kvgossip.api.http_server import connection
+from kvgossip.config import Tuning
+from kvgossip.runtime import memory_limit
+from kvgossip.runtime import node as node_module
+from kvgossip.runtime.streams import stream_budget
+from kvgossip.service import ranges
+from tests.api.server import RunningServer, memory_node, serving
+from tests.api.test_large_responses import LISTING, exhausted, get, read, wait_for_waiters
+from tests.api.test_large_uploads import PUT, UPLOADS, VALUE, budget_of, head, start
+from tests.api.test_slow_readers import HUGE, request_huge
+from tests.waiting import until
+
+LIMIT_BYTES = 1 << 30
+
+
+def set_resident(monkeypatch: pytest.MonkeyPatch, size_bytes: int) -> None:
+    monkeypatch.setattr(memory_limit, "resident_bytes", lambda: size_bytes, raising=False)
+
+
+@pytest.fixture
+def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
+    monkeypatch.setattr(node_module, "read_memory_limit", lambda: LIMIT_BYTES)
+    monkeypatch.setattr(memory_limit, "MEASURE_INTERVAL_S", 0.0, raising=False)
+    monkeypatch.setattr(body, "BODY_TIMEOUT_S", 3_600.0)
+    set_resident(monkeypatch, 100 << 20)
+    with serving(memory_node()) as running:
+        running.put("/v1/kv/big/a", VALUE)
+        yield running
+
+
+@pytest.mark.parametrize("is_short", [False, True])
+@pytest.mark.parametrize("name", UPLOADS)
+def test_a_paused_upload_survives_and_delays_others_only_if_memory_is_short(
+    server, monkeypatch, name, is_short
+):
+    monkeypatch.setattr(stream_budget, "STALLED_S", 0.0)
+    set_resident(monkeypatch, LIMIT_BYTES * is_short)
+    budget, (first, rest) = budget_of(server), UPLOADS[name]
+    budget.bytes_max = 1
+    paused = start(server, first)
+    until(lambda: budget.reserved_bytes)
+    other = start(server, first)
+    server.get("/livez")
+    if is_short:
+        until(lambda: budget._waiters)
+        set_resident(monkeypatch, 0)
+    for client in (other, paused):
+        client.sendall(rest)
+        status, result = read(client)
+        assert (status < 300, b"problem" in result) == (True, False)
+    until(lambda: not budget.without_turn)
+
+
+def test_a_read_waits_only_while_memory_is_short(server, monkeypatch):
+    with exhausted(server):
+        assert server.in_loop(lambda: server.node.streams.has_room)
+        assert server.get("/v1/kv/big/a").body == VALUE
+        set_resident(monkeypatch, LIMIT_BYTES)
+        client = server.open_with(get("/v1/kv/big/a"))
+        wait_for_waiters(server, 1)
+    assert read(client) == (200, VALUE)
+
+
+def test_responses_that_fitted_in_free_memory_are_no_overdraft():
+    budget, closed = stream_budget.StreamBudget(100, lambda _: True), []
+    budget.add(stream_budget.BufferReservation((), lambda: closed.append(True), LIMIT_BYTES, -1.0))
+    budget.has_free = lambda _: False
+    budget.add(stream_budget.BufferReservation((), print, 1))
+    assert not closed
+
+
+def test_concurrent_pages_are_read_once(server, monkeypatch):
+    read_page_steps, limits, all_started = ranges.read_page_steps, [], asyncio.Event()
+
+    async def observe(*arguments, bytes_max=None, **keywords):
+        limits.append(bytes_max)
+        if len(limits) == 16:
+            all_started.set()
+        await all_started.wait()
+        return await read_page_steps(*arguments, bytes_max=bytes_max, **keywords)
+
+    monkeypatch.setattr(ranges, "read_page_steps", observe)
+    clients = [server.open_with(get(f"{LISTING}&end=c{index}")) for index in range(16)]
+    assert {read(client)[0] for client in clients} == {200}
+    assert limits == [None] * 16
+
+
+@pytest.mark.parametrize("name", ["put", "batch"])
+def test_a_burst_of_uploads_waits_for_the_disk(monkeypatch, name):
+    monkeypatch.setattr(body, "BODY_TIMEOUT_S", 3_600.0)
+    first, rest = UPLOADS[name]
+    with serving(memory_node(tuning=Tuning(staged_bytes_max=2 << 20))) as server:
+        clients = [start(server, first + rest[:-1]) for _ in range(60)]
+        until(lambda: budget_of(server).reserved_bytes == 60 * len(rest))
+        server.in_loop(lambda: [client.sendall(rest[-1:]) for client in clients])
+        assert not [result for status, result in map(read, clients) if status >= 300 or b"problem" in result]
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize(
+    ("module", "timeout", "data", "reason"),
+    [
+        (body, "BODY_TIMEOUT_S", head(PUT, len(VALUE)), "arrived too slowly"),
+        (connection, "HEAD_TIMEOUT_S", b"GET /", "arrived too slowly"),
+        (connection, "WRITE_TIMEOUT_S", b"", "did not read"),
+        (stream_budget, "STALLED_S", get("/v1/kv/huge"), "memory was short"),
+    ],
+    ids=["body", "headers", "response", "eviction"],
+)
+def test_a_disconnected_client_is_logged(monkeypatch, module, timeout, data, reason):
+    log = io.StringIO()
+    monkeypatch.setattr("kvgossip.runtime.streams.write_buffers.READ_CREDIT_S_MAX", 0.0)
+    with (
+        serving(memory_node(tuning=Tuning(stream_bytes_max=1 << 20), log_to=log)) as server,
+        ExitStack() as stack,
+    ):
+        server.put("/v1/kv/huge", HUGE)
+        monkeypatch.setattr(module, timeout, 0.0)
+        request_huge(server, stack)
+        stack.enter_context(server.open_with(data))
+        until(lambda: reason in log.getvalue())
+    assert '"warning", "event": "client-disconnected"' in log.getvalue()
