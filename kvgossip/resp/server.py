@@ -203,6 +203,7 @@ class RedisConnections:
             connection.require_account()
 
     def _close_for_memory(self, connection: RedisConnection, cause: str) -> None:
+        connection.log_disconnect("the memory budget of the Redis port is used up")
         self.memory.remove(connection)
         if connection.writer.unsent_bytes:
             connection.abort()
@@ -269,8 +270,10 @@ class RedisConnections:
                 connection.close_gracefully()
         elif connection.writer.is_blocked:
             if now_s - max(client.active_s, connection.writer.last_blocked_s) >= UNREAD_TIMEOUT_S:
+                connection.log_disconnect("it did not read its response in time")
                 connection.abort()
         elif activity.is_command_late(now_s):
+            connection.log_disconnect("its request arrived too slowly")
             connection.close_gracefully("ERR Protocol error: the rest of the command did not arrive in time")
 
 

@@ -168,7 +168,17 @@ def test_a_pipeline_may_be_sent_whole_before_its_replies_are_read(port):
     assert port.connect().pipeline(*[("echo", word)] * 200) == [word] * 200
 
 
-def test_a_client_that_does_not_read_is_bounded_and_then_closed(port, monkeypatch):
+@pytest.fixture
+def logged_reasons(port, monkeypatch):
+    reasons = {}
+    node = port.listener._connections.server.service.node
+    monkeypatch.setattr(
+        node, "log_event", lambda name, **fields: reasons.update({name: fields.get("reason")})
+    )
+    return reasons
+
+
+def test_a_client_that_does_not_read_is_bounded_and_then_closed(port, monkeypatch, logged_reasons):
     monkeypatch.setattr(connection, "UNREAD_PIPELINE_BYTES_MAX", 1 << 20)
     monkeypatch.setattr(server, "SWEEP_INTERVAL_S", 0.02)
     greedy, other = port.connect(), port.connect()
@@ -186,9 +196,10 @@ def test_a_client_that_does_not_read_is_bounded_and_then_closed(port, monkeypatc
     assert other("ping") == "PONG"
     monkeypatch.setattr(server, "UNREAD_TIMEOUT_S", 0.0)
     until(lambda: port.listener.connection_count == 1, "it is closed")
+    assert "did not read" in logged_reasons["client-disconnected"]
 
 
-def test_the_connection_that_holds_the_most_memory_is_closed(port, monkeypatch):
+def test_the_connection_that_holds_the_most_memory_is_closed(port, monkeypatch, logged_reasons):
     memory = port.listener._connections.memory
     memory.bytes_max = 1 << 20
     monkeypatch.setattr(memory, "try_grow", lambda _: True)  # as for memory that cannot wait
@@ -197,6 +208,7 @@ def test_the_connection_that_holds_the_most_memory_is_closed(port, monkeypatch):
     small.sock.sendall(unfinished[:-1])
     large.sock.sendall(encode("mset", *[b"x" * 100_000] * 12)[:-1])
     assert large.read().startswith("OOM")
+    assert "memory budget" in logged_reasons["client-disconnected"]
     small.sock.sendall(unfinished[-1:])
     assert small.read() == "OK"
 
