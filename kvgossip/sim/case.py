@@ -23,8 +23,8 @@ class Case:
     """How many zones the run starts with; 0 for none."""
     has_history: bool = False
     is_pinned: bool = False
-    """True runs the seed as when the seeds of mutants were recorded: with the replication log, and without
-    reads with ``copies`` and ``handle_reconnected``."""
+    """True runs the seed as when the seeds of mutants were recorded: with the mechanism ``log``, and
+    without reads with ``copies`` and ``handle_reconnected``."""
 
 
 @dataclass(frozen=True, slots=True)
