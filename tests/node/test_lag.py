@@ -7,28 +7,24 @@ from random import Random
 
 import pytest
 
-from kvgossip.config import Mechanism, Tuning
-from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, ReplicaId
+from kvgossip.model.ids import Key
 from kvgossip.node.health import Vitals
 from kvgossip.node.interface.effects import Send
 from kvgossip.node.interface.status import Lag, LagReason
 from kvgossip.node.lag.meter import OVERDUE_MS, PEAK_MS, SAMPLE_INTERVAL_MS, RowDeficit
-from kvgossip.node.lag.sources import SAMPLE_COUNT_MAX, HashCoverage, LogBacklog
+from kvgossip.node.lag.sources import SAMPLE_COUNT_MAX, HashCoverage
 from kvgossip.node.lifecycle.bootstrap import META_RESTORED
 from kvgossip.node.write_path.operations import Write
 from kvgossip.store.interface import HASH_MAX
-from kvgossip.wire import codec
-from kvgossip.wire.messages import RumorPush
 from tests.node.manual_replica import WALL_MS, ManualReplica, kv, roots, with_tuning
 from tests.suites import long
 
 STEP_MS = 20
 SMALL_BATCHES = {"batch_rows_max": 64}
-WITH_LOG = with_tuning(**SMALL_BATCHES, mechanism=Mechanism.LOG)
-WITHOUT_LOG = with_tuning(**SMALL_BATCHES, rumors_hot_max=10)
+LONG_QUEUE = with_tuning(**SMALL_BATCHES)
+SHORT_QUEUE = with_tuning(**SMALL_BATCHES, rumors_hot_max=10)
 
 
 @dataclass(frozen=True)
@@ -151,7 +147,7 @@ def check_time_remaining(readings: list[Reading]) -> None:
 
 @pytest.mark.long
 def test_a_bootstrap_reports_the_exact_number_and_the_rate_of_the_link() -> None:
-    n1, n2 = ManualReplica("n1", tuning=WITH_LOG), ManualReplica("n2", seeds=["n1"], tuning=WITH_LOG)
+    n1, n2 = ManualReplica("n1", tuning=LONG_QUEUE), ManualReplica("n2", seeds=["n1"], tuning=LONG_QUEUE)
     pair = Pair(n1, n2)
     pair.bytes_per_ms = 30
     n1.advance(STEP_MS)  # so that its member record says for five seconds that it is empty
@@ -173,7 +169,7 @@ def test_a_bootstrap_reports_the_exact_number_and_the_rate_of_the_link() -> None
     ids=["overwritten", "half-new"],
 )
 def test_estimate_tracks_anti_entropy_after_a_partition(behind: int, changed: range, error: float) -> None:
-    pair = partitioned(6_000, WITHOUT_LOG)
+    pair = partitioned(6_000, SHORT_QUEUE)
     keys = write(pair.nodes[1 - behind], changed)
     pair.run(5_000)
     assert lag_of(pair.nodes[behind]) is None, "it cannot know what happens beyond the partition"
@@ -188,39 +184,26 @@ def test_estimate_tracks_anti_entropy_after_a_partition(behind: int, changed: ra
     [range(3_000), long([*range(3_000)] * 2), long(Random(1).choices(range(3_000), k=7_000))],
     ids=["once", "in-turn", "at-random"],
 )
-def test_estimate_tracks_a_log_replay(changed: Iterable[int]) -> None:
-    pair = partitioned(3_000, WITH_LOG)
+def test_estimate_tracks_missed_overwrites(changed: Iterable[int]) -> None:
+    pair = partitioned(3_000, LONG_QUEUE)
     n1, n2 = pair.nodes
     keys = write(n1, changed)
     pair.run(5_000)
-    before = n2.replica.status().counters["entries_by_log"]
+    before = n2.replica.status().counters["entries_by_exchange"]
     pair.heal(bytes_per_ms=55)
     check_estimates(pair.record_catch_up(n2, keys), error=0.25)
-    assert n2.replica.status().counters["entries_by_log"] - before == len(set(keys))
-
-
-@pytest.mark.long
-def test_estimate_tracks_a_log_replay_that_anti_entropy_completes() -> None:
-    pair = partitioned(2_000, WITH_LOG)
-    n1, n2 = pair.nodes
-    keys = write(n1, range(2_000))
-    pair.run(5_000)
-    pair.heal(bytes_per_ms=30)
-    pair.run(3_000)
-    pair.drops = lambda send: isinstance(codec.decode(send.data), RumorPush)
-    check_estimates(pair.record_catch_up(n2, keys), error=0.25)
-    assert n2.replica.status().counters["entries_by_exchange"] > 1_000
+    assert n2.replica.status().counters["entries_by_exchange"] - before == len(set(keys))
 
 
 @pytest.mark.long
 def test_estimate_tracks_a_restored_node() -> None:
-    pair = converged(3_000, WITHOUT_LOG)
+    pair = converged(3_000, SHORT_QUEUE)
     n1, n2 = pair.nodes
     backup = n2.store.reopen()
     backup._meta[META_RESTORED] = b"\x01"
     keys = write(n1, range(2_000))
     n1.sends = []  # the other node is down
-    restored = ManualReplica("n2", store=backup, tuning=WITHOUT_LOG, start=2, wall_ms=WALL_MS + n1.ms)
+    restored = ManualReplica("n2", store=backup, tuning=SHORT_QUEUE, start=2, wall_ms=WALL_MS + n1.ms)
     lag = lag_of(restored)
     assert lag is not None
     assert (lag.reason, lag.missing_entries, lag.remaining_ms) == (LagReason.RESTORE, None, None)
@@ -257,7 +240,7 @@ def test_a_burst_of_overwrites_on_a_narrow_link_shows_as_lag_of_unknown_size() -
 
 @pytest.mark.long
 def test_an_interrupted_repair_is_stalled_and_then_resumes() -> None:
-    pair = partitioned(3_000, WITHOUT_LOG)
+    pair = partitioned(3_000, SHORT_QUEUE)
     n1, n2 = pair.nodes
     keys = write(n1, range(3_000))
     pair.run(5_000)
@@ -302,7 +285,7 @@ def test_ordinary_write_load_never_shows_as_lag(skew_ms: int) -> None:
 @pytest.mark.long
 def test_measuring_the_lag_changes_nothing_that_is_sent() -> None:
     def frames(*, samples: bool) -> list[bytes]:
-        pair = converged(100, WITHOUT_LOG, samples=samples)
+        pair = converged(100, SHORT_QUEUE, samples=samples)
         pair.is_partitioned = True
         write(pair.nodes[0], range(500))
         pair.run(5_000)
@@ -334,18 +317,3 @@ def test_the_hash_sample_is_bounded_and_scales_to_many_entries() -> None:
         coverage.add((Key(b"%d" % index), rng.getrandbits(128)) for index in range(done, done + 20_000))
         assert coverage.estimate_missing() == pytest.approx(80_000 - done, rel=0.1)
         assert len(coverage._digests) <= SAMPLE_COUNT_MAX
-
-
-def test_a_log_whose_end_is_not_known_gives_no_estimate() -> None:
-    writer = ReplicaId(7)
-    dots = [Dot(writer, counter) for counter in range(101, 201)]
-
-    def backlog(announced: Dot | None, *later: Dot) -> int | None:
-        log = LogBacklog()
-        log.add([(dot,) for dot in dots], announced=announced, clock=NodeClock().with_dots([*dots, *later]))
-        return log.estimate
-
-    assert backlog(Dot(writer, 900)) == 700
-    assert backlog(None, Dot(writer, 900)) == 700
-    assert backlog(Dot(writer, 50)) is None
-    assert backlog(Dot(ReplicaId(8), 900)) is None

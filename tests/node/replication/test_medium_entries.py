@@ -1,34 +1,16 @@
 """Entries of 4 to 256 KiB are pushed inline, but neither they nor a hot key delay other writes."""
 
-from dataclasses import replace
-
 import pytest
 
-from kvgossip.config import Mechanism, Tuning
+from kvgossip.config import Tuning
 from kvgossip.model.ids import Key
 from kvgossip.node.write_path.metadata import read_clock
-from kvgossip.wire.messages import InlineEntry
 from tests.node.manual_replica import ManualReplica, kv, roots, run
 from tests.node.replication.test_disseminator import counter_values, idle_cluster
 from tests.node.slow_links import SlowLinks
-from tests.protocol.replication_log.test_replication_log import A, B, LogDriver, summarize
 
 SIZE = 60_000
 NO_ANTI_ENTROPY = Tuning(exchange_interval_ms=3_600_000)
-
-
-def add(driver: LogDriver, names: str, now_ms: int = 0) -> None:
-    driver.log.add([InlineEntry(kv(name), bytes(SIZE)) for name in names], {}, now_ms)
-
-
-def after_one_push(*, delay_to_b_ms: int) -> LogDriver:
-    driver = LogDriver(A, B)
-    driver.ack(driver.send("w"), 3)
-    add(driver, "x", 3)
-    to_a, to_b = driver.timer(5)
-    driver.ack([to_a], 6)
-    driver.ack([to_b], 5 + delay_to_b_ms)
-    return driver
 
 
 def linked(
@@ -48,19 +30,14 @@ def write_and_wait(nodes: list[ManualReplica], links: SlowLinks, key: Key, size:
     links.run_until(lambda: all(node.bodies(key) for node in nodes), ms_max)
 
 
-@pytest.mark.parametrize(
-    ("mechanism", "used", "unused"),
-    [("gossip", "rumors_sent", "log_entries_sent"), ("log", "log_entries_sent", "rumors_sent")],
-)
-def test_each_peer_gets_one_copy_and_fetches_nothing(mechanism: str, used: str, unused: str) -> None:
-    nodes = idle_cluster(3, mechanism=Mechanism(mechanism))
+def test_each_peer_gets_one_copy_and_fetches_nothing() -> None:
+    nodes = idle_cluster(3)
     for size in (5_000, SIZE, 200_000):
         nodes[0].write(kv(str(size)), bytes(size))
         run(nodes, 300)
     assert len(roots(nodes)) == 1
     assert counter_values(nodes, "transfer_messages_sent") == [0, 0, 0]
-    assert counter_values(nodes, used) == [6, 0, 0]
-    assert counter_values(nodes, unused) == [0, 0, 0]
+    assert counter_values(nodes, "rumors_sent") == [6, 0, 0]
 
 
 @pytest.mark.parametrize("round_trip_ms", [0, 150])
@@ -80,10 +57,7 @@ def test_overwrites_do_not_pile_up_for_a_peer_that_lags(size: int) -> None:
         writer.write(kv("a"), bytes([version]) * size)
     run(nodes, 100)
     assert peer.bodies(kv("a")) == [bytes([99]) * size]
-    assert (
-        sum(counter_values([writer], f"{kind}_bytes_sent")[0] for kind in ("log", "rumor"))
-        < 20_000 + 2 * size
-    )
+    assert counter_values([writer], "rumor_bytes_sent")[0] < 20_000 + 2 * size
     assert read_clock(peer.store.get_meta) == read_clock(writer.store.get_meta), (
         "the skipped versions left gaps"
     )
@@ -98,32 +72,6 @@ def test_small_version_replaces_a_held_one_at_once() -> None:
     links.run(3_000)
     assert links.frame_bytes[peer.address] < 3.5 * SIZE
     assert read_clock(peer.store.get_meta) == read_clock(writer.store.get_meta)
-
-
-def test_fast_links_take_larger_entries_until_the_measurement_expires() -> None:
-    log = after_one_push(delay_to_b_ms=5).log
-    assert min(log.room(10).free_bytes, log.room(10).entry_bytes_max) > 3 * SIZE
-    assert log.room(1_000).free_bytes < SIZE
-    assert log.room(1_000).entry_bytes_max == Tuning().inline_bytes_max
-
-
-def test_one_slow_link_limits_the_entries_and_the_backlog() -> None:
-    room = after_one_push(delay_to_b_ms=900).log.room(905)
-    assert room.free_bytes < SIZE < room.entry_bytes_max < 2 * SIZE
-
-
-def test_batch_that_is_full_by_size_is_sent_at_once() -> None:
-    driver = LogDriver(A)
-    add(driver, "abcdefghijk")
-    assert summarize(driver.timer(2)) == ["a:abcde", "a:fghij"]
-
-
-def test_backlog_of_a_few_medium_entries_is_replayed_as_a_large_one() -> None:
-    driver = LogDriver(A, B)
-    driver.set_peers(A, down=(B,))
-    add(driver, "abcde")
-    driver.set_peers(A, B)
-    assert driver.log.is_replaying(0)
 
 
 def test_peer_that_does_not_respond_holds_back_no_other_peer_for_long() -> None:
@@ -179,16 +127,15 @@ def test_small_writes_overtake_throughout_a_burst_at_1_mbit(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_replaying", [False, True])
+@pytest.mark.parametrize("is_catching_up", [False, True])
 @pytest.mark.parametrize(("size", "writes_per_step"), [(1_500, 4), (4_000, 2), (30_000, 1)])
 def test_hot_key_advances_and_starves_no_other_key(
-    size: int, writes_per_step: int, is_replaying: bool
+    size: int, writes_per_step: int, is_catching_up: bool
 ) -> None:
     """The key is rewritten at two to four times the rate of the link."""
-    mechanism = Mechanism.LOG if is_replaying else Mechanism.GOSSIP
-    nodes, links = linked(2, mbit=1, tuning=replace(NO_ANTI_ENTROPY, mechanism=mechanism))
+    nodes, links = linked(2, mbit=1, tuning=NO_ANTI_ENTROPY)
     writer, peer = nodes
-    if is_replaying:
+    if is_catching_up:
         for index in range(150):
             writer.write(kv(f"missed {index}"), bytes(2_000))
         run([writer], 20_000)
@@ -206,5 +153,5 @@ def test_hot_key_advances_and_starves_no_other_key(
         steps_behind_max = max(steps_behind_max, step - int.from_bytes(b"".join(peer.bodies(kv("hot")))))
         assert step < 200 or peer.bodies(kv("small"))
         assert step < 400 or peer.bodies(kv("medium"))
-    assert steps_behind_max * 20 < (4_000 if is_replaying else 2_000)
-    assert not is_replaying or all(peer.bodies(kv(f"missed {index}")) for index in range(150))
+    assert steps_behind_max * 20 < (4_000 if is_catching_up else 2_000)
+    assert not is_catching_up or all(peer.bodies(kv(f"missed {index}")) for index in range(150))
