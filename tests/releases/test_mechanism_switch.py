@@ -1,13 +1,14 @@
-"""A cluster changes between the replication log and gossip, in an upgrade or in a rolling restart."""
+"""Clusters of releases with a replication log upgrade and downgrade, and the log's names keep working."""
 
 from collections.abc import Sequence
+from contextlib import closing
 from itertools import product
 from pathlib import Path
 
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
-from tests.faults.calls import has_key, put, status
+from tests.faults.calls import Client, has_key, put, status
 from tests.faults.failover_clients import FailoverLoad
 from tests.releases.nodes import Code, MixedCluster, know_each_other
 from tests.releases.release import CURRENT, RELEASES
@@ -38,12 +39,19 @@ def test_five_nodes_without_flags_deliver_by_rumor(cluster: MixedCluster) -> Non
             assert node["received"]["log"]["entries"] == node["counters"]["log_entries_sent"] == 0
 
 
-@pytest.mark.parametrize("flags", [(), FLAGS["rumors"]], ids=["log", "rumors"])
-def test_a_cluster_of_0_10_0_upgrades_and_downgrades_under_load(
-    flags: Sequence[str], cluster: MixedCluster, shared: Path
+@pytest.mark.parametrize(
+    ("release_name", "flags"),
+    [
+        pytest.param("0.11.0", FLAGS["default"], id="0.11.0-log", marks=pytest.mark.every_case),
+        pytest.param("0.11.0", FLAGS["rumors"], id="0.11.0-rumors", marks=pytest.mark.every_case),
+        pytest.param("0.10.0", (), id="0.10.0-log", marks=pytest.mark.every_case),
+        pytest.param("0.10.0", FLAGS["rumors"], id="0.10.0-rumors", marks=pytest.mark.extended),
+    ],
+)
+def test_a_cluster_upgrades_and_downgrades_under_load(
+    release_name: str, flags: Sequence[str], cluster: MixedCluster, shared: Path
 ) -> None:
-    """Upgraded nodes use the log while an older member is alive, and gossip otherwise."""
-    old = next(release for release in RELEASES if release.name == "0.10.0").build(shared)
+    old = next(release for release in RELEASES if release.name == release_name).build(shared)
     with cluster:
         nodes = [cluster.add(name, old, flags=flags) for name in NAMES]
         cluster.wait_converged()
@@ -53,7 +61,9 @@ def test_a_cluster_of_0_10_0_upgrades_and_downgrades_under_load(
                 load.wait_for_writes(5)
                 restart(cluster, node, code, flags)
                 upgraded = [*upgraded, node] if code is CURRENT else upgraded[1:]
-                check_mechanism(upgraded, nodes, f"step-{step}", uses_log=upgraded != nodes)
+                check_gossip_from(upgraded, nodes, f"step-{step}")
+                check_majority_writes_and_sessions(nodes, f"session-{step}")
+                assert not any(status(each)["counters"].get("frames_refused") for each in nodes)
         check_no_loss(cluster, load)
 
 
@@ -92,17 +102,24 @@ def check_no_loss(cluster: MixedCluster, load: FailoverLoad) -> None:
         assert not load.lost_at(node)
 
 
-def check_mechanism(
-    writers: list[NodeProcess], nodes: list[NodeProcess], prefix: str, *, uses_log: bool
-) -> None:
-    if not uses_log:
-        until(lambda: not any(status(node)["log_queue"] for node in writers), "the logs are idle")
-    before = [status(node)["counters"] for node in writers]
+def check_gossip_from(writers: list[NodeProcess], nodes: list[NodeProcess], prefix: str) -> None:
+    before = [status(node)["counters"]["rumors_sent"] for node in writers]
     check_writes_spread(nodes, prefix)
-    for node, earlier in zip(writers, before, strict=True):
-        counters = status(node)["counters"]
-        assert (counters["log_entries_sent"] > earlier["log_entries_sent"]) == uses_log, node.name
-        assert uses_log or counters["rumors_sent"] > earlier["rumors_sent"], node.name
+    for node, earlier_count in zip(writers, before, strict=True):
+        assert status(node)["counters"]["rumors_sent"] > earlier_count, node.name
+
+
+def check_majority_writes_and_sessions(nodes: list[NodeProcess], key: str) -> None:
+    """One session writes at each node in turn, and reads its write at the next."""
+    token, path = "new", f"/v1/kv/{key}?max-wait=30"
+    for writer, reader in zip(nodes, [*nodes[1:], nodes[0]], strict=True):
+        value = writer.name.encode()
+        with closing(Client(writer)) as client:
+            written = client.call("PUT", f"{path}&copies=majority", value, {"Kv-Session": token})
+        assert written.status in (201, 204), written.body
+        token = written.headers["kv-session"]
+        with closing(Client(reader)) as client:
+            assert client.call("GET", path, None, {"Kv-Session": token}).body == value
 
 
 def check_writes_spread(nodes: list[NodeProcess], prefix: str) -> None:
