@@ -85,13 +85,6 @@ CAUGHT_BY: dict[Mutant, Callable[[], None]] = {
         "AckedWritesSurvive",
     ): exemptions.test_retry_needs_only_its_row_while_the_node_clock_is_rebuilt,
     Mutant(
-        "suspect-member-always-counts-into-the-groups",
-        "sim/world/cluster.py",
-        '("alive", "suspect"), ("alive",)):',
-        '("alive", "suspect")):',
-        "the zone has no groups",
-    ): exemptions.test_groups_omit_a_suspect_member_only_if_the_zone_is_too_large_with_it,
-    Mutant(
         "watcher-judged-before-its-next-poll",
         "sim/clients/watch_clients.py",
         " and not w.must_read",

@@ -1,4 +1,4 @@
-"""The scenarios of ``single_faults.py`` for gossip, in which the ring must miss no node."""
+"""Single faults in zones whose writers have the same fan-out as the others. The ring must miss no node."""
 
 from collections.abc import Callable
 from functools import partial
@@ -105,7 +105,7 @@ _FAULTS = {
     "ring_large_values": single_faults.large_values,
 }
 EXPERIMENTS: dict[str, Callable[[int], Metrics]] = {
-    **{name: partial(single_faults.run, fault, tuning=Tuning()) for name, fault in _FAULTS.items()},
+    **{name: partial(single_faults.run, fault) for name, fault in _FAULTS.items()},
     "contended_key": contended_key,
     "contended_large_key": partial(contended_key, is_large=True),
 }

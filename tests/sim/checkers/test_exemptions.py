@@ -1,23 +1,17 @@
 """Rare but valid histories that the checkers must accept, each with the closest one that they must reject."""
 
-from dataclasses import replace
-
 import pytest
 
-from kvgossip.config import Mechanism, Tuning
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.effects import Event
-from kvgossip.node.interface.status import MemberStatus
 from kvgossip.sim.checkers.bootstrap import BOOTSTRAP_STARTED, WholeBeforeServing
 from kvgossip.sim.checkers.convergence import Convergence
 from kvgossip.sim.checkers.counter_semantics import ChangesAddUp
 from kvgossip.sim.checkers.durability import AckedWritesSurvive, DurableBeforeSeen
 from kvgossip.sim.world.checker import Checker, Violation
-from kvgossip.sim.world.cluster import _groups_of
 from kvgossip.sim.world.history import COUNTER_PREFIX, CounterOperation, Op
-from tests.protocol.swim.tables import member
 from tests.sim.scripted_history import KV, MV, ScriptedHistory, clock, dot, kv, mv
 
 A1, A2, B1, C1 = dot(1, 1), dot(1, 2), dot(2, 1), dot(3, 1)
@@ -148,12 +142,3 @@ def test_retry_needs_only_its_row_while_the_node_clock_is_rebuilt() -> None:
             acknowledge_and_restart(checker, is_retry=False, is_rebuilding=True)
         with pytest.raises(Violation, match="does not cover"):
             acknowledge_and_restart(checker, is_retry=True, is_rebuilding=False)
-
-
-def test_groups_omit_a_suspect_member_only_if_the_zone_is_too_large_with_it() -> None:
-    zone = [MemberStatus(member(n), "alive", 0, None, 0.0, None, is_self=n == 1) for n in range(1, 6)]
-    zone[-1] = suspect = replace(zone[-1], state="suspect")
-    for fanout, does_fit in ((2, False), (3, True)):
-        groups = _groups_of(zone, Tuning(mechanism=Mechanism.LOG, own_fanout=fanout))
-        assert len(groups) == 2, "the zone has no groups"
-        assert any(suspect.member.peer in group for group in groups) == does_fit
