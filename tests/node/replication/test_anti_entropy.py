@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvgossip.config import CLOCK_RANGES_MAX, Mechanism
+from kvgossip.config import CLOCK_RANGES_MAX
 from kvgossip.errors import StoreFullError
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import key_hash
@@ -223,19 +223,14 @@ def test_lost_pushes_among_three_nodes_do_not_wait_for_periodic_anti_entropy() -
     assert len(roots(nodes)) == 1
 
 
-@pytest.mark.parametrize(("mechanism", "path"), [("gossip", ArrivalPath.RUMOR), ("log", ArrivalPath.LOG)])
-def test_arrival_events_report_the_path_of_each_write(mechanism, path):
-    tuning = with_tuning(mechanism=Mechanism(mechanism))
-    n1, n2, n3 = (
-        ManualReplica(name, seeds=["n1"], tuning=tuning, announces_arrivals=True)
-        for name in ("n1", "n2", "n3")
-    )
+def test_arrival_events_report_the_path_of_each_write():
+    n1, n2, n3 = (ManualReplica(name, seeds=["n1"], announces_arrivals=True) for name in ("n1", "n2", "n3"))
     run([n1, n2], 3_000)
     n1.write(kv("a"), b"1")
     run([n1, n2], 3_000)
     run([n1, n2, n3], 10_000)
     assert n1.arrivals == [Arrived((kv("a"),), ArrivalPath.CLIENT, "")]
-    assert n2.arrivals == [Arrived((kv("a"),), path, n1.address)]
+    assert n2.arrivals == [Arrived((kv("a"),), ArrivalPath.RUMOR, n1.address)]
     assert [(arrival.keys, arrival.path) for arrival in n3.arrivals] == [((kv("a"),), ArrivalPath.EXCHANGE)]
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.config import Mechanism, Tuning
+from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.node.write_path.operations import Write
 from tests.node.manual_replica import kv, roots, run
@@ -35,9 +35,8 @@ def check_overtaking(nodes, links, size, *, rows_per_commit=500):
     assert max(links.frame_bytes.values()) < 1.5 * IMPORT_BYTES
 
 
-@pytest.mark.parametrize("mechanism", ["gossip", "log"])
-def test_write_that_shares_a_commit_with_an_import_overtakes_it(mechanism):
-    check_overtaking(*linked(2, mbit=1, tuning=Tuning(mechanism=Mechanism(mechanism))), 3_000)
+def test_write_that_shares_a_commit_with_an_import_overtakes_it():
+    check_overtaking(*linked(2, mbit=1), 3_000)
 
 
 @pytest.mark.long

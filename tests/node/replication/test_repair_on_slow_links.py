@@ -214,7 +214,11 @@ def test_a_limited_node_drives_the_exchange_with_an_earlier_release_and_ignores_
     limited.receive(
         old,
         messages.RumorPush(
-            1 << 63, (messages.InlineEntry(key, old.store.get(key)),), (), (), messages.REPLAY_MARKER
+            1 << 63,
+            (messages.InlineEntry(key, old.store.get(key)),),
+            (),
+            (),
+            messages.DeliveryConfirmation(0, 1, 0),
         ),
     )
     limited.commit()

@@ -69,7 +69,7 @@ def test_small_backlogs_of_many_writers_are_sent_once(tuning, duration_ms):
 
 
 def test_a_few_repaired_entries_are_not_gossiped_after_a_large_partition(tuning, monkeypatch):
-    """Scaled down from 64 nodes: the cluster is too large for the log, and every node syncs at the heal."""
+    """Scaled down from 64 nodes: a write takes several hops, and every node syncs at the heal."""
     monkeypatch.setattr(anti_entropy, "JOIN_EXCHANGES_MAX", 5)
     harness = Harness(12, seed=1, tuning=replace(tuning, own_fanout=5))
     heal = harness.partition(harness.nodes[:6], harness.nodes[6:])

@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.config import Mechanism, Tuning
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.health import HealthProblem
 from kvgossip.node.interface.status import WriteAckReport
@@ -58,7 +57,7 @@ def delay_of_write(sites: Sites, writer: str, reader: str, name: str, size: int)
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("key_count", [1, 30])
 @pytest.mark.kinds("sync_ms")
-def test_sick_peer_does_not_delay_the_log(sync_ms: int | None, size: int, key_count: int) -> None:
+def test_sick_peer_does_not_delay_the_others(sync_ms: int | None, size: int, key_count: int) -> None:
     sites = Sites("n1 n2 n3")
     cure = make_sick(sites, "n3", sync_ms)
     delays = [delay_of_write(sites, "n1", "n2", str(index % key_count), size) for index in range(30)]
@@ -70,10 +69,9 @@ def test_sick_peer_does_not_delay_the_log(sync_ms: int | None, size: int, key_co
 
 @pytest.mark.long
 @pytest.mark.parametrize("sync_ms", [300, HUNG_MS])
-@pytest.mark.parametrize("mechanism", [Mechanism.DEFAULT, Mechanism.RUMORS])
 @pytest.mark.kinds("sync_ms")
-def test_sick_peer_does_not_delay_a_second_copy(sync_ms: int, mechanism: Mechanism) -> None:
-    sites = Sites("n1 n2 n3", tuning=Tuning(mechanism=mechanism))
+def test_sick_peer_does_not_delay_a_second_copy(sync_ms: int) -> None:
+    sites = Sites("n1 n2 n3")
     make_sick(sites, "n3", sync_ms)
     writer = sites["n1"]
     for counter, size in enumerate(SIZES * 4):
@@ -89,7 +87,7 @@ def test_sick_peer_does_not_delay_a_second_copy(sync_ms: int, mechanism: Mechani
 
 
 @pytest.mark.parametrize("problem", [HealthProblem.DISK_STALLED, HealthProblem.DISK_FULL])
-def test_log_ignores_the_backlog_of_a_peer_that_cannot_store(problem: HealthProblem) -> None:
+def test_writer_ignores_the_backlog_of_a_peer_that_cannot_store(problem: HealthProblem) -> None:
     sites = Sites("n1 n2 n3")
     table = sites["n3"].replica._peers.membership.table
     member = table.local_member
@@ -98,7 +96,7 @@ def test_log_ignores_the_backlog_of_a_peer_that_cannot_store(problem: HealthProb
     sites.wait(lambda: not all(status.member.is_fit for status in writer.replica.members(writer.now)))
     make_sick(sites, "n3", HUNG_MS)
     assert max(delay_of_write(sites, "n1", "n2", str(index), 10_000) for index in range(10)) <= 50
-    assert counter_values([writer], "transfer_messages_sent") == [0], "the entries left the log"
+    assert counter_values([writer], "transfer_messages_sent") == [0], "the entries were offered by key"
 
 
 @pytest.mark.long

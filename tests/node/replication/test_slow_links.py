@@ -127,7 +127,7 @@ def test_a_burst_of_writes_crosses_a_narrow_link_once(writer: int) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("after_partition", [False, True], ids=["burst", "backlog"])
-def test_the_log_fills_a_fast_link_with_a_long_round_trip(after_partition: bool) -> None:
+def test_replication_fills_a_fast_link_with_a_long_round_trip(after_partition: bool) -> None:
     n1, n2 = nodes = cluster(tuning=with_tuning(batch_rows_max=50))
     if after_partition:
         partition(nodes)

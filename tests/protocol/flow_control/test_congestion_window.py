@@ -39,7 +39,6 @@ def test_a_longer_route_becomes_the_baseline_but_a_narrower_link_does_not() -> N
     for window in (longer, narrower):
         assert respond(window, 100, 5) == BYTES_MAX
     assert respond(longer, 100, 500, gap_ms=1) == BYTES_MAX
-    assert longer.is_high_latency
     assert respond(narrower, 100, 500, gap_ms=250) == WINDOW_BYTES_MIN
 
 
@@ -49,13 +48,11 @@ def test_a_window_that_is_hardly_used_does_not_grow() -> None:
     assert window.size == INITIAL_WINDOW_BYTES
 
 
-def test_one_fast_response_rules_out_high_latency() -> None:
+def test_one_fast_response_lowers_the_baseline() -> None:
     window = CongestionWindow(BYTES_MAX)
-    respond(window, 1, 150)
-    assert window.is_high_latency
+    assert respond(window, 100, 300) == BYTES_MAX
     respond(window, 1, 5)
-    respond(window, 1, 150)
-    assert not window.is_high_latency
+    assert respond(window, 1, 300) < BYTES_MAX
 
 
 def waits_until_ms(backlog: LinkBacklog, peer: Address) -> int:

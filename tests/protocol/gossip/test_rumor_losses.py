@@ -115,11 +115,9 @@ def test_fetching_an_offer_does_not_hide_the_loss_of_another_push(
 
 
 def fail_a_push(driver: GossipDriver, peer: Address) -> bool:
-    """Return True if the failure leaves the peer to anti-entropy, and makes that wait for replays."""
+    """Return True if the failure leaves the peer to anti-entropy."""
     driver.monger.delivery.handle_send_failed(peer, 20)
-    has_missed_many = driver.monger.delivery.has_missed_many(peer)
-    assert driver.monger.handle_peer_activity(peer, 21) == has_missed_many
-    return has_missed_many
+    return driver.monger.handle_peer_activity(peer, 21)
 
 
 def small_zone(own_fanout: int) -> GossipDriver:
@@ -130,14 +128,11 @@ def small_zone(own_fanout: int) -> GossipDriver:
     return driver
 
 
-@pytest.mark.parametrize(("own_fanout", "is_from_log"), [(2, False), (1, True)])
-def test_backups_of_writes_that_their_origin_will_replay_are_not_sent_to_a_returning_peer(
-    own_fanout: int, is_from_log: bool
-) -> None:
-    driver = small_zone(own_fanout)
+def test_many_backups_of_other_nodes_writes_are_not_sent_to_a_returning_peer() -> None:
+    driver = small_zone(own_fanout=2)
     for version in (1, 2):
         for name in "xy":
-            driver.monger.make_hot(kv(name), version, A, 10, is_from_log=is_from_log)
+            driver.monger.make_hot(kv(name), version, A, 10)
     assert fail_a_push(driver, B)
     assert resent(driver, 200) == []
 
