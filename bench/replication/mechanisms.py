@@ -1,7 +1,7 @@
-"""Compares the replication log with rumors, on real nodes and in simulation.
+"""Compares a fan-out of 2 with a writer that sends to all peers (``log``), on real and simulated nodes.
 
 The latency, the duplicates and the heal are those of ``kvgossip bench partition``. The CPU time is measured
-as in ``python -m bench cluster``, and summed over the nodes. The two mechanisms take turns in every run.
+as in ``python -m bench cluster``, and summed over the nodes. The two settings take turns in every run.
 """
 
 import json
@@ -18,9 +18,12 @@ from bench.comparison.measuring import fill_or_exit, in_turns, measurements
 from bench.comparison.servers import Deployment, start_kvgossip
 from bench.comparison.workload import Load
 from bench.harness.environment import Figures
-from bench.reporting.mechanisms import CLUSTERS, FANOUT, REAL_NODES
 from kvgossip.cli.local_cluster import LocalCluster
 
+FANOUT = 2
+REAL_NODES = 5
+CLUSTERS = {"real": (REAL_NODES, False), "simulated": (REAL_NODES, True), "large": (32, True)}
+"""The number of nodes, and whether they are simulated."""
 FLAGS = {"log": ("--mechanism", "log"), "rumors": ("--mechanism", "rumors", "--fanout", str(FANOUT))}
 PARTITION_FIGURES = (
     "replication_p50_ms",

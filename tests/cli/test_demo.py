@@ -67,12 +67,11 @@ def test_demo_verifies_all_keys_and_cleans_up(tmp_path: Path) -> None:
     assert len(set(roots[2])) == 2, "the table shows the end of its step"
     loaded, healed, repaired = (
         [int(count.replace(",", "")) for count in counts]
-        for counts in re.findall(r"replication log ([\d,]+), rumors ([\d,]+), anti-entropy ([\d,]+)\.", out)
+        for counts in re.findall(r"New entries: rumors ([\d,]+), anti-entropy ([\d,]+)\.", out)
     )
-    assert loaded[0] == healed[0] == repaired[0] == 0, "nothing travels by the log"
-    assert loaded[1] > 0
-    assert healed[2] > 0
-    assert repaired[2] > repaired[1] == 0
+    assert loaded[0] > 0
+    assert healed[1] > 0
+    assert repaired[1] > repaired[0] == 0
     repair = out.partition("6. Repair")[2]
     (key_count,) = re.findall(r" 10 of its ([\d,]+) keys differ", repair)
     assert f"Read {key_count} keys from each" in repair

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.config import LOG_FANOUT
 from tests.docker.cluster import NODES, Cluster, wait_value
 from tests.docker.engine import BUILD_TIMEOUT_S, ROOT, attempt, base_image, cannot_run, run
 from tests.docs.markdown import is_shown, read, scripts, section, steps
@@ -168,12 +167,12 @@ def test_faults_are_on_by_default_only_in_the_trial_cluster_on_loopback(
         assert config["services"][name]["environment"]["KVGOSSIP_ALLOW_FAULTS"] == expected
 
 
-def test_one_variable_switches_to_the_log_and_tuning_variables_reach_the_nodes(trial: TrialCluster) -> None:
-    """The next test's ``docker/up.sh`` switches back to gossip."""
-    (switch,) = scripts(section(PAGE, "Gossip or the replication log"))
+def test_one_variable_changes_the_fanout_and_tuning_variables_reach_the_nodes(trial: TrialCluster) -> None:
+    """The next test's ``docker/up.sh`` restores the fan-out."""
+    (switch,) = scripts(section(PAGE, "Choosing the fan-out"))
     trial.api("n1").put("kept", "yes")
-    trial.paste(f"export KVGOSSIP_TUNING_FANOUT=3\n{switch.replace('up --wait', 'up --wait --no-build')}")
-    assert trial.replication() == {("default", 3, LOG_FANOUT)}
+    trial.paste(f"export KVGOSSIP_TUNING_OWN_FANOUT=8\n{switch.replace('up --wait', 'up --wait --no-build')}")
+    assert trial.replication() == {("rumors", 4, 8)}
     assert trial.api("n5").value("kept") == "yes"
 
 

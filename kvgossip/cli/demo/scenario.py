@@ -193,10 +193,7 @@ class _Scenario:
 
     async def _log_new_entries(self, *, since: Counter[str]) -> None:
         new = await self._count_new_entries() - since
-        self._view.log(
-            f"New entries: replication log {new['log']:,}, rumors {new['rumors']:,},"
-            f" anti-entropy {new['anti-entropy']:,}."
-        )
+        self._view.log(f"New entries: rumors {new['rumors']:,}, anti-entropy {new['anti-entropy']:,}.")
 
     async def _count_new_entries(self) -> Counter[str]:
         """Sum the new entries that each mechanism has delivered to the nodes."""

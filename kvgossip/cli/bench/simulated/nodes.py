@@ -85,7 +85,7 @@ class SimulatedNode:
                 "frame_bytes_sent": self.frame_bytes_sent,
                 "frame_bytes_saved": self.frame_bytes_saved,
             },
-            status.hot_rumor_count + status.log_queue_count,
+            status.hot_rumor_count,
             {mechanism: received._asdict() for mechanism, received in status.received.items()},
             self._tuning,
         )
