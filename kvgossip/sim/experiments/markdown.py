@@ -54,10 +54,10 @@ def table(header: Sequence[str], lines: Sequence[Sequence[str]]) -> str:
 
 
 def result_table(result: Result) -> str:
-    first = result.rows[0]
+    first, names = result.rows[0], result.shown_figures
     labels = PARTITION_LABELS if result.experiment == "partition" else {}
-    header = [*first.setting, "seeds", *(labels.get(name, name) for name in first.figures)]
-    return f"{result.label}\n\n{table(header, [_cells(row) for row in result.rows])}"
+    header = [*first.setting, "seeds", *(labels.get(name, name) for name in names)]
+    return f"{result.label}\n\n{table(header, [_cells(row, names) for row in result.rows])}"
 
 
 def column_notes(result: Result) -> str:
@@ -90,6 +90,6 @@ def format_sample(sample: Sample) -> str:
     return f"{center} ({format_number(sample.low)}–{format_number(sample.high)})"
 
 
-def _cells(row: ResultRow) -> list[str]:
+def _cells(row: ResultRow, names: Sequence[str]) -> list[str]:
     setting = [f"{value:,}" if isinstance(value, int) else str(value) for value in row.setting.values()]
-    return [*setting, str(row.seed_count), *map(format_sample, row.figures.values())]
+    return [*setting, str(row.seed_count), *(format_sample(row.figures[name]) for name in names)]
