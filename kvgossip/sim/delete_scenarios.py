@@ -18,11 +18,12 @@ from kvgossip.sim.clients.counter_clients import COUNTER_KEYS, FIELDS, submit_re
 from kvgossip.sim.clients.watch_clients import WatchClients
 from kvgossip.sim.experiments.harness import Harness
 from kvgossip.sim.fault_scenarios import make_operator
+from kvgossip.sim.script import Script
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.history import Op
 from kvgossip.sim.world.node import SimNode
 from kvgossip.wire.codec import decode
-from kvgossip.wire.messages import ExchangeOpened
+from kvgossip.wire.messages import ExchangeMessage, ExchangeOpened, FrontierDraft, RumorPush
 
 NODE_COUNT = 3
 TUNING = Tuning(expired_kept_ms=1_000, frontier_interval_ms=1_000)
@@ -48,6 +49,27 @@ def idle_expiry(seed: int) -> None:
     harness.run_and_check(SETTLE_MS)
     if holders := _holders(harness.nodes, [expiring, deleted]):
         raise Violation("SpaceComesBack", f"{holders} keep an expired value or a tombstone")
+
+
+def gc_round_awaits_writes(seed: int) -> None:
+    """A GC round proposes writes that its members still lack, and must go on as soon as they arrive."""
+    harness = Harness(2, seed, TUNING)
+    script = Script(harness)
+    resume = script.lose(RumorPush | ExchangeMessage)
+    keys = [script.write(node) for node in harness.nodes]
+    for node, key in zip(harness.nodes, keys, strict=True):
+        harness.cluster.requests.write(node, key, None, None, lambda _: None)
+    harness.run(REPLICATION_MS)
+    script.sent.clear()
+    script.wait("a horizon is proposed", lambda: script.has_sent(FrontierDraft, *harness.nodes))
+    harness.run(REPLICATION_MS)
+    resume()
+
+    def are_collected() -> bool:
+        harness.cluster.check_components()  # at every step, because a retry would hide a stalled round
+        return not _holders(harness.nodes, keys)
+
+    script.wait("the tombstones are collected", are_collected, "SpaceComesBack")
 
 
 def roaming_watchers(seed: int) -> None:
