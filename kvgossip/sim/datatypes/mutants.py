@@ -281,7 +281,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         new="    return remote\n",
         invariant="Comebacks",
         experiment="comebacks",
-        first_seed=1,
+        first_seed=2,
     ),
     # An outdated TTL that has passed is assumed to have taken effect, although elements have outlived it.
     Mutant(
