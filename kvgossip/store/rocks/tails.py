@@ -5,7 +5,6 @@ made only if the node can still accept values afterward, and a failure to make i
 """
 
 import errno
-import logging
 import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -29,12 +28,8 @@ class Tail(NamedTuple):
 ReportTail = Callable[[Tail], None]
 
 
-def warn_of_tail(tail: Tail) -> None:
-    """Report a tail of an offline command. Unless logging is configured, this prints a line on stderr."""
-    outcome = f"no copy: {tail.copy_error}" if tail.copy_error else f"a copy in {tail.copy_path.name}"
-    logging.getLogger(__name__).warning(
-        "recovery cut %d bytes from %s at offset %d, and kept %s", tail.size, tail.file, tail.offset, outcome
-    )
+def ignore_tail(_tail: Tail) -> None:
+    """The default, for a new database. A caller that opens existing data must report its tails."""
 
 
 def keep_tails(offsets: Mapping[Path, int], copy_path: Path, report: ReportTail) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from kvgossip.cli.main import main
 from kvgossip.errors import StoreError
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.startup import open_store
@@ -121,10 +122,10 @@ def test_a_full_disk_prevents_only_the_copy(
     assert not (image / ".wal-tail").exists()
 
 
-def test_an_offline_command_warns_of_a_cut(image: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_an_offline_command_warns_of_a_cut(image: Path, capsys: pytest.CaptureFixture[str]) -> None:
     append(log_of(image), GARBAGE)
-    repair_directory(image)
-    assert f"recovery cut {len(GARBAGE)} bytes" in caplog.text
+    main(["repair", "--data-dir", str(image)])
+    assert f"recovery cut {len(GARBAGE):,} bytes" in capsys.readouterr().err
     assert (image / "DAMAGED" / ".wal-tail").read_bytes() == GARBAGE
 
 
