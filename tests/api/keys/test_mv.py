@@ -1,15 +1,23 @@
 """``/v1/mv/{key}``: concurrent values are kept until a client resolves them."""
 
 from base64 import b64decode, urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import cast
 
 import pytest
 
-from kvgossip.config import SIBLINGS_MAX, VALUE_BYTES_MAX
+from kvgossip.config import SIBLINGS_MAX, VALUE_BYTES_MAX, Tuning
 from tests.api.fake_authenticator import request_as, trusting_node
-from tests.api.server import HttpResult, RunningServer, serving, stopped_wall_clock
+from tests.api.server import HttpResult, RunningServer, memory_node, serving, stopped_wall_clock
 from tests.waiting import until
+
+
+@pytest.fixture(scope="module")
+def server(request_path_mode: None) -> Iterator[RunningServer]:
+    """Some tests rely on a tombstone, which a periodic GC round could remove on a slow host."""
+    with serving(memory_node(tuning=Tuning(frontier_interval_ms=3_600_000))) as running:
+        yield running
 
 
 def siblings_of(response: HttpResult) -> list[dict[str, str]]:
