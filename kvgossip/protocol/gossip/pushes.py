@@ -11,7 +11,7 @@ from kvgossip.model.ids import Key
 from kvgossip.wire.messages import InlineEntry, Offer, SupersededWrites
 
 PUSHES_MAX = 2
-"""The most unacknowledged pushes per peer."""
+"""The most pushes in transit to one peer."""
 TIMEOUTS_MAX = 2
 """After this many consecutive timeouts, a peer gets no gossip until any message arrives from it.
 
