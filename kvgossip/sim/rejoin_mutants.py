@@ -24,7 +24,7 @@ REJOIN_MUTANTS = (
     # An entry that the peer has rejected counts as checked.
     Mutant(
         "rejected-push-counts-as-checked",
-        "protocol/anti_entropy/initiator.py",
+        "protocol/anti_entropy/repair_phase.py",
         "if response.rejected_count:",
         "if False:",
         "NoResurrection",
@@ -33,7 +33,7 @@ REJOIN_MUTANTS = (
     # An entry that was withheld from a full disk counts as checked.
     Mutant(
         "withheld-push-counts-as-checked",
-        "protocol/anti_entropy/initiator.py",
+        "protocol/anti_entropy/repair_phase.py",
         "if self._full_disk_filter.has_withheld:",
         "if False:",
         "NoResurrection",

@@ -32,14 +32,15 @@ back only if it differs, so that an entry normally crosses the wire once. A rang
 streamed without descending. An exchange with a node that is *behind*, because it lacks writes of another
 node's GC horizon, also checks for deleted values.
 
-To follow one repair, read ``initiator`` (the phases), ``hash_ranges`` (the descriptions), ``merkle_diff``
-(from responses to work), ``repair_queue`` (from work to requests), ``response_builder`` (the responses) and
-``clock_swap``. Two shortcuts precede the descent, which then only confirms their result: ``journal_diff``
-finds recent changes in memory, and ``delta_transfer`` and ``delta_scan`` serve a node that is far behind.
-Around these, ``scheduler`` decides when to run an exchange and with whom, ``responder`` admits sessions,
-``in_flight`` detects loss, ``request_window`` controls congestion, ``full_disk_filter`` withholds values from
-a full disk, and ``repair_log`` reports repairs. ``root_check`` only compares the roots of all members.
-``node/replication/anti_entropy.py`` connects exchanges to the replica, which merges the received entries.
+To follow one repair, read ``initiator`` (the phases), ``repair_phase`` (the order of the work),
+``hash_ranges`` (the descriptions), ``merkle_diff`` (from responses to work), ``repair_queue`` (from work to
+requests), ``response_builder`` (the responses) and ``clock_swap``. Two shortcuts precede the descent, which
+then only confirms their result: ``journal_diff`` finds recent changes in memory, and ``delta_transfer`` and
+``delta_scan`` serve a node that is far behind. Around these, ``scheduler`` decides when to run an exchange
+and with whom, ``responder`` admits sessions, ``in_flight`` detects loss, ``request_window`` controls
+congestion, ``full_disk_filter`` withholds values from a full disk, and ``repair_log`` reports repairs.
+``root_check`` only compares the roots of all members. ``node/replication/anti_entropy.py`` connects exchanges
+to the replica, which merges the received entries.
 
 Sources: Demers et al. 1987, section 1.3 (anti-entropy); Merkle 1987 (hash trees).
 """
