@@ -296,13 +296,13 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             flush=True,
         )
     shutdown = ShutdownController()  # from here on, a signal waits for the node to start
-    _import_node()
+    _import_node(has_data_dir=settings.data_dir is not None)
     if run_loop(_serve(settings, shutdown)):
         _restart_process()
     return ExitCode.OK
 
 
-def _import_node() -> None:
+def _import_node(*, has_data_dir: bool) -> None:
     """Import the node's modules, which is most of the cost of a start. Call this before starting threads.
 
     The garbage collector scans the new objects once instead of repeatedly. And aiohttp parses the system's CA
@@ -318,6 +318,8 @@ def _import_node() -> None:
         with gc_disabled():
             import_module("kvgossip.runtime.node")
             import_module("kvgossip.api.server")
+            if has_data_dir:
+                import_module("kvgossip.store.rocks.store")
             freeze_startup_objects()
     finally:
         if ca_file is None:
@@ -368,7 +370,6 @@ async def _serve(settings: "Settings", shutdown: "ShutdownController") -> bool:
     from kvgossip.runtime.node import Node
     from kvgossip.runtime.settings import SettingsError
     from kvgossip.runtime.telemetry.log import Log, LogHandler
-    from kvgossip.store.rocks.database import lower_background_priority
 
     stop_requested = asyncio.Event()  # an operator can set it too, over HTTP
     loop = asyncio.get_running_loop()
@@ -413,7 +414,10 @@ async def _serve(settings: "Settings", shutdown: "ShutdownController") -> bool:
     except (SettingsError, StoreError) as error:
         log.close()
         raise CommandError(str(error)) from None
-    lower_background_priority()
+    if settings.data_dir is not None:
+        from kvgossip.store.rocks.database import lower_background_priority
+
+        lower_background_priority()
     await ports.serve(node)
     freeze_startup_objects()
     ready_line_task = asyncio.create_task(print_when_ready(node, ports.redis_bound))

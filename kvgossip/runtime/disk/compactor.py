@@ -13,12 +13,15 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from kvgossip.config import Tuning
 from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.clock import aligned_delay_s
-from kvgossip.store.interface import Store
-from kvgossip.store.rocks.store import RocksStore
+from kvgossip.store.memory import MemoryStore
+
+if TYPE_CHECKING:  # a node without a data directory does not load RocksDB
+    from kvgossip.store.rocks.store import RocksStore
 
 POLL_INTERVAL_S = 2.0
 RETRY_S = 60.0
@@ -40,8 +43,10 @@ class CompactionResult:
 class Compactor:
     """Compacts one store. For an in-memory store, compaction is a no-op."""
 
-    def __init__(self, store: Store, log: Callable[[Event], None], tuning: Tuning) -> None:
-        self._store = store if isinstance(store, RocksStore) else None
+    def __init__(
+        self, store: "MemoryStore | RocksStore", log: Callable[[Event], None], tuning: Tuning
+    ) -> None:
+        self._store = None if isinstance(store, MemoryStore) else store
         self._log = log
         self._quiet_s = tuning.compaction_quiet_ms / 1_000
         self._requested = asyncio.Event()

@@ -6,16 +6,19 @@ store that has repaired a loss accept writes again (``RocksStore.check_files``).
 
 import asyncio
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.clock import aligned_delay_s
-from kvgossip.store.rocks.store import RocksStore
+
+if TYPE_CHECKING:  # a node without a data directory does not load RocksDB
+    from kvgossip.store.rocks.store import RocksStore
 
 CHECK_INTERVAL_S = 2.0
 
 
 async def monitor_files(
-    store: RocksStore, log: Callable[[Event], None], on_change: Callable[[], None]
+    store: "RocksStore", log: Callable[[Event], None], on_change: Callable[[], None]
 ) -> None:
     """Log each change of ``store.file_problem``, and call ``on_change``. Runs until it is canceled."""
     reported: str | None = None
