@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from kvgossip.api.http import body
-from kvgossip.api.http_server import connection
+from kvgossip.api.http_server import connection, response_writer
 from kvgossip.config import Tuning
 from kvgossip.runtime import memory_limit
 from kvgossip.runtime import node as node_module
@@ -112,7 +112,7 @@ def test_a_burst_of_uploads_waits_for_the_disk(monkeypatch, name):
     [
         (body, "BODY_TIMEOUT_S", head(PUT, len(VALUE)), "arrived too slowly"),
         (connection, "HEAD_TIMEOUT_S", b"GET /", "arrived too slowly"),
-        (connection, "WRITE_TIMEOUT_S", b"", "did not read"),
+        (response_writer, "WRITE_TIMEOUT_S", b"", "did not read"),
         (stream_budget, "STALLED_S", get("/v1/kv/huge"), "memory was short"),
     ],
     ids=["body", "headers", "response", "eviction"],

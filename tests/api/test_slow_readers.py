@@ -84,7 +84,7 @@ def test_a_closed_socket_keeps_its_part_of_the_allowance(server, stack, connecti
     server.in_loop(connections[0].abort)
     until(lambda: connections[0].is_lost)
     request_huge(server, stack)
-    assert connections[1]._write_buffers.is_limited
+    assert connections[1]._writer.buffers.is_limited
 
 
 @pytest.mark.linux
@@ -110,7 +110,7 @@ def test_the_write_timeout_credits_progress_if_the_kernel_is_limited(server, sta
     unsent_bytes = server.in_loop(connection._transport.get_write_buffer_size)
     skip(client, 400_000)
     until(lambda: server.in_loop(connection._transport.get_write_buffer_size) < unsent_bytes)
-    server.in_loop(lambda: connection._on_write_timeout(connection._loop.time()))
+    server.in_loop(lambda: connection._writer.handle_timeout(connection._loop.time()))
     skip(client, len(HUGE) - 400_000)
 
 

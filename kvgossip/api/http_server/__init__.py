@@ -4,8 +4,8 @@ The *head* of a request is its request line and its headers. httptools (the Node
 unless an equivalent one is cached.
 
 In reading order: ``connection`` is the state machine of one client, and ``request_reader`` splits its input
-into requests, using ``head_parser``, ``header_validation`` and ``head_cache``. ``interfaces`` connects it to
-the listener and the fast path.
+into requests, using ``head_parser``, ``header_validation`` and ``head_cache``. ``response_writer`` deals with
+unsent output and slow readers. ``interfaces`` connects a connection to the listener and the fast path.
 
 Source: RFC 9112. Each module cites the sections that it implements.
 """

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.api.admin import backup
-from kvgossip.api.http_server import connection
+from kvgossip.api.http_server import response_writer
 from kvgossip.api.streaming_response import StreamingResponse
 from kvgossip.errors import BackupError
 from kvgossip.model.causality.node_clock import NodeClock
@@ -89,7 +89,7 @@ def test_disconnect_releases_snapshot() -> None:
 
 @pytest.mark.long
 def test_a_client_that_stops_reading_loses_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "WRITE_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(response_writer, "WRITE_TIMEOUT_S", 0.2)
     with serving(memory_node()) as server:
         fill(server)
         sock = stalled_backup_client(server)

@@ -317,7 +317,7 @@ def test_client_that_does_not_read_causes_backpressure(monkeypatch: pytest.Monke
             return read_many(keys)
 
         def is_blocked() -> bool:
-            return any(conn._write_timeout.deadline_s < inf for conn in server.api._connections.opened)
+            return any(conn._writer.deadline_s < inf for conn in server.api._connections.opened)
 
         monkeypatch.setattr(server.node.replica, "read_many", count)
         with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as raw:

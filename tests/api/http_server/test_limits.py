@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from kvgossip.api.http.body import BODY_TIMEOUT_S
-from kvgossip.api.http_server import connection, head_parser
+from kvgossip.api.http_server import connection, head_parser, response_writer
 from tests.api.server import RunningServer, memory_node, read_to_end, serving
 from tests.runtime.listeners.limits import limit_connections
 from tests.waiting import DEADLINE_S, until
@@ -129,7 +129,7 @@ def test_connections_over_the_limit_are_503(monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.mark.long
 def test_client_that_never_reads_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "WRITE_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(response_writer, "WRITE_TIMEOUT_S", 0.3)
     with serving(memory_node()) as server:
         server.put("/v1/kv/big", b"x" * (1 << 20))
         with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as sock:

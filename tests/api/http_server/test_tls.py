@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from kvgossip.api.http_server import connection
+from kvgossip.api.http_server import connection, response_writer
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.runtime.listeners import lingering_close
 from kvgossip.runtime.listeners.connection_limits import ConnectionLimits
@@ -194,7 +194,7 @@ def test_a_client_that_does_not_read_loses_the_connection(
     monkeypatch: pytest.MonkeyPatch,
     make_loop: Callable[[], asyncio.AbstractEventLoop],
 ) -> None:
-    monkeypatch.setattr(connection, "WRITE_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(response_writer, "WRITE_TIMEOUT_S", 0.2)
     node = memory_node(tls_cert=directory / "node.pem")
     with serving(node, make_loop) as server, dial(server, context) as sock:
         head = b"PUT /v1/kv/big HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % VALUE_BYTES_MAX
