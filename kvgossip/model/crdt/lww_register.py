@@ -90,7 +90,8 @@ class LwwRegister(NamedTuple):
         assert self.value is not None
         original_expires_ms = self.value.expires_ms if self.touch is None else self.touch.original_expires_ms
         value = _new(Value, (self.value.body, self.value.content_type, expires_ms))
-        return LwwRegister(self.dot, self.stamp, value, Touch(dot, stamp, original_expires_ms))
+        touch = _new(Touch, (dot, stamp, original_expires_ms))
+        return _new(LwwRegister, (self.dot, self.stamp, value, touch))
 
     def without_touch(self) -> "LwwRegister":
         """Return this register with its original expiry time."""
@@ -107,11 +108,13 @@ class LwwRegister(NamedTuple):
     def _rank(self) -> tuple[object, ...]:
         """The merge order. The fields after the value only ensure that unequal entries never tie."""
         touch = self.touch or _UNTOUCHED
+        is_tombstone, value = self.value is None, self.value or _NO_VALUE
         return (
-            *(self.stamp, self.dot.writer, touch.stamp, touch.dot),
-            *(self.is_tombstone, self.value or Value(b""), self.dot.counter, touch.original_expires_ms),
+            (self.stamp, self.dot.writer, touch.stamp, touch.dot),
+            (is_tombstone, value, self.dot.counter, touch.original_expires_ms),
         )
 
 
+_NO_VALUE = Value(b"")
 _UNTOUCHED = Touch(Dot(ReplicaId(0), 0), STAMP_ZERO, 0)
 """Sorts before every real touch."""

@@ -14,6 +14,7 @@ Truncated input raises ``struct.error`` or ``IndexError``, which ``entries.decod
 import struct
 
 from kvgossip.config import STAMP_MS_MAX
+from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_MAX, Stamp
 from kvgossip.model.crdt.lww_register import LwwRegister, Touch
@@ -45,6 +46,10 @@ _TOUCH_BYTES = struct.Struct(">QQQQ")  # timestamp, writer, counter, new expiry 
 _EXPIRING_HEADER = struct.Struct(">BBQQQQB")  # the header, expiry time, content type length
 _NO_FLAGS_PREFIX = bytes([ENTRY_FORMAT, 0])
 _EXPIRING_PREFIX = bytes([ENTRY_FORMAT, EXPIRES_FLAG])
+_TOUCH_OFFSETS = {  # by the first two bytes of a touched value
+    bytes([ENTRY_FORMAT, TOUCH_FLAG]): _KV_HEADER.size,
+    bytes([ENTRY_FORMAT, TOUCH_FLAG | EXPIRES_FLAG]): _KV_HEADER.size + U64.size,
+}
 
 
 def encode_kv(entry: LwwRegister) -> bytes:
@@ -127,6 +132,21 @@ def peek_expiring_value(data: bytes) -> tuple[Stamp, int, bytes] | None:
     return stamp, expires_ms, data[_EXPIRING_HEADER.size + content_type_size :]
 
 
+def peek_renewed_expiry(old: bytes, new: bytes) -> int:
+    """Return the expiry time of ``old`` if ``new`` only replaces its touch with a later one, and otherwise 0.
+
+    ``new`` must be canonical, and is not validated.
+    """
+    start = _TOUCH_OFFSETS.get(new[:2])
+    if start is None or old[:start] != new[:start]:
+        return 0
+    end = start + _TOUCH_BYTES.size
+    if old[end:] != new[end:]:
+        return 0
+    old_stamp, _, _, expires_ms = _TOUCH_BYTES.unpack_from(old, start)
+    return expires_ms if old_stamp < U64.unpack_from(new, start)[0] else 0
+
+
 def strip_touch(data: bytes) -> bytes:
     """Return the encoding that a touched ``kv`` entry had before its touch. ``data`` must be canonical."""
     flags = data[1] & ~TOUCH_FLAG
@@ -136,15 +156,20 @@ def strip_touch(data: bytes) -> bytes:
 
 def _decode_touched(data: bytes, flags: int, dot: Dot, stamp: Stamp) -> LwwRegister:
     """Decode what follows the header of a touched ``kv`` entry. ``flags`` has ``TOUCH_FLAG`` cleared."""
-    require(flags in (0, TOMBSTONE_FLAG, EXPIRES_FLAG), "unknown flags")
+    if flags not in (0, TOMBSTONE_FLAG, EXPIRES_FLAG):
+        raise EncodingError("unknown flags")
     start = _KV_HEADER.size
     original_expires_ms, end = decode_expiry(data, start) if flags == EXPIRES_FLAG else (0, start)
     touch_stamp, writer, counter, touch_expires_ms = _TOUCH_BYTES.unpack_from(data, end)
-    require(touch_expires_ms <= STAMP_MS_MAX, "the expiry is beyond the year 3000")
-    touch = _new(Touch, (checked_dot(writer, counter), checked_stamp(touch_stamp), original_expires_ms))
+    # As in ``decode_kv``, the calls only serve to raise the specific error.
+    if touch_expires_ms > STAMP_MS_MAX or not writer or not counter or touch_stamp > STAMP_MAX:
+        require(touch_expires_ms <= STAMP_MS_MAX, "the expiry is beyond the year 3000")
+        checked_dot(writer, counter)
+        checked_stamp(touch_stamp)
+    touch = _new(Touch, (_new(Dot, (writer, counter)), touch_stamp, original_expires_ms))
     end += _TOUCH_BYTES.size
     if flags == TOMBSTONE_FLAG:
         require(len(data) == end and not touch_expires_ms, "a tombstone has trailing bytes or an expiry time")
         return _new(LwwRegister, (dot, stamp, None, touch))
-    content_type, end = decode_content_type(data, end)
+    content_type, end = decode_content_type(data, end) if data[end] else ("", end + 1)
     return _new(LwwRegister, (dot, stamp, _new(Value, (data[end:], content_type, touch_expires_ms)), touch))

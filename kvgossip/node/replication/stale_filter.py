@@ -143,7 +143,7 @@ class StaleFilter:
         ``summary`` describes the local row, if there is one. Returns a plain tuple, since this runs per row:
 
         * The entry to merge. It is ``remote`` itself if nothing is stale, and None if nothing is left.
-        * The local entry if step 3 has decoded it, so that the merge need not do so again, or else None.
+        * The local entry if it has been read, so that the merge need not read it again, or else None.
 
         A verdict for the sender goes into ``job.stale_results``. Raises ``CorruptRowError`` or
         ``EncodingError``.
@@ -151,19 +151,20 @@ class StaleFilter:
         if isinstance(remote, CollectionExpiry):
             # The TTL row of a set or map holds no values. All that can be stale is a TTL that was canceled.
             return self._without_canceled_ttls(job, index, key, summary, remote), None
+        local = None
         if self._horizon_state.can_collect(remote):
             if summary is None:
                 return None, None  # a tombstone that is due for GC, and deletes nothing here or on the sender
-            if _would_delete_newer_write(
-                self._read_local(key, summary), remote, self._horizon_state.effective
-            ):
+            local = self._read_local(key, summary)
+            if _would_delete_newer_write(local, remote, self._horizon_state.effective):
                 return None, None
 
         # 1. Deleted writes. The policies other than ``ACCEPT`` differ in how the peer is corrected.
         policy = _choose_policy(job.origin, remote, self._horizon_state.effective.id)
         filtered: Entry | None = remote
         if policy is not StalePolicy.ACCEPT:  # the peer may have missed a delete
-            filtered = self._without_deleted_writes(job, index, key, summary, remote, policy)
+            local = local or self._read_local(key, summary)
+            filtered = self._without_deleted_writes(job, index, summary, local, remote, policy)
         if filtered is None:
             return None, None
 
@@ -172,9 +173,8 @@ class StaleFilter:
             filtered = self._tombstone_if_expired(job, index, filtered, now)
 
         # 3. An earlier counter.
-        local = None
         if isinstance(filtered, CounterEntry):
-            local = self._read_local(key, summary)
+            local = local or self._read_local(key, summary)
             filtered = self._without_earlier_counter(job, index, key, local, filtered)
 
         # 4. An expired element.
@@ -201,8 +201,8 @@ class StaleFilter:
         self,
         job: MergeJob,
         index: int,
-        key: Key,
         summary: RowSummary | None,
+        local: Entry | None,
         remote: Register | CounterEntry,
         policy: StalePolicy,
     ) -> Entry | None:
@@ -211,7 +211,7 @@ class StaleFilter:
         Depending on ``policy``, this also records a verdict in ``job`` or requests an exchange.
         """
         deleted = find_deleted_dots(
-            self._read_local(key, summary),
+            local,
             remote,
             has_seen=lambda dot: self._group_commit.has_applied((dot,)),
             # A counter's total of 6 may include 5 deleted increments. Gossip skips such a total, and leaves

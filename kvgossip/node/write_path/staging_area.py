@@ -8,7 +8,6 @@ tree and its GC index.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
 
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.causality.dot import Dot
@@ -16,7 +15,7 @@ from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry, peek_stamp
-from kvgossip.model.encoding.registers import peek_persistent_stamp
+from kvgossip.model.encoding.registers import peek_persistent_stamp, peek_renewed_expiry
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT, gc_deadline_of
 from kvgossip.model.ids import COLLECTIONS, Address, Key, Kind
 from kvgossip.node.write_path.collection_filter import CollectionFilter
@@ -37,7 +36,7 @@ SCAN_ROWS_FIRST = 4
 """The size of a scan's first page. Most scans end early, so pages start small and grow to ``SCAN_ROWS``."""
 SCAN_ROWS = 256
 SCAN_BYTES = 1 << 20
-ORDERED_READ_ROWS = 64
+PREFETCH_ROWS = 64
 
 _new = tuple.__new__
 _KV = int(Kind.KV)
@@ -110,7 +109,7 @@ class StagingArea:
         if not self.gc_index.is_complete:
             # The row may not be indexed yet, so its stored deadline cannot be derived from the entry.
             return self.find_summary(key, {}) or RowSummary(digest, entry.stamp)
-        return RowSummary(digest, entry.stamp, gc_deadline_of(entry))
+        return _new(RowSummary, (digest, entry.stamp, gc_deadline_of(entry)))
 
     def prefetch(self, keys: Sequence[Key]) -> PrefetchedRows:
         """Read the committed rows of all unstaged ``keys`` in one batch, which is cheaper than ``find``.
@@ -123,6 +122,18 @@ class StagingArea:
             return dict(zip(unstaged, self._store.get_many(unstaged), strict=True))
         except CorruptRowError:
             return NO_PREFETCH
+
+    def prefetch_while_small(self, keys: Sequence[Key]) -> PrefetchedRows:
+        """Like ``prefetch``, but leave out the remaining keys once the rows exceed ``SCAN_BYTES``."""
+        rows: dict[Key, bytes | None] = {}
+        bytes_left = SCAN_BYTES
+        for start in range(0, len(keys), PREFETCH_ROWS):
+            part = self.prefetch(keys[start : start + PREFETCH_ROWS])
+            rows.update(part)
+            bytes_left -= sum(map(len, filter(None, part.values())))
+            if bytes_left < 0:
+                break
+        return rows
 
     def prefetch_summaries(self, keys: Sequence[Key]) -> RowSummaries:
         """Like ``prefetch``, but read only the row summaries, which is cheaper still."""
@@ -139,20 +150,13 @@ class StagingArea:
         Their rows share blocks, while their summaries are scattered by hash. The summary of a plain value is
         therefore computed from its row, unless the rows turn out to be large.
         """
-        unstaged, seed, bytes_left = self._unstaged(keys), self.digest_seed, SCAN_BYTES
+        unstaged, seed = self._unstaged(keys), self.digest_seed
         summaries: dict[Key, RowSummary | None] = {}
-        with suppress(CorruptRowError):
-            for start in range(0, len(unstaged), ORDERED_READ_ROWS):
-                part = unstaged[start : start + ORDERED_READ_ROWS]
-                for key, data in zip(part, self._store.get_many(part), strict=True):
-                    if data is None:
-                        summaries[key] = None
-                        continue
-                    bytes_left -= len(data)
-                    if key[0] == _KV and (stamp := peek_persistent_stamp(data)):
-                        summaries[key] = _new(RowSummary, (entry_digest(seed, key, data), stamp, NEVER))
-                if bytes_left < 0:
-                    break
+        for key, data in self.prefetch_while_small(unstaged).items():
+            if data is None:
+                summaries[key] = None
+            elif key[0] == _KV and (stamp := peek_persistent_stamp(data)):
+                summaries[key] = _new(RowSummary, (entry_digest(seed, key, data), stamp, NEVER))
         if len(summaries) < len(unstaged):
             summaries.update(self.prefetch_summaries([key for key in unstaged if key not in summaries]))
         return summaries
@@ -298,6 +302,30 @@ class StagingArea:
         pending.rows[key] = row
         pending.bytes_count += len(data)
         return digest
+
+    def try_stage_renewal(
+        self,
+        key: Key,
+        entry: LwwRegister,
+        data: bytes,
+        old_data: bytes | None,
+        source: Address | None,
+        wall_ms: int,
+    ) -> int | None:
+        """The fast path for a later touch of a value that already has one. Return the digest, or None.
+
+        ``old_data`` must come from ``find``. Its summary follows from it, without a decoding or another read.
+        The value must have an unexpired TTL before and after the touch, so that readers see no change.
+        """
+        if entry.value is None or entry.value.expires_ms <= wall_ms or not self.gc_index.is_complete:
+            return None
+        if old_data is None or (old_expires_ms := peek_renewed_expiry(old_data, data)) <= wall_ms:
+            return None
+        old_digest = entry_digest(self.digest_seed, key, old_data)
+        summary = _new(RowSummary, (old_digest, entry.stamp, old_expires_ms))
+        return self.stage_entry(
+            key, entry, data, replaced=summary, source=source, is_local_write=source is None, is_ttl_only=True
+        )
 
     def stage_removal(self, key: Key, replaced: RowSummary, *, source: Address | None = None) -> None:
         """Remove a row without leaving a tombstone. ``replaced`` must come from ``find_summary``.

@@ -94,7 +94,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         name="a-touch-is-a-write-of-the-value",
         path="model/crdt/lww_register.py",
-        old="return LwwRegister(self.dot, self.stamp, value, Touch(dot, stamp, original_expires_ms))",
+        old="return _new(LwwRegister, (self.dot, self.stamp, value, touch))",
         new="return LwwRegister(dot, stamp, value, None)",
         invariant="TwoSides",
         experiment="two_sides",
@@ -104,8 +104,8 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         name="what-has-expired-wins-over-a-renewal",
         path="model/crdt/lww_register.py",
-        old="            *(self.stamp, self.dot.writer, touch.stamp, touch.dot),\n",
-        new="            *(self.stamp, self.dot.writer, self.is_tombstone, touch.stamp, touch.dot),\n",
+        old="            (self.stamp, self.dot.writer, touch.stamp, touch.dot),\n",
+        new="            (self.stamp, self.dot.writer, is_tombstone, touch.stamp, touch.dot),\n",
         invariant="TwoSides",
         experiment="two_sides",
         first_seed=23,

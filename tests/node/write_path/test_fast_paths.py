@@ -95,8 +95,17 @@ def random_typed_change(rng: Random, wall_ms: int) -> Change:
     return rng.choices(changes, weights)[0]
 
 
-def run_typed_trace(seed: int) -> list[object]:
-    """Write elements and counters on two nodes with skewed clocks, which sometimes push a row."""
+def random_renewal(rng: Random, wall_ms: int) -> Change:
+    key, choice = rng.choice(KEYS[:4]), rng.random()
+    if choice < 0.1:
+        return Increment(key, 1) if choice < 0.002 else Write(key, random_value(rng, wall_ms))
+    return Touch(key, rng.choice((0, wall_ms + 4, wall_ms + 15, wall_ms + 40)))
+
+
+def run_typed_trace(
+    seed: int, keys=(*FIELDS, *COUNTERS, EXPIRING_MAP), change=random_typed_change
+) -> list[object]:
+    """Make random changes on two nodes with skewed clocks, which sometimes push a row."""
     rng, nodes = Random(seed), [ManualReplica(), ManualReplica("n2", start=2)]
     nodes[0].meet(nodes[1])
     nodes[1].meet(nodes[0])
@@ -105,10 +114,10 @@ def run_typed_trace(seed: int) -> list[object]:
     for sequence in range(1, 100):
         node, peer = rng.sample(nodes, 2)
         node.ms += rng.randrange(4)
-        key = rng.choice([*FIELDS, *COUNTERS, EXPIRING_MAP])
+        key = rng.choice(keys)
         if data := peer.store.get(key):
             node.receive(peer, messages.RumorPush(sequence, (messages.InlineEntry(key, data),), ()))
-        node.replica.write([random_typed_change(rng, node.now.wall_ms) for _ in range(4)], node.now)
+        node.replica.write([change(rng, node.now.wall_ms) for _ in range(4)], node.now)
         node.pump()
         while node.commits and rng.random() < 0.7:
             trace += commit_one_batch(node)
@@ -117,6 +126,10 @@ def run_typed_trace(seed: int) -> list[object]:
         node.replica.check_invariants()
         trace += [node.results, node.take_messages()]
     return trace
+
+
+def run_renewal_trace(seed: int) -> list[object]:
+    return [run_typed_trace(4 * seed + part, KEYS[:4], random_renewal) for part in range(4)]
 
 
 @pytest.mark.sampled(2)
@@ -128,8 +141,9 @@ def run_typed_trace(seed: int) -> list[object]:
         (routing, "try_stage_kv_write", run_trace),
         (routing, "try_stage_element_write", run_typed_trace),
         (counter_writes, "try_stage_increment", run_typed_trace),
+        (GroupCommit, "try_stage_renewal", run_renewal_trace),
     ],
-    ids=["merge", "write", "element", "increment"],
+    ids=["merge", "write", "element", "increment", "renewal"],
 )
 def test_fast_path_gives_the_same_rows_clock_and_responses(
     monkeypatch: pytest.MonkeyPatch, owner: object, name: str, run: Callable[[int], list[object]], seed: int

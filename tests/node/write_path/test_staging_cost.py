@@ -1,10 +1,12 @@
-"""Budgets for the function calls that stage a write to an element or a counter, 10% above the counts."""
+"""Budgets for the function calls that stage a write, 10% above the counts, and for the reads of a merge."""
 
 import pytest
 
+from kvgossip.config import STAMP_MS_MAX
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_element_key, make_key
 from kvgossip.node.write_path.operations import Change, Increment, Touch, Write
+from kvgossip.wire.messages import InlineEntry, RumorPush
 from tests.api.http.test_cost import count_calls
 from tests.node.manual_replica import ManualReplica, kv
 
@@ -12,6 +14,7 @@ MAP = make_key(Kind.MAP, b"session")
 NAMES = "abcdefghijklmnop"
 FIELD_WRITES = [Write(make_element_key(MAP, name.encode()), Value(b"v")) for name in NAMES]
 INCREMENTS = [Increment(kv(name), 1) for name in NAMES]
+RENEWAL = Touch(kv("a"), STAMP_MS_MAX)
 
 
 @pytest.mark.parametrize(
@@ -32,3 +35,37 @@ def test_repeated_write_stays_within_call_budget(
         node.replica.write(changes, node.now)
 
     assert 30 < count_calls(write_again) / len(changes) <= calls_max
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        (RENEWAL, ["get_many"]),
+        (Write(kv("a"), Value(b"new")), ["get_summaries"]),
+        (Increment(kv("b"), 1), ["get_summaries", "get"]),
+        (FIELD_WRITES[0], ["get_summaries", "get"]),
+    ],
+    ids=["renewal", "put", "counter", "field"],
+)
+def test_merge_reads_nothing_twice(monkeypatch, change, expected):
+    sender, receiver, reads = ManualReplica(), ManualReplica("n2", start=2), []
+    receiver.meet(sender)
+
+    def replicate(sequence, changes):
+        sender.replica.write(changes, sender.now)
+        sender.pump()
+        sender.commit()
+        entries = tuple(InlineEntry(each.key, sender.store.get(each.key)) for each in changes)
+        receiver.receive(sender, RumorPush(sequence, entries, ()))
+
+    def spy(name, read):
+        return lambda keys: reads.extend([name] * bool(keys)) or read(keys)
+
+    replicate(1, [Write(kv("a"), Value(b"old")), RENEWAL, Increment(kv("b"), 1), FIELD_WRITES[0]])
+    receiver.commit()
+    for name in ("get", "get_many", "get_summaries"):
+        monkeypatch.setattr(receiver.store, name, spy(name, getattr(receiver.store, name)))
+    replicate(2, [change])
+    assert reads == expected
+    receiver.commit()
+    assert receiver.store.get(change.key) == sender.store.get(change.key)

@@ -13,8 +13,12 @@ from dataclasses import dataclass
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
 from kvgossip.model.crdt.expiry import NO_TTL, CollectionExpiry, Expiry, next_expiry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mutations import touch_entry
+from kvgossip.model.crdt.value import is_integer
+from kvgossip.model.digest import entry_version
 from kvgossip.model.encoding.entries import encode_entry
+from kvgossip.model.encoding.registers import encode_kv, strip_touch
 from kvgossip.model.ids import Key, Kind, kind_of
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import NoChange, Rejected, RejectReason, Written
@@ -25,7 +29,7 @@ from kvgossip.node.write_path.datatypes.key_state import (
     has_elements_from,
 )
 from kvgossip.node.write_path.group_commit import GroupCommit
-from kvgossip.node.write_path.operations import DropCollection, Touch
+from kvgossip.node.write_path.operations import NO_CONDITION, DropCollection, Touch
 from kvgossip.node.write_path.staging_area import NO_PREFETCH, PrefetchedRows
 from kvgossip.store.interface import RowSummary
 
@@ -35,6 +39,8 @@ def stage_touch(
 ) -> Written | NoChange | Rejected:
     """Change the expiry time of a ``kv`` key, if it has a value."""
     assert kind_of(touch.key) is Kind.KV, "only a kv key has a TTL of its own"
+    if touch.condition is NO_CONDITION and (written := _try_renew(group_commit, touch, now, prefetched)):
+        return written
     state = KeyState(group_commit, touch.key, now, prefetched)
     if state.entry is None or state.value is None:
         return NoChange()
@@ -82,6 +88,25 @@ def stage_drop(group_commit: GroupCommit, drop: DropCollection, now: Now) -> Wri
     has_expired = not has_elements(group_commit, drop.key, now)
     expired_at_ms = old.at_ms if has_expired else None
     return _stage_row(group_commit, write, now, is_ttl_only=False, deleted_expiry_ms=expired_at_ms)
+
+
+def _try_renew(group_commit: GroupCommit, touch: Touch, now: Now, rows: PrefetchedRows) -> Written | None:
+    """The fast path for a value that has been touched before. An integer may have to become a counter."""
+    key, expires_ms, _ = touch
+    old_data, old = group_commit.find_entry(key, rows)
+    if type(old) is not LwwRegister or old.touch is None or old.value is None or is_integer(old.value.body):
+        return None
+    dot, stamp = group_commit.writer.next_dot(), group_commit.hlc.next(now, above=old.last_stamp)
+    if stamp > STAMP_MAX:
+        return None
+    entry = old.with_touch(dot, stamp, expires_ms)
+    data = encode_kv(entry)
+    if group_commit.try_stage_renewal(key, entry, data, old_data, None, now.wall_ms) is None:
+        return None
+    group_commit.stage_own_dot(dot)
+    group_commit.hlc.use(stamp, now)
+    etag = entry_version(group_commit.digest_seed, key, strip_touch(data))
+    return Written(dot, stamp, etag, False, None, None, expires_ms)
 
 
 @dataclass(slots=True)
