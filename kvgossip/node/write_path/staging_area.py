@@ -104,6 +104,14 @@ class StagingArea:
         (summary,) = self._store.get_summaries([(self.hash_of(key), key)])
         return summary
 
+    def derive_summary(self, key: Key, prefetched: PrefetchedRows) -> RowSummary | None:
+        """Like ``find_summary``, but compute it from the row, which the next ``find`` need not read again."""
+        data, entry = self.find_entry(key, prefetched)
+        if data is None or entry is None:
+            return None
+        digest, _, gc_deadline = self.summary_of(key, entry, self.digest_of(key, data))
+        return RowSummary(digest, peek_stamp(key, data), gc_deadline)
+
     def summary_of(self, key: Key, entry: Entry, digest: int) -> RowSummary:
         """Build the summary of an entry that has already been read. Cheaper than ``find_summary``."""
         if not self.gc_index.is_complete:

@@ -160,3 +160,16 @@ def test_fast_path_gives_the_same_rows_clock_and_responses(
     assert any(result is not None for result in results), "the fast path was never taken"
     monkeypatch.setattr(owner, name, lambda *_: None)
     assert run(seed) == fast_trace
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("seed", range(10))
+def test_derived_summaries_give_the_same_result_as_stored_ones(monkeypatch, seed):
+    def find_stored(group_commit, key, _rows):
+        summaries.append(group_commit.find_summary(key, {}))
+        return summaries[-1]
+
+    derived_trace, summaries = run_renewal_trace(seed), []
+    monkeypatch.setattr(GroupCommit, "derive_summary", find_stored)
+    assert run_renewal_trace(seed) == derived_trace
+    assert any(summaries), "no summary was derived"

@@ -38,16 +38,19 @@ def test_repeated_write_stays_within_call_budget(
 
 
 @pytest.mark.parametrize(
-    ("change", "expected"),
+    ("changes", "expected"),
     [
-        (RENEWAL, ["get_many"]),
-        (Write(kv("a"), Value(b"new")), ["get_summaries"]),
-        (Increment(kv("b"), 1), ["get_summaries", "get"]),
-        (FIELD_WRITES[0], ["get_summaries", "get"]),
+        ([RENEWAL], ["get_many"]),
+        ([Touch(kv("a"), 0)], ["get_many"]),
+        ([Write(kv("a"), Value(b"new")), RENEWAL], ["get_many"]),
+        ([Write(kv("c"), Value(b"new")), Touch(kv("c"), STAMP_MS_MAX)], ["get_many"]),
+        ([Write(kv("a"), Value(b"new"))], ["get_summaries"]),
+        ([Increment(kv("b"), 1)], ["get_summaries", "get"]),
+        (FIELD_WRITES[:1], ["get_summaries", "get"]),
     ],
-    ids=["renewal", "put", "counter", "field"],
+    ids=["renewal", "persist", "put and touch", "new key and touch", "put", "counter", "field"],
 )
-def test_merge_reads_nothing_twice(monkeypatch, change, expected):
+def test_merge_reads_nothing_twice(monkeypatch, changes, expected):
     sender, receiver, reads = ManualReplica(), ManualReplica("n2", start=2), []
     receiver.meet(sender)
 
@@ -55,7 +58,8 @@ def test_merge_reads_nothing_twice(monkeypatch, change, expected):
         sender.replica.write(changes, sender.now)
         sender.pump()
         sender.commit()
-        entries = tuple(InlineEntry(each.key, sender.store.get(each.key)) for each in changes)
+        keys = sorted({change.key for change in changes})
+        entries = tuple(InlineEntry(key, sender.store.get(key)) for key in keys)
         receiver.receive(sender, RumorPush(sequence, entries, ()))
 
     def spy(name, read):
@@ -65,7 +69,7 @@ def test_merge_reads_nothing_twice(monkeypatch, change, expected):
     receiver.commit()
     for name in ("get", "get_many", "get_summaries"):
         monkeypatch.setattr(receiver.store, name, spy(name, getattr(receiver.store, name)))
-    replicate(2, [change])
+    replicate(2, changes)
     assert reads == expected
     receiver.commit()
-    assert receiver.store.get(change.key) == sender.store.get(change.key)
+    assert receiver.store.get(changes[0].key) == sender.store.get(changes[0].key)
