@@ -228,3 +228,16 @@ def test_element_out_of_bounds_is_rejected() -> None:
     assert len(make_element_key(collection, b"x" * 23)) == KEY_BYTES_MAX + 1
     with pytest.raises(LimitError, match="total 1024 bytes, but the limit is 1023; use a hash"):
         make_element_key(collection, b"x" * 24)
+
+
+@pytest.mark.parametrize(
+    ("offset", "field"),
+    [(1, b"\xff"), (26, b"\xff" * 8), (34, bytes(8)), (42, bytes(8)), (50, (STAMP_MS_MAX + 1).to_bytes(8))],
+    ids=["flags", "timestamp", "writer", "counter", "expiry"],
+)
+def test_touch_with_an_invalid_field_is_rejected(offset: int, field: bytes) -> None:
+    entry = LwwRegister(DOT, STAMP, Value(b"body", "text/plain")).with_touch(Dot(R2, 1), STAMP, STAMP_MS_MAX)
+    key, data = make_key(Kind.KV, b"a"), encode_entry(entry)
+    assert decode_entry(key, data) == entry
+    with pytest.raises(EncodingError):
+        decode_entry(key, data[:offset] + field + data[offset + len(field) :])

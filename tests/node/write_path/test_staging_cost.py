@@ -73,3 +73,12 @@ def test_merge_reads_nothing_twice(monkeypatch, changes, expected):
     assert reads == expected
     receiver.commit()
     assert receiver.store.get(changes[0].key) == sender.store.get(changes[0].key)
+
+
+@pytest.mark.parametrize(("touch_count", "calls_max"), [(0, 153), (1, 98)], ids=["first", "repeated"])
+def test_renewal_stays_within_call_budget(touch_count: int, calls_max: int) -> None:
+    node, touches = ManualReplica(), [Touch(kv(name), STAMP_MS_MAX) for name in NAMES]
+    node.replica.write([Write(kv(name), Value(b"v")) for name in NAMES] + touches * touch_count, node.now)
+    node.pump()
+    node.commit()
+    assert 30 < count_calls(lambda: node.replica.write(touches, node.now)) / len(touches) <= calls_max
