@@ -121,14 +121,17 @@ def expiry_with_hlc_ahead(seed: int) -> None:
 
 
 def quick_touch(seed: int) -> None:
-    """A touch replicates as quickly as any other write."""
+    """A touch replicates as quickly as any other write, alone or in a batch with another data type."""
     cluster = ThreeNodeCluster(seed)
     node_a, node_b, _ = cluster.nodes
-    cluster.change(node_a, Write(KEY, Value(b"text", "", cluster.wall_ms(node_a) + 1_000)))
-    cluster.advance(100)
-    cluster.change(node_b, Touch(KEY, 0))
-    cluster.advance(1_500)
-    _expect(cluster, KEY, "text")
+    for other_writes in ([], [Write(X, Value(b"ada"))]):
+        cluster.change(node_a, Write(KEY, Value(b"text", "", cluster.wall_ms(node_a) + 1_000)))
+        cluster.advance(100)
+        node_b.replica.write([Touch(KEY, 0), *other_writes], cluster.now(node_b))
+        cluster.perform(node_b)
+        cluster.deliver()
+        cluster.advance(1_500)
+        _expect(cluster, KEY, "text")
 
 
 def idempotent_retries(seed: int) -> None:
