@@ -322,7 +322,7 @@ class StagingArea:
     ) -> int | None:
         """The fast path for a later touch of a value that already has one. Return the digest, or None.
 
-        ``old_data`` must come from ``find``. Its summary follows from it, without a decoding or another read.
+        ``old_data`` must come from ``find``. The old summary is computed from it, which saves a read.
         The value must have an unexpired TTL before and after the touch, so that readers see no change.
         """
         if entry.value is None or entry.value.expires_ms <= wall_ms or not self.gc_index.is_complete:
