@@ -1,0 +1,139 @@
+"""make finds a supported Python, keeps a working environment, and replaces a broken one.
+
+The environments are real, but pip is a stub, so no package index is needed.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+TOOLS = ("make", "sh", "dirname", "find", "flock", "grep", "head", "ls", "mkdir", "rm", "rmdir", "touch")
+PACKAGES = f".venv/lib/python3.{sys.version_info.minor}/site-packages"
+TOO_NEW = "sys.version_info = (3, 15, 0)"
+UNUSABLE = {
+    "too new": TOO_NEW,
+    "too old": "sys.version_info = (3, 10, 9)",
+    "free-threaded": "sys.abiflags = 't'",
+    "PyPy": "import platform; platform.python_implementation = lambda: 'PyPy'",
+    "no ensurepip": "sys.modules.update(ensurepip=None, pip=None)",
+}
+PYTHON = """#!/bin/sh
+case "$1 $2" in
+    -c*) exec "{real}" -c "import sys; sys.executable = '$0'; {disguise}
+$2" ;;
+    "-m pip")
+        [ -z "$KILL" ] || {{ kill -9 $PPID; exit; }}
+        echo "#!$PWD/.venv/bin/python" >.venv/bin/pip
+        cd {packages} && mkdir pip-1.dist-info && touch pip.py kvgossip.py pip-1.dist-info/INSTALLER
+        echo pip.py,, >pip-1.dist-info/RECORD ;;
+    *) exec "{real}" "$@" ;;
+esac
+"""
+
+
+@dataclass
+class Machine:
+    home: Path
+    checkout: Path
+
+    def add_python(self, name: str, disguise: str = "") -> None:
+        path = self.home / "bin" / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(PYTHON.format(real=sys.executable, disguise=disguise, packages=PACKAGES))
+        path.chmod(0o755)
+
+    def make(self, *words: str, fails: bool = False, **variables: str) -> str:
+        environment = {"PATH": str(self.home / "bin"), "HOME": str(self.home), **variables}
+        command = ["make", "--silent", *(words or [".venv/bin/python"])]
+        result = subprocess.run(command, cwd=self.checkout, env=environment, capture_output=True, text=True)
+        assert bool(result.returncode) == fails, result.stdout + result.stderr
+        return result.stdout + result.stderr
+
+
+@pytest.fixture
+def machine(tmp_path: Path) -> Machine:
+    (tmp_path / "bin").mkdir()
+    for tool in filter(None, map(shutil.which, TOOLS)):
+        (tmp_path / "bin" / Path(tool).name).symlink_to(tool)
+    checkout = tmp_path / "a checkout"
+    shutil.copytree(ROOT / "scripts", checkout / "scripts", ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("Makefile", "pyproject.toml"):
+        shutil.copy(ROOT / name, checkout)
+    return Machine(tmp_path, checkout)
+
+
+@pytest.fixture
+def installed(machine: Machine) -> Machine:
+    machine.add_python("python3")
+    machine.make()
+    (machine.checkout / ".venv/.installed").touch()
+    return machine
+
+
+@pytest.mark.parametrize("kind", UNUSABLE)
+def test_make_names_the_supported_versions_until_one_is_installed(machine: Machine, kind: str) -> None:
+    machine.add_python("python3", UNUSABLE[kind])
+    assert "needs Python 3.11 to 3.14" in machine.make("demo", fails=True)
+    assert not (machine.checkout / ".venv").exists()
+    machine.add_python("python3.12")
+    assert "bin/python3.12 ..." in machine.make()
+
+
+def test_an_inactive_version_of_pyenv_is_found(machine: Machine) -> None:
+    machine.add_python("../.pyenv/versions/3.12.1/bin/python3")
+    assert "3.12.1/bin/python3 ..." in machine.make(PYTHON="missing")
+
+
+def test_only_another_supported_python_as_an_argument_replaces_a_working_environment(
+    installed: Machine,
+) -> None:
+    (installed.checkout / ".venv/.ready").touch()
+    installed.add_python("other", "sys._base_executable = '/other'")
+    installed.add_python("newer", f"sys._base_executable = '/newer'; {TOO_NEW}")
+    assert "needs Python" in installed.make("setup", "PYTHON=newer", fails=True)
+    assert installed.make("setup", "PYTHON=python3") == ""
+    (installed.home / "bin/python3").unlink()
+    assert installed.make("setup", PYTHON="other") == ""
+    assert "its Python is not other" in installed.make(".venv/bin/python", "PYTHON=other")
+
+
+@pytest.mark.parametrize(
+    "lost",
+    [".venv/pyvenv.cfg", ".venv/bin/python", f"{PACKAGES}/pip.py", f"{PACKAGES}/pip-1.dist-info/INSTALLER"],
+    ids=os.path.basename,
+)
+def test_an_incomplete_environment_is_replaced(installed: Machine, lost: str) -> None:
+    (installed.checkout / lost).unlink()
+    installed.make()
+    assert (installed.checkout / lost).exists()
+    assert not (installed.checkout / ".venv/.installed").exists()
+
+
+def test_an_environment_with_an_unsupported_python_is_replaced(installed: Machine) -> None:
+    (installed.checkout / PACKAGES / "disguise.pth").write_text(f"import sys; {TOO_NEW}\n")
+    assert "because its Python is CPython" in installed.make()
+
+
+def test_a_killed_attempt_does_not_spoil_the_next(machine: Machine) -> None:
+    machine.add_python("python3")
+    machine.make(KILL="1", fails=True)
+    assert "because it is incomplete" in machine.make()
+
+
+def test_the_environment_of_a_moved_checkout_is_replaced_once(installed: Machine) -> None:
+    installed.checkout = installed.checkout.rename(installed.home / "moved")
+    assert "because it was moved" in installed.make()
+    assert installed.make() == ""
+
+
+def test_only_a_virtual_environment_is_deleted(installed: Machine) -> None:
+    for target in ("setup", "clean"):
+        assert "not a virtual environment" in installed.make(target, "VENV=scripts", fails=True)
+    installed.make("clean")
+    assert sorted(os.listdir(installed.checkout)) == ["Makefile", "pyproject.toml", "scripts"]
