@@ -8,7 +8,6 @@ until it receives data or its writer blocks, so thousands of idle clients cost n
 import asyncio
 import socket
 from collections import OrderedDict
-from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain
 from math import inf
@@ -32,6 +31,7 @@ from kvgossip.runtime.listeners.listener import (
 )
 from kvgossip.runtime.memory_limit import release_free_memory
 from kvgossip.runtime.node import Node
+from kvgossip.runtime.transport import tcp
 from kvgossip.service.service import Service
 
 BUFFERED_BYTES_MAX = 128 << 20
@@ -42,8 +42,6 @@ LINGERING_MAX = 100
 """How many closing connections may linger, so that their clients can still read the last reply."""
 SWEEP_INTERVAL_S = 1.0
 DORMANT_S_MAX = 30.0
-KEEPALIVE_OPTIONS = {"TCP_KEEPIDLE": 60, "TCP_KEEPALIVE": 60, "TCP_KEEPINTVL": 20, "TCP_KEEPCNT": 6}
-"""Detect a vanished client within three minutes. ``TCP_KEEPALIVE`` is macOS's name for ``TCP_KEEPIDLE``."""
 _POLL_S = 0.01
 _TLS_REQUIRED_REPLY = encode_error("ERR this port requires TLS; use rediss:// instead of redis:// in the URL")
 
@@ -279,23 +277,15 @@ class RedisConnections:
 
 async def start_redis(node: Node, listening: socket.socket) -> ClientListener:
     """Serve ``node`` on a socket that listens already. The socket is closed with the listener."""
-    _enable_keepalive(listening)
+    tcp.enable_keepalive(listening)
     connections = RedisConnections(node, Endpoint.from_socket(listening))
     listener = await listen(
         listening, connections, node.client_tls, tls_required_response=_TLS_REQUIRED_REPLY
     )
 
     def handle_moved(sock: socket.socket) -> None:
-        _enable_keepalive(sock)
+        tcp.enable_keepalive(sock)
         connections.server.failover.move_listener(Endpoint.from_socket(sock))
 
     listener.on_moved = handle_moved
     return listener
-
-
-def _enable_keepalive(listening: socket.socket) -> None:
-    """Turn on TCP keepalive, which accepted sockets inherit. It also keeps NAT mappings from expiring."""
-    listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name, value in KEEPALIVE_OPTIONS.items():
-        with suppress(AttributeError, OSError):  # the system lacks this option
-            listening.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

@@ -40,7 +40,10 @@ def test_only_a_connection_that_has_not_logged_in_times_out(accounts, monkeypatc
         assert client("ping") == "PONG"
 
 
-def test_connections_use_tcp_keepalive(port):
+@pytest.mark.parametrize("is_inherited", [True, False])
+def test_connections_use_tcp_keepalive(port, is_inherited):
+    if not is_inherited:
+        port.listener._listen_socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 0)
     port.connect()("ping")
     (connection,) = port.listener._connections._activity
     assert connection._transport.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)

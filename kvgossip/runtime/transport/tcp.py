@@ -1,9 +1,10 @@
-"""TCP socket options for peer links, and the kernel's statistics about a connection.
+"""TCP socket options, and the kernel's statistics about a connection.
 
 A connection whose packets are dropped looks healthy for minutes while TCP retransmits with exponential
 backoff, so links judge liveness by progress. A 256 KiB frame takes eight seconds at 256 kbit/s. No response
 arrives in that time, but the count of acknowledged bytes grows. Linux reports this in ``TCP_INFO`` (tcp(7)).
-On other systems, only complete frames count as progress.
+On other systems, only complete frames count as progress. That includes sandboxes such as gVisor, whose
+``TCP_INFO`` has the state and the round-trip time, but leaves all counters at zero.
 """
 
 import errno
@@ -18,6 +19,8 @@ USER_TIMEOUT_MS = 5_000
 """The kernel's timeout for unacknowledged data, as a fallback for the link's own keepalive."""
 NOTSENT_BYTES_MAX = 128 << 10
 """The limit on unsent bytes in the kernel, where urgent frames can no longer overtake them."""
+KEEPALIVE_OPTIONS = {"TCP_KEEPIDLE": 60, "TCP_KEEPALIVE": 60, "TCP_KEEPINTVL": 20, "TCP_KEEPCNT": 6}
+"""Detect a vanished client within three minutes. ``TCP_KEEPALIVE`` is macOS's name for ``TCP_KEEPIDLE``."""
 
 # A Python that was built with old C headers, as some of conda-forge's are, lacks the names of these options.
 _LINUX_OPTIONS = {"TCP_USER_TIMEOUT": 18, "TCP_NOTSENT_LOWAT": 25} if sys.platform == "linux" else {}
@@ -95,6 +98,18 @@ def tune(sock: Socket | None) -> None:
     set_option(sock, "TCP_NOTSENT_LOWAT", NOTSENT_BYTES_MAX)
 
 
+def enable_keepalive(sock: Socket | None) -> None:
+    """Turn on TCP keepalive, which also keeps NAT mappings from expiring.
+
+    An accepted socket has usually inherited it from its listener, but not under gVisor.
+    """
+    with suppress(OSError, ValueError):
+        if sock is not None and not any(sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, _U32.size)):
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            for name, value in KEEPALIVE_OPTIONS.items():
+                set_option(sock, name, value)
+
+
 def set_option(sock: Socket | None, name: str, value: int) -> None:
     """Set a TCP option, unless the system lacks it or the connection is gone."""
     option = getattr(socket, name, _LINUX_OPTIONS.get(name))
@@ -105,7 +120,7 @@ def set_option(sock: Socket | None, name: str, value: int) -> None:
 
 def read_progress(sock: Socket | None) -> Progress | None:
     """The byte counters of a connection; None if it is gone, or the platform does not report them."""
-    info = _read_info(sock)
+    info = _read_counters(sock)
     if info is None:
         return None
     (unacked,) = _U32.unpack_from(info, _UNACKED_OFFSET)
@@ -116,7 +131,7 @@ def read_progress(sock: Socket | None) -> Progress | None:
 
 def read_retransmission(sock: Socket | None) -> Retransmission | None:
     """Return None unless the kernel reports data in flight."""
-    info = _read_info(sock)
+    info = _read_counters(sock)
     if info is None:
         return None
     # If packets are dropped before they leave this host, the kernel counts its attempts as probes.
@@ -132,7 +147,7 @@ def read_retransmission(sock: Socket | None) -> Retransmission | None:
 
 def read_unsent_bytes(sock: Socket | None) -> int:
     """The size of the kernel's backlog; 0 if the connection is gone, or the platform does not report it."""
-    info = _read_info(sock)
+    info = _read_counters(sock)
     if info is None or info[_STATE_OFFSET] == _CLOSED:  # a reset frees the backlog, but not its counter
         return 0
     return int(_U32.unpack_from(info, _NOTSENT_OFFSET)[0])
@@ -144,7 +159,7 @@ def read_unsent_s(sock: Socket | None) -> float:
     The estimate is infinite while the backlog exceeds the receiver's window (known since Linux 5.4). If a
     proxy or a tunnel feeds a slow link, the kernel knows only the rate of the fast hop that leads there.
     """
-    info = _read_info(sock)
+    info = _read_counters(sock)
     if info is None:
         return 0.0
     (notsent,) = _U32.unpack_from(info, _NOTSENT_OFFSET)
@@ -160,12 +175,12 @@ def read_round_trip_s(sock: Socket | None) -> float | None:
     if info is None:
         return None
     (round_trip_us,) = _U32.unpack_from(info, _RTT_OFFSET)
-    return float(round_trip_us) / 1_000_000
+    return float(round_trip_us) / 1_000_000 if round_trip_us else None
 
 
 def read_path(sock: Socket | None) -> PathSample | None:
     """Sample the network path. Return None if the connection is closed, or without Linux 4.10 or later."""
-    info = _read_info(sock)
+    info = _read_counters(sock)
     if info is None or len(info) < _BUSY_TIMES_OFFSET + _U64_PAIR.size:
         return None
     (round_trip_us,) = _U32.unpack_from(info, _RTT_OFFSET)
@@ -190,7 +205,7 @@ def has_peer_closed(sock: Socket | None) -> bool:
 
 def read_quiet_s(sock: Socket | None) -> float | None:
     """How long one direction has carried no data, at most since the handshake; None if that is unknown."""
-    info = _read_info(sock)
+    info = _read_counters(sock)
     if info is None:
         return None
     quiet_ms = max(_U32.unpack_from(info, at)[0] for at in (_LAST_SENT_OFFSET, _LAST_RECEIVED_OFFSET))
@@ -231,6 +246,12 @@ def set_congestion_control(sock: Socket | None, name: str) -> str:
         remedy = _REMEDIES.get(error.errno or 0)
         return str(error.strerror) if remedy is None else remedy.format(name=name)
     return ""
+
+
+def _read_counters(sock: Socket | None) -> bytes | None:
+    """Return ``TCP_INFO`` if the kernel counts bytes and segments. Linux counts those of the handshake."""
+    info = _read_info(sock)
+    return info if info is not None and any(info[_BYTE_COUNTERS_OFFSET:_NOTSENT_OFFSET]) else None
 
 
 def _read_info(sock: Socket | None) -> bytes | None:

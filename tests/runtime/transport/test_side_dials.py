@@ -16,6 +16,7 @@ from kvgossip.runtime.transport import link as link_module
 from kvgossip.runtime.transport.handlers import TransportConfig
 from kvgossip.runtime.transport.side_dials import FAILURES_MIN, SideDialer
 from kvgossip.wire.handling import Lane
+from tests.kernel import needs_tcp_counters
 from tests.runtime.peers import NEVER_S, LoopbackPeer, run_with_two, wait_ticks
 from tests.waiting import until_async
 
@@ -190,6 +191,24 @@ def test_the_report_is_read_from_tcp_info(retransmits, probes):
     assert tcp.read_retransmission(SimpleNamespace(getsockopt=lambda *_: info)) == STUCK
     with socket.socket() as idle:
         assert tcp.read_retransmission(idle) is None
+
+
+@pytest.mark.linux
+def test_counters_that_the_kernel_leaves_at_zero_are_unavailable():
+    info = struct.pack("B67xI152x", 8, 1_000)  # as from gVisor: CLOSE_WAIT, and a round trip of 1 ms
+    sock = SimpleNamespace(getsockopt=lambda *_: info)
+    assert [read(sock) for read in (tcp.read_progress, tcp.read_path, tcp.read_quiet_s)] == [None] * 3
+    assert (tcp.has_peer_closed(sock), tcp.read_round_trip_s(sock)) == (True, 0.001)
+
+
+@needs_tcp_counters
+def test_counters_are_available_before_the_first_byte():
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()),
+        server.accept()[0] as accepted,
+    ):
+        assert tcp.read_progress(accepted) == (0, 0, False)
 
 
 # -- with real connections

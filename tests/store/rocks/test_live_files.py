@@ -124,6 +124,21 @@ def test_hole_in_a_large_wal_is_noticed(
     assert restart(crash(live)) == ("abc", None)
 
 
+def test_hole_is_noticed_if_the_file_system_derives_the_blocks_from_the_size(tmp_path: Path) -> None:
+    def stat() -> os.stat_result:
+        real = path.stat()
+        return os.stat_result(real, {"st_blocks": -(-real.st_size // 512), "st_blksize": 4_096})
+
+    with (path := tmp_path / "000001.log").open("wb", buffering=0) as log:
+        log.write(b"a" * 100_000)
+        file = live_files._File(path=str(path), status=stat(), record_offset=0)
+        log.write(b"b" * 100_000)
+        assert live_files._has_only_grown(file, stat())
+        truncate(path)
+        log.write(b"c" * 100_000)
+        assert not live_files._has_only_grown(file, stat())
+
+
 def test_wal_removed_right_before_a_rotation_is_noticed(store: RocksStore, live: Path) -> None:
     log_of(live).unlink()
     store._database._families[Family.ENTRIES].flush()  # the other families still need the old file
