@@ -20,6 +20,14 @@ def clear_settings(environment: MutableMapping[str, str]) -> None:
             del environment[name]
 
 
+def bypass_proxy_for_loopback(environment: MutableMapping[str, str]) -> None:
+    """Keep urllib and curl from sending requests for a test's nodes to a proxy, which pip may still need."""
+    hosts = environment.get("no_proxy") or environment.get("NO_PROXY")
+    if hosts != "*":  # a wildcard only if it stands alone
+        hosts = ",".join(filter(None, (hosts, "127.0.0.1,localhost,::1")))
+    environment["no_proxy"] = environment["NO_PROXY"] = hosts
+
+
 @contextmanager
 def closed_default_ports() -> Iterator[None]:
     """Refuse this process's connections to the default ports, whether or not a node listens there.

@@ -39,6 +39,20 @@ def test_the_settings_of_the_shell_are_cleared() -> None:
     assert environment == {"PATH": "/bin"}
 
 
+@pytest.mark.parametrize(
+    ("given", "hosts"),
+    [
+        ({}, "127.0.0.1,localhost,::1"),
+        ({"NO_PROXY": ".example"}, ".example,127.0.0.1,localhost,::1"),
+        ({"no_proxy": "*"}, "*"),
+    ],
+)
+def test_only_loopback_is_added_to_the_exceptions_of_a_proxy(given: dict[str, str], hosts: str) -> None:
+    environment = {"https_proxy": "proxy.example", **given}
+    isolation.bypass_proxy_for_loopback(environment)
+    assert environment == {"https_proxy": "proxy.example", "no_proxy": hosts, "NO_PROXY": hosts}
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("exit_code", [0, 3])
 def test_the_decoy_passes_on_the_exit_code(exit_code: int) -> None:

@@ -18,6 +18,7 @@ from tests.api.server import RunningServer, memory_node, serving
 from tests.api.test_large_responses import LISTING, exhausted, get, read, wait_for_waiters
 from tests.api.test_large_uploads import PUT, UPLOADS, VALUE, budget_of, head, start
 from tests.api.test_slow_readers import HUGE, request_huge
+from tests.kernel import needs_unsent_limit
 from tests.waiting import until
 
 LIMIT_BYTES = 1 << 30
@@ -112,8 +113,10 @@ def test_a_burst_of_uploads_waits_for_the_disk(monkeypatch, name):
     [
         (body, "BODY_TIMEOUT_S", head(PUT, len(VALUE)), "arrived too slowly"),
         (connection, "HEAD_TIMEOUT_S", b"GET /", "arrived too slowly"),
-        (response_writer, "WRITE_TIMEOUT_S", b"", "did not read"),
-        (stream_budget, "STALLED_S", get("/v1/kv/huge"), "memory was short"),
+        pytest.param(response_writer, "WRITE_TIMEOUT_S", b"", "did not read", marks=needs_unsent_limit),
+        pytest.param(
+            stream_budget, "STALLED_S", get("/v1/kv/huge"), "memory was short", marks=needs_unsent_limit
+        ),
     ],
     ids=["body", "headers", "response", "eviction"],
 )

@@ -13,6 +13,7 @@ from kvgossip.config import Tuning
 from kvgossip.runtime.streams import stream_budget, write_buffers
 from kvgossip.service import ranges
 from tests.api.server import RunningServer, memory_node, serving
+from tests.kernel import needs_unsent_limit
 from tests.security.accounts import token, write_accounts
 from tests.waiting import DEADLINE_S, until
 
@@ -151,7 +152,7 @@ def test_a_shared_scan_shows_each_account_only_its_keys(tmp_path) -> None:
         assert [len(json.loads(read(client)[1])["items"]) for client in clients] == [2, 2, 1, 2, 1]
 
 
-@pytest.mark.linux
+@needs_unsent_limit
 @pytest.mark.parametrize("target", ["/v1/kv/huge", "/v1/kv?prefix=huge&values"])
 @pytest.mark.parametrize("is_stalled", [False, True])
 def test_an_unread_response_is_counted_and_closed_only_once_it_has_stalled(

@@ -14,6 +14,7 @@ from kvgossip.api.keys import watch
 from kvgossip.config import Tuning
 from kvgossip.runtime.streams import stream_budget
 from tests.api.server import RunningServer, memory_node, read_to_end, serving
+from tests.kernel import needs_unsent_limit
 from tests.waiting import DEADLINE_S, until
 
 MB = 1_000_000
@@ -129,7 +130,7 @@ def test_a_shared_event_is_not_reused_after_a_renewal(
     assert shared == first_event()
 
 
-@pytest.mark.linux
+@needs_unsent_limit
 def test_stalled_watchers_are_evicted_for_active_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)  # as in some builds of Python
     monkeypatch.setattr(stream_budget, "STALLED_S", 0.0)

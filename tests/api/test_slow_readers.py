@@ -13,6 +13,7 @@ from kvgossip.runtime.listeners import lingering_close
 from kvgossip.runtime.streams import stream_budget, write_buffers
 from tests.api.server import RunningServer, memory_node, serving
 from tests.api.test_large_responses import JSON_LINES, VALUE, exhausted, get, read, wait_for_waiters
+from tests.kernel import needs_tcp_counters, needs_unsent_limit
 from tests.waiting import DEADLINE_S, until
 
 HUGE = b"h" * (1 << 20)
@@ -66,7 +67,7 @@ def skip(client: socket.socket, size: int) -> None:
         size -= len(data)
 
 
-@pytest.mark.linux
+@needs_unsent_limit
 def test_the_kernel_takes_responses_until_its_allowance_is_used_up(server, stack, connections):
     first = request_huge(server, stack)
     until(lambda: not connections[0].has_unsent)
@@ -77,7 +78,7 @@ def test_the_kernel_takes_responses_until_its_allowance_is_used_up(server, stack
     until(lambda: not connections[2].has_unsent)
 
 
-@pytest.mark.linux
+@needs_tcp_counters
 def test_a_closed_socket_keeps_its_part_of_the_allowance(server, stack, connections):
     request_huge(server, stack)
     until(lambda: not connections[0].has_unsent)
@@ -103,7 +104,7 @@ def test_a_stopping_node_hands_its_responses_to_the_kernel(server, stack, connec
     assert read(clients[1]) == (200, HUGE)
 
 
-@pytest.mark.linux
+@needs_unsent_limit
 def test_the_write_timeout_credits_progress_if_the_kernel_is_limited(server, stack, connections):
     client = [request_huge(server, stack) for _ in range(2)][1]
     connection = connections[1]

@@ -25,6 +25,7 @@ from kvgossip.client.http.connection import Connection
 from kvgossip.client.http.transport import Transport
 from kvgossip.runtime.invitations import client as invitations
 from tests.cli.processes import restore_default_signals
+from tests.kernel import needs_disconnect
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import DEADLINE_S
 
@@ -76,7 +77,9 @@ class StalledServer:
                 while data := sock.recv(1 << 16):
                     received_bytes += len(data)
             state = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)
-        return state == TCP_CLOSE and received_bytes < len(VALUE) / 4
+            # Under gVisor, a connection does not inherit the listener's small buffer.
+            has_room = sock.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) > len(VALUE)
+        return state == TCP_CLOSE and (has_room or received_bytes < len(VALUE) / 4)
 
     def is_closed_gracefully(self):
         with self._below_tls() as sock, suppress(OSError):
@@ -152,6 +155,7 @@ def test_a_timeout_discards_the_request(stalled, write):
     assert stalled.is_reset()
 
 
+@needs_disconnect
 @pytest.mark.parametrize("write", [write_one, write_many])
 def test_an_async_timeout_discards_the_request(stalled, run, write):
     async def scenario():
@@ -195,6 +199,7 @@ def test_an_interrupt_discards_the_request_while_its_traceback_is_alive(stalled,
     assert caught.tb is not None
 
 
+@needs_disconnect
 def test_a_copy_of_the_socket_as_after_a_fork_does_not_keep_the_request(stalled, monkeypatch):
     round_trip = Transport.round_trip
     with ExitStack() as copies:

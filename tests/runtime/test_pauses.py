@@ -18,6 +18,7 @@ from kvgossip.runtime.transport import tcp
 from kvgossip.runtime.writes import abandoned_writes
 from tests.api.replicating_server import ADMIN, replicating_server
 from tests.api.server import read_to_end
+from tests.kernel import needs_tcp_counters
 from tests.resp.port import cluster, encode, redis_port
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import DEADLINE_S, until
@@ -103,7 +104,8 @@ def shared_port(request):
 def port(shared_port):
     shared_port.node.abandoned_writes._pause_ended_s = -inf  # forgets the previous test's pause
     shared_port.http.put("/v1/kv/k", b"new")
-    return shared_port
+    yield shared_port
+    shared_port.clients.close()
 
 
 @pytest.mark.parametrize("clock", ["monotonic_ms", "suspended_ms", "stepped_ms"])
@@ -150,6 +152,7 @@ def test_abandoned_write_is_rejected_and_counted(port, name):
 
 @pytest.mark.parametrize("name", ["put", "set"])
 class TestBothPorts:
+    @needs_tcp_counters
     def test_connection_in_the_accept_queue_counts(self, port, name):
         def connect():
             sock = send_and_half_close(dial(port, WRITES[name], is_accepted=False), WRITES[name])
@@ -174,13 +177,19 @@ class TestBothPorts:
     def test_close_behind_a_full_receive_buffer_counts(self, port, name, monkeypatch):
         monkeypatch.setattr(abandoned_writes, "SETTLE_S", DEADLINE_S)
         sock, guard = dial(port, WRITES[name]), port.node.abandoned_writes
-        padding = bytes(400_000)
+        padding, before = bytes(400_000), guard.rejected_count
+
+        def has_close_arrived():
+            return any(origin.is_abandoned for origin in guard._settling)
+
         request = WRITES[name] + (
             encode("ECHO", padding) if name == "set" else http("PUT", "/v1/kv/x", padding)
         )
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)
         during_pause(port, lambda: send_and_half_close(sock, request))
-        until(lambda: port.http.in_loop(lambda: any(origin.is_abandoned for origin in guard._settling)))
+        # With a larger default buffer, the close has arrived already, and nothing has to settle.
+        until(lambda: port.http.in_loop(lambda: has_close_arrived() or guard.rejected_count > before))
+        monkeypatch.setattr(abandoned_writes, "SETTLE_S", 0.0)  # or a new connection may have to settle too
         port.http.in_loop(guard._end_settling)
         assert b"nothing was written" in read_to_end(sock)
         assert value(port) == b"new"
@@ -261,15 +270,7 @@ def test_account_change_is_abandoned_too(tmp_path):
         b'{"grant": ["read"], "token": true}',
         f"Authorization: Bearer {ADMIN}\r\n",
     )
-    with replicating_server(tmp_path) as server:
-
-        def connect():
-            sock = send_and_half_close(
-                socket.create_connection(("127.0.0.1", server.port), DEADLINE_S), request
-            )
-            until(lambda: tcp.read_quiet_s(sock) > 0.05)
-            pause(server.node)
-            return sock
-
-        with server.in_loop(connect) as sock:
-            assert b"nothing was written" in read_to_end(sock)
+    with replicating_server(tmp_path) as server, server.open_with(http("HEAD", "/livez")) as sock:
+        assert sock.recv(65_536).startswith(b"HTTP/1.1 200")
+        server.in_loop(lambda: (send_and_half_close(sock, request), pause(server.node)))
+        assert b"nothing was written" in read_to_end(sock)

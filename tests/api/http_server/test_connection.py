@@ -24,6 +24,7 @@ from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.runtime.transport.websocket import BACKLOG
 from tests.api.fast_path_fuzzing import IDLE_ITERATIONS, FakeTransport
 from tests.api.server import RunningServer, memory_node, serving
+from tests.kernel import needs_tcp_counters
 from tests.waiting import DEADLINE_S
 
 LIVEZ = b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n"
@@ -256,7 +257,7 @@ def test_parse_error_response_has_cors_headers(
     assert not caplog.records
 
 
-@pytest.mark.linux
+@needs_tcp_counters
 def test_listen_backlog_is_configured(server: RunningServer) -> None:
     """For a listening socket, Linux reports the backlog in the SACK field of TCP_INFO."""
     listening = server.api._listen_socket

@@ -26,7 +26,7 @@ def edit(server: RunningServer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path)
 
     def run(script: str, *argv: str) -> int:
         program = f"import sys, pathlib; file = pathlib.Path(sys.argv[1]); {script}"
-        monkeypatch.setenv("EDITOR", f"{sys.executable} -c {shlex.quote(program)}")
+        monkeypatch.setenv("EDITOR", shlex.join([sys.executable, "-c", program]))
         return main(["edit", *argv])
 
     return run

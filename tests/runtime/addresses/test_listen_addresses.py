@@ -1,6 +1,7 @@
 """Tests listen addresses that are given as an interface, a subnet or a wildcard."""
 
 import errno
+import os
 import socket
 from contextlib import closing
 from typing import NoReturn
@@ -16,6 +17,7 @@ from kvgossip.runtime.addresses.address_discovery import (
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.runtime.transport.websocket import bind
+from tests.kernel import has_ipv6
 from tests.waiting import DEADLINE_S
 
 LOOPBACK = next(name for name, address in interface_addresses() if str(address) == "127.0.0.1")
@@ -46,7 +48,8 @@ def test_subnet_seed_and_malformed_subnet_are_rejected() -> None:
         Endpoint.parse("host/8:7701")
 
 
-@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
+@pytest.mark.long  # CI runs `make test` without IPv6
+@pytest.mark.skipif(not has_ipv6() and os.environ.get("CI") != "true", reason="needs IPv6")
 @pytest.mark.parametrize("address", ["[::]:0", ":0"])
 def test_ipv6_wildcard_listens_on_both_families(address: str) -> None:
     with closing(bind(Endpoint.parse(address))) as listener:

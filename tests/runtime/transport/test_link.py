@@ -19,6 +19,7 @@ from kvgossip.runtime.transport import link as link_module
 from kvgossip.runtime.transport.link import KeepaliveAction
 from kvgossip.runtime.transport.websocket import DialedSocket
 from kvgossip.wire.handling import Lane
+from tests.kernel import needs_tcp_counters
 from tests.runtime.peers import NEVER_S, LoopbackPeer, run_with_two
 from tests.suites import long
 from tests.waiting import until_async
@@ -54,7 +55,7 @@ def test_silent_link_is_aborted_and_reopened_after_the_partition_heals() -> None
     run_with_two(main)
 
 
-@pytest.mark.linux
+@needs_tcp_counters
 @pytest.mark.parametrize("acknowledged_s", [0.0, 30 * NEVER_S])
 def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
     monkeypatch: pytest.MonkeyPatch, acknowledged_s: float
@@ -260,7 +261,7 @@ def test_maximum_size_frame_passes_and_a_larger_one_closes_the_link() -> None:
     run_with_two(main)
 
 
-@pytest.mark.linux
+@needs_tcp_counters
 @pytest.mark.usefixtures("quick_silence")
 @pytest.mark.parametrize("is_reply", [True, False])
 def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: bool) -> None:
@@ -314,7 +315,7 @@ def test_idle_link_is_closed_gracefully(
     run_with_two(main)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the receiver's window")
+@needs_tcp_counters
 def test_backlog_behind_a_closed_receive_window_takes_long_even_on_loopback() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8 << 10)

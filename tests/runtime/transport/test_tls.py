@@ -15,7 +15,6 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.runtime.transport import websocket
 from kvgossip.runtime.transport.websocket import (
-    PENDING_CONNECTIONS_MAX,
     PeerDialer,
     PeerSocket,
     TlsConnectError,
@@ -302,6 +301,7 @@ def test_stalled_handshakes_time_out(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 def test_stalled_handshakes_are_bounded_in_number(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(websocket, "OPENING_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr(websocket, "PENDING_CONNECTIONS_MAX", 32)  # both ends must fit in 256 open files
 
     async def main() -> None:
         async with (
@@ -310,7 +310,7 @@ def test_stalled_handshakes_are_bounded_in_number(tmp_path: Path, monkeypatch: p
         ):
             outsiders = [
                 socket.create_connection(("127.0.0.1", first.port))
-                for _ in range(PENDING_CONNECTIONS_MAX + 9)
+                for _ in range(websocket.PENDING_CONNECTIONS_MAX + 9)
             ]
             for outsider in outsiders[::2]:
                 outsider.send(b"\x16\x03\x01")

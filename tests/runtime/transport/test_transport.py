@@ -46,9 +46,12 @@ def test_first_frame_dials_immediately_at_any_clock_resolution() -> None:
 def test_frames_of_a_lane_arrive_in_order_without_duplicates() -> None:
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         frames = [b"%d" % index * 50 for index in range(3_000)]
-        for frame in frames:
-            first.send(second, frame)
-        await until_async(lambda: len(second.received) >= len(frames))
+        # Both peers share a loop, so nothing is read during a burst. gVisor's TCP can stall once about 1,300
+        # segments are unread, and a link that is aborted for that may lose frames.
+        for end in (1_000, 2_000, 3_000):
+            for frame in frames[end - 1_000 : end]:
+                first.send(second, frame)
+            await until_async(lambda end=end: len(second.received) >= end)
         assert second.frames == frames
 
     run_with_two(main)

@@ -10,7 +10,7 @@ from aiohttp import ClientSession, WSMsgType, WSServerHandshakeError
 from kvgossip.config import FRAME_BYTES_MAX
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import link_opener, websocket
-from kvgossip.runtime.transport.websocket import PEER_PATH, PENDING_CONNECTIONS_MAX
+from kvgossip.runtime.transport.websocket import PEER_PATH
 from tests.runtime.peers import NEVER_S, LoopbackPeer
 from tests.waiting import DEADLINE_S, until_async
 
@@ -84,6 +84,7 @@ def test_pending_connections_are_bounded(
 ) -> None:
     """This must also hold on asyncio's loop, which accepts the entire backlog in one iteration."""
     monkeypatch.setattr(websocket, "OPENING_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr(websocket, "PENDING_CONNECTIONS_MAX", 32)  # both ends must fit in 256 open files
 
     def is_closed(outsider: socket.socket) -> bool:
         try:
@@ -97,7 +98,7 @@ def test_pending_connections_are_bounded(
         async with LoopbackPeer() as first, LoopbackPeer() as second:
             outsiders = [
                 socket.create_connection(("127.0.0.1", first.port))
-                for _ in range(PENDING_CONNECTIONS_MAX + 36)
+                for _ in range(websocket.PENDING_CONNECTIONS_MAX + 36)
             ]
             for outsider in outsiders:
                 outsider.setblocking(False)
