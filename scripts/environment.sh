@@ -29,6 +29,10 @@ base_of() { # command; prints the interpreter behind any shims, links and virtua
     "$@" -c 'import os, sys; print(os.path.realpath(sys._base_executable))'
 }
 
+with_python() { # function, and a path (which may contain spaces) or a command with arguments
+    if [ -x "$2" ]; then "$1" "$2"; else eval "$1 $2"; fi
+}
+
 is_disposable() { # whether the directory is a virtual environment, the remains of one, or without files
     if [ ! -e "$venv" ] || [ -f "$venv/pyvenv.cfg" ] || [ -f "$venv/.incomplete" ]; then return 0; fi
     [ -d "$venv" ] || return 1
@@ -41,7 +45,7 @@ is_usable() { # prints the reason if not
         echo "it is incomplete"
     elif ! reason=$(is_supported "$venv/bin/python"); then
         echo "its Python $reason"
-    elif [ -n "$required" ] && [ "$(eval "base_of $required" 2>/dev/null)" != "$(base_of "$venv/bin/python")" ]; then
+    elif [ -n "$required" ] && [ "$(with_python base_of "$required" 2>/dev/null)" != "$(base_of "$venv/bin/python")" ]; then
         echo "its Python is not $required"
     elif "$venv/bin/python" -I "$(dirname "$0")/check_environment.py"; then
         return 0
@@ -107,9 +111,9 @@ defect=$(is_usable) && exit 0
 
 rejected=
 if [ -n "$required" ]; then
-    eval "try $required"
+    with_python try "$required"
 else
-    if [ -n "${PYTHON:-}" ]; then eval "try $PYTHON"; fi
+    if [ -n "${PYTHON:-}" ]; then with_python try "$PYTHON"; fi
     try_installed
 fi
 rmdir "$venv" 2>/dev/null || true
