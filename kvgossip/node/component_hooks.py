@@ -166,8 +166,8 @@ def build_registry(node: Components) -> ComponentRegistry:
         ComponentHooks(
             node.convergence_checks,
             next_deadline_ms=node.convergence_checks.next_deadline_ms,
-            has_work=lambda: bool(node.convergence_checks.tickets),
-            react=_with_monotonic_ms(node.convergence_checks.finish_due),
+            has_work=node.convergence_checks.has_work,
+            react=_with_monotonic_ms(node.convergence_checks.advance),
         ),
         ComponentHooks(
             node.graceful_leave,

@@ -142,16 +142,17 @@ class Replica(ReplicaQueries):
         outcomes = stage_changes(self._components, writes, prefetched, self._clock.corrected(now))
         return self._respond_after_commit(ticket, outcomes, now)
 
-    def check_convergence(self, now: Now) -> Ticket:
-        """Compare the Merkle roots of all members. ``Done`` carries a ``ConvergenceReport`` within 2 s.
+    def check_convergence(self, now: Now, *, roots_only: bool = False) -> Ticket:
+        """Check that all members have all writes so far. ``Done`` carries a ``ConvergenceReport`` within 6 s.
 
-        The report is empty if this node's first commit is not durable yet.
+        With ``roots_only``, it compares the Merkle roots once, within 2 s. The report is empty if this node's
+        first commit is not durable yet.
         """
         ticket = self._take_ticket()
         if not self._admission.is_started:
             self._effects.add(Done(ticket, ConvergenceReport(())))
             return ticket
-        self._components.convergence_checks.begin(ticket, now.monotonic_ms)
+        self._components.convergence_checks.begin(ticket, now.monotonic_ms, roots_only=roots_only)
         self._react(now)
         return ticket
 

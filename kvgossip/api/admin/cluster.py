@@ -103,6 +103,7 @@ async def check(node: Node, request: Request) -> BufferedResponse:
             "stalled_peers": stalled_peers,
             "link_trouble": link_problem,
             "silent_ms": 0 if root.root else silent_ms,
+            "is_behind": root.replica in result.behind,
             "root": root.root,
             "entries": root.entry_count,
             "clock_hash": root.clock_hash,
@@ -118,6 +119,7 @@ async def check(node: Node, request: Request) -> BufferedResponse:
     return json_response(
         {
             "converged": is_converged,
+            "roots_equal": result.are_roots_equal,
             **join_status_json(node),
             "retirement": gc_status_json(node),
             "accounts": accounts.status_json(node),

@@ -222,8 +222,8 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         "/v1/cluster/check",
         admin_endpoint(cluster.check),
         OBSERVE,
-        "Check whether all nodes hold the same data",
-        _json_spec(200, "Whether the cluster has converged, and the root hash of each node"),
+        "Check whether every node has all writes made so far",
+        _json_spec(200, "Whether the cluster has converged, each root hash, and which nodes are behind"),
     ),
     *get_and_head(
         "/v1/cluster/retirement",

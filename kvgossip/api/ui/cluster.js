@@ -88,18 +88,20 @@ function problemsOf(status) {
   ].filter(Boolean);
 }
 
-/** Ask all nodes whether they have the same data. This is done on request only, because healthy nodes differ
- *  briefly whenever clients write. */
+/** Ask all nodes whether they have every write so far. This is done on request only, because it can take seconds. */
 async function checkConvergence() {
-  const { converged, members, stopped } = await requestJson("/v1/cluster/check");
+  const { converged, members, stopped } = await requestJson("/v1/cluster/check", { timeoutMs: 20_000 });
   const responders = members.filter((member) => member.root);
   const states = new Set(responders.map((member) => member.root)).size;
   const missing = members.length - responders.length;
   // The first member is this node, whose problems are already listed.
   const warnings = members.slice(1).flatMap(({ name, warnings }) => warnings.map(({ detail }) => ` ${escapeInvisible(name)} ${detail}.`))
     .slice(0, PROBLEMS_SHOWN).join("");
-  if (converged) return `Converged at ${clockTime()}: every ${stopped.length ? "running " : ""}node has the same ${plural(responders[0]?.entries ?? 0, "entry", "entries")}.${warnings}`;
-  const summary = states > 1 ? `Not converged at ${clockTime()}: the nodes have ${states} different states, which is normal while clients are writing.`
+  const held = states > 1 ? "all earlier writes, and their Merkle roots differ because of newer ones" : `the same ${plural(responders[0]?.entries ?? 0, "entry", "entries")}`;
+  if (converged) return `Converged at ${clockTime()}: every ${stopped.length ? "running " : ""}node has ${held}.${warnings}`;
+  const behind = members.filter((member) => member.is_behind).map(({ name }) => escapeInvisible(name));
+  const cause = behind.length ? `${behind.join(", ")} ${behind.length > 1 ? "are" : "is"} behind` : `the nodes have ${states} different states`;
+  const summary = states > 1 ? `Not converged at ${clockTime()}: ${cause}.`
     : `The nodes that answered had the same data at ${clockTime()}.`;
   return (missing ? `${summary} ${plural(missing, "node")} did not answer.` : summary) + warnings;
 }

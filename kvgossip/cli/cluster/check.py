@@ -1,6 +1,6 @@
-"""``kvgossip check``: exit with 0 if all members store the same data, and with 5 otherwise.
+"""``kvgossip check``: exit with 0 if every member has all writes from before the check, and with 5 otherwise.
 
-The queried node collects every member's Merkle root (``/v1/cluster/check``). In its report, a member's
+The queried node compares the members' roots and clocks (``/v1/cluster/check``). In its report, a member's
 ``root`` is None if the member did not respond, and ``link_trouble`` says why the queried node cannot connect
 to it.
 
@@ -59,9 +59,10 @@ def add_command(commands: Commands) -> None:
     parser = commands.add_parser(
         "check",
         help="check whether all nodes hold the same data",
-        description="Compares the Merkle root (ROOT), a digest of all data, of every node. The exit code is"
-        " 5 if the roots differ, or if a node does not respond or is incomplete. Roots differ briefly while"
-        " clients are writing. ENTRIES counts keys, elements, history records and tombstones."
+        description="Compares the Merkle root (ROOT), a digest of all data, of every node. While clients"
+        " write, roots may differ if every node has all writes from before the check. The exit code is 5 if"
+        " they differ otherwise, or if a node does not respond or is incomplete."
+        " ENTRIES counts keys, elements, history records and tombstones."
         " Stopped nodes and differing accounts cause a warning, which does not affect the exit code.",
         epilog="example: kvgossip check --members 3 --wait 30",
     )
@@ -109,6 +110,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if arguments.output != "table":
         for advice in advise_on_absent(report):
             print_note(advice)
+        if behind := _describe_behind(members):
+            print_note(behind)
     if incomplete := _incomplete_names(members):
         print_note(f"incomplete data on {', '.join(incomplete)}: {INCOMPLETE_REMEDY}")
     for member in members:
@@ -155,7 +158,9 @@ def _print_diagnosis(report: dict[str, Any], member_count: int | None) -> None:
     print(
         escape(alone_reason)
         if alone_reason
-        else convergence_summary(members, member_count, has_stopped=bool(stopped))
+        else convergence_summary(
+            members, member_count, has_stopped=bool(stopped), is_converged=report["converged"]
+        )
     )
     for member in members:
         if _should_report_link(member, is_node_rejected=report["refused_because"] is not None):
@@ -222,7 +227,11 @@ def _await_equal_accounts(client: "Client", report: dict[str, Any]) -> None:
 
 
 def convergence_summary(
-    members: Sequence[Mapping[str, Any]], member_count: int | None, *, has_stopped: bool = False
+    members: Sequence[Mapping[str, Any]],
+    member_count: int | None,
+    *,
+    has_stopped: bool = False,
+    is_converged: bool = False,
 ) -> str:
     roots = {member["root"] for member in members} - {None}
     unresponsive = [member for member in members if member["root"] is None]
@@ -230,24 +239,42 @@ def convergence_summary(
     advice = _advice_for_unresponsive(unresponsive, live_names)
     if member_count is not None and member_count != len(members):
         return "; ".join((_describe_size_mismatch(len(members), member_count), *advice))
-    if len(roots) == 1 and not unresponsive:
+    nodes = "both nodes" if len(members) == 2 else f"all {len(members)} nodes"
+    behind = _describe_behind(members)
+    if not unresponsive and not behind:
         if incomplete := _incomplete_names(members):
             return f"not converged: the data is incomplete on {pluralize(len(incomplete), 'node')}"
         if stalled := [member for member in members if causes(member["troubles"], Reaction.FAILS_CHECK)]:
             return f"not converged: writes wait for a stalled disk on {pluralize(len(stalled), 'node')}"
         if len(members) == 1:
             return f"converged: this node is the only {'running ' if has_stopped else ''}member"
-        nodes = "both nodes" if len(members) == 2 else f"all {len(members)} nodes"
-        return f"converged: {nodes} hold the same data"
+        if len(roots) == 1:
+            return f"converged: {nodes} hold the same data"
+        if is_converged:
+            return f"converged: {nodes} have every earlier write; their roots differ because of newer writes"
     if len(members) - len(unresponsive) == 1:
         summary = "only one node responded"
     elif len(roots) == 1:
         summary = f"the {len(members) - len(unresponsive)} nodes that responded hold the same data"
     elif any(member.get("stalled_peers") for member in members):
         summary = f"{len(roots)} different roots, and replication is stalled"
-    else:
+    elif "is_behind" not in members[0]:  # releases up to 0.12.0 compare only the roots
         summary = f"{len(roots)} different roots; if clients are writing, check again"
-    return "; ".join((f"not converged: {summary}", *advice))
+    elif behind or unresponsive:
+        summary = f"{len(roots)} different roots"
+    else:
+        summary = (
+            f"{len(roots)} different roots, but no node is known to be behind; a repair or tombstone GC may"
+            " be running, so check again"
+        )
+    return "; ".join(filter(None, (f"not converged: {summary}", behind, *advice)))
+
+
+def _describe_behind(members: Sequence[Mapping[str, Any]]) -> str:
+    from kvgossip.cli.terminal.output import escape
+
+    names = [escape(member["name"]) for member in members if member.get("is_behind")]
+    return f"{', '.join(names)} {'is' if len(names) == 1 else 'are'} behind" if names else ""
 
 
 def _incomplete_names(members: Sequence[Mapping[str, Any]]) -> list[str]:

@@ -1,13 +1,14 @@
 """Asks peers for their node clocks, tells whether this node has their writes, and syncs if it does not.
 
 A *poll* is one numbered question to any number of peers. A response repeats the number, so it shows a state
-from after the poll began, however often the request was repeated. The four users differ only in whom they ask
+from after the poll began, however often the request was repeated. The five users differ only in whom they ask
 and what they wait for::
 
     lifecycle/catch_up.py         this node has the writes of one ready peer
     freshness.py                  the same, as proof for ``max-staleness``
     read_quorum.py                this node has the writes of enough peers
     lifecycle/graceful_leave.py   the peers have the writes of this node
+    convergence_check.py          all members have each other's writes
 
 A node clock can omit stored writes (``write_path/clock_omissions.py``), so a responder says whether it
 *vouches* for its clock. It also names its GC horizon, because deletes that it has learned of through a

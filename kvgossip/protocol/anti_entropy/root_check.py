@@ -1,6 +1,6 @@
-"""Convergence check: requests every member's Merkle root and collects the responses.
+"""One round of a convergence check: requests every member's Merkle root and collects the responses.
 
-Nothing is retransmitted or repaired. ``node/replication/convergence_check.py`` starts the checks and compares
+Nothing is retransmitted or repaired. ``node/replication/convergence_check.py`` starts the rounds and compares
 the roots.
 """
 

@@ -128,7 +128,7 @@ async def purge(caller: Caller, key: Key) -> Written:
 
 async def unreachable_members(caller: Caller) -> list[str]:
     """Name the members that do not respond within two seconds, which a purge may not have reached."""
-    report = await caller.node.check()
+    report = await caller.node.check(roots_only=True)
     return sorted(member.name for member in report.members if member.root is None)
 
 

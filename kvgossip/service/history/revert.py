@@ -234,7 +234,7 @@ async def synchronize(caller: Caller) -> list[str]:
 
 async def _survey_members(caller: Caller) -> _Survey | None:
     """Ask every member for its Merkle root and node clock hash. Return None if this node is shutting down."""
-    report = await caller.node.check()
+    report = await caller.node.check(roots_only=True)
     if not report.members:
         return None
     local, *others = report.members

@@ -231,3 +231,22 @@ def test_wait_reports_the_elapsed_time(
     assert "waited" not in capsys.readouterr().out
     assert main(argv) == ExitCode.UNREACHABLE
     assert capsys.readouterr().err == "kvgossip: no connection; gave up after 5.0 s\n"
+
+
+@pytest.mark.parametrize(
+    ("is_converged", "behind", "summary"),
+    [
+        (True, "", "converged: all 3 nodes have every earlier write; their roots differ because of newer"),
+        (False, "b", "not converged: 3 different roots; b is behind"),
+        (False, "ac", "not converged: 3 different roots; a, c are behind"),
+        (False, "", "not converged: 3 different roots, but no node is known to be behind"),
+    ],
+)
+def test_different_roots_are_explained(monkeypatch, capsys, is_converged, behind, summary):
+    members = [{**alive(name), "root": name, "is_behind": name in behind} for name in "abc"]
+    response = {"converged": is_converged, "members": members, **JOINED}
+    monkeypatch.setattr(Client, "request_json", lambda *args: response)
+    assert main(["check"]) == (ExitCode.OK if is_converged else ExitCode.UNHEALTHY)
+    assert capsys.readouterr().out.splitlines()[-1].startswith(summary)
+    main(["check", "-o", "plain"])
+    assert ("behind" in capsys.readouterr().err) == bool(behind)
