@@ -53,6 +53,7 @@ LOADS = {
     "majority": Load(24, 240, 10, 2_000),
     "overtake": Load(5, 300, 1, 100),  # beside an import
     "stop": Load(1, 0, 1_000, 2_000),
+    "busy-heal": Load(50, 40, 1, 200),  # in the partition, and at the same rate afterward
 }
 
 ALL = [Combination(*values) for values in product(CLUSTERS, LINKS, DISKS, LOADS)]

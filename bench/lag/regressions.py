@@ -31,7 +31,7 @@ class Margin(NamedTuple):
         return max(int(value * self.factor), value + self.amount)
 
 
-_TIMES = ("lag_ms", "latency_ms", "stop_ms")
+_TIMES = ("lag_ms", "latency_ms", "stop_ms", "check_ms")
 MARGINS = {
     **dict.fromkeys(_TIMES, Margin(1.3, 100)),
     "kB": Margin(1.2, 10),

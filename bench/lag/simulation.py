@@ -4,6 +4,7 @@
 * ``kB``: what all nodes sent.
 * ``latency_ms`` and ``unconfirmed``: the slowest majority write, and the number of those that timed out.
 * ``stop_ms`` and ``lost``: the duration of a clean stop, and the acknowledged keys that no peer got.
+* ``check_ms``: the time from a heal until a convergence check passes, or ``WAIT_MS_MAX`` if none does.
 
 Disks become slow only after the cluster has run for a while, so the nodes have to adapt.
 """
@@ -11,14 +12,14 @@ Disks become slow only after the cluster has run for a while, so the nodes have 
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from itertools import product
+from itertools import cycle, product
 
 from bench.lag.combinations import CLUSTERS, DISKS, LINKS, LOADS, Load
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, Kind, make_key
 from kvgossip.node.interface.results import LeaveResult, WriteOutcomes, Written
-from kvgossip.node.interface.status import WriteAckReport
+from kvgossip.node.interface.status import ConvergenceReport, WriteAckReport
 from kvgossip.node.replication.write_acks import AckGoal, Quorum
 from kvgossip.node.write_path.operations import Write
 from kvgossip.sim.experiments.harness import Harness
@@ -33,6 +34,8 @@ STEP_MS = 20
 WAIT_MS_MAX = 30_000
 """How long to wait for replication after the last write."""
 MAJORITY_WAIT_MS = 5_000
+CHECK_RETRY_MS = 200
+"""As in ``kvgossip check --wait``."""
 SEND_QUEUE_BYTES = 8 << 20
 PARTITION_COUNT = 6
 MANY_PARTITIONS_COUNT = 40
@@ -50,6 +53,7 @@ class Simulation:
         )
         self._writer, *self._peers = self._nodes = harness.nodes
         self._keys: list[Key] = []
+        self._acknowledged_keys: list[Key] = []
         self._open_request_count = 0
         self._unreplicated: deque[tuple[Dot, int]] = deque()
         """Acknowledged writes that some node lacks, and since when in microseconds."""
@@ -76,6 +80,7 @@ class Simulation:
             "majority": self._run_majority_writes,
             "overtake": self._run_beside_import,
             "stop": self._run_stop,
+            "busy-heal": self._run_busy_heal,
         }
         figures = scenarios.get(load, self._run_writes)(LOADS[load])
         self._run(300)  # to count the last acknowledgments and duplicates
@@ -90,21 +95,36 @@ class Simulation:
 
     def _run_heals(self, partition_count: int, load: Load) -> Figures:
         """Partition the cluster repeatedly, and write on both sides."""
-        half = len(self._nodes) // 2
-        sides = self._nodes[:half], self._nodes[half:]
         for partition in range(partition_count):
             self._run(PARTITION_PAUSE_MS if partition else 0)
-            heal = self._harness.partition(*sides)
-            for request in range(load.request_count):
-                self._write(self._peers[-1] if request % 2 else self._writer, load, self._track)
-            heal()
-            # The real transport redials. This network would wait for the next frame, such as a random probe.
-            for pair in product(*sides):
-                if not self._harness.cluster._connections.is_open(*pair):
-                    self._harness.cluster.connect(*pair)
-            self._unreplicated = deque((dot, self._harness.scheduler.now_us) for dot, _ in self._unreplicated)
+            self._write_in_partition(load)
             self._wait_for_replication()
         return {"lag_ms": self._lag_ms}
+
+    def _run_busy_heal(self, load: Load) -> Figures:
+        """Keep writing after a heal until a check passes. Rows, not clocks, show whether it was right."""
+        self._write_in_partition(load)
+        harness, figures = self._harness, {}
+        healed_us = harness.scheduler.now_us
+
+        def check() -> None:
+            if self._elapsed_ms(healed_us) < WAIT_MS_MAX:
+                harness.cluster.requests.check(self._writer, partial(judge, list(self._acknowledged_keys)))
+
+        def judge(earlier_keys: list[Key], report: ConvergenceReport) -> None:
+            if not report.converged:
+                harness.scheduler.after(CHECK_RETRY_MS * MS, check)
+                return
+            for node, key in product(self._nodes, earlier_keys):
+                assert harness.has_key(node, key), f"a check passed too early: {node.name} lacks {key!r}"
+            figures["check_ms"] = self._elapsed_ms(healed_us)
+
+        check()
+        writers = cycle((self._writer, self._peers[-1]))
+        while not figures and self._elapsed_ms(healed_us) < WAIT_MS_MAX:
+            self._write(next(writers), load, self._track)
+        check_ms = figures.get("check_ms", WAIT_MS_MAX)  # a check that passes after the writes does not count
+        return {"lag_ms": self._wait_for_replication(), "check_ms": check_ms}
 
     def _run_majority_writes(self, load: Load) -> Figures:
         latencies_ms: list[int] = []
@@ -174,6 +194,7 @@ class Simulation:
         def finish(outcomes: WriteOutcomes) -> None:
             dots = [outcome.dot for outcome in outcomes.per_change if isinstance(outcome, Written)]
             assert len(dots) == len(writes), "a write was rejected"
+            self._acknowledged_keys += keys
             self._open_request_count -= 1
             harness.scheduler.after(0, partial(on_acknowledged, dots))
 
@@ -181,6 +202,20 @@ class Simulation:
         self._open_request_count += 1
         harness.cluster.requests._request(node, lambda replica, now: replica.write(writes, now), finish)
         self._run(load.interval_ms)
+
+    def _write_in_partition(self, load: Load) -> None:
+        """Partition the cluster, write on both sides, and heal it. The lag counts from the heal."""
+        half = len(self._nodes) // 2
+        sides = self._nodes[:half], self._nodes[half:]
+        heal = self._harness.partition(*sides)
+        for request in range(load.request_count):
+            self._write(self._peers[-1] if request % 2 else self._writer, load, self._track)
+        heal()
+        # The real transport redials. This network would wait for the next frame, such as a random probe.
+        for pair in product(*sides):
+            if not self._harness.cluster._connections.is_open(*pair):
+                self._harness.cluster.connect(*pair)
+        self._unreplicated = deque((dot, self._harness.scheduler.now_us) for dot, _ in self._unreplicated)
 
     def _track(self, dots: list[Dot]) -> None:
         self._unreplicated.extend((dot, self._harness.scheduler.now_us) for dot in dots)

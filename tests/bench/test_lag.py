@@ -10,6 +10,7 @@ from bench.lag.regressions import CHECK_SEED_COUNT
 from bench.lag.simulation import Simulation
 from bench.lag.table import read_table
 from bench.lag.workers import measure_all
+from kvgossip.node.interface.status import ConvergenceReport
 
 IMPORT = Combination("3", "lan", "400ms", "import")
 USUAL = {"lag_ms": 1_000, "latency_ms": 20, "stop_ms": 500, "kB": 100, "unconfirmed": 0, "lost": 0}
@@ -133,6 +134,7 @@ def test_the_lag_includes_the_link_and_the_slowest_disk(monkeypatch):
         ("heals", "lag_ms", 6_000),
         ("majority", "unconfirmed", 1),
         ("stop", "lost", 5),
+        ("busy-heal", "check_ms", 6_000),
     ],
 )
 def test_the_figures_tell_an_isolated_writer_from_a_healthy_one(monkeypatch, load, figure, when_isolated):
@@ -143,6 +145,15 @@ def test_the_figures_tell_an_isolated_writer_from_a_healthy_one(monkeypatch, loa
     isolated._harness.partition([isolated._writer], isolated._peers)
     assert healthy.measure("fast", load)[figure] < when_isolated / 5
     assert isolated.measure("fast", load)[figure] == when_isolated
+
+
+def test_a_check_that_confirms_a_heal_too_early_fails_the_simulation(monkeypatch):
+    monkeypatch.setitem(LOADS, "busy-heal", Load(1, 200, 1, 100))
+    monkeypatch.setattr(ConvergenceReport, "converged", True)
+    isolated = Simulation("3", "lan", 1)
+    isolated._harness.partition([isolated._writer], isolated._peers)
+    with pytest.raises(AssertionError, match="a check passed too early"):
+        isolated.measure("fast", "busy-heal")
 
 
 @pytest.mark.long
