@@ -142,7 +142,9 @@ def alive(node: NodeProcess) -> dict[str, tuple[str, int]]:
 
 
 def reports_converged(node: NodeProcess) -> bool:
-    return bool(call(node, "GET", "/v1/cluster/check").json()["converged"])
+    """Require equal roots, which is all that releases up to 0.12.0 accept."""
+    report = call(node, "GET", "/v1/cluster/check").json()
+    return bool(report["converged"] and report.get("roots_equal", True))
 
 
 def check_no_errors(nodes: Iterable[NodeProcess]) -> None:

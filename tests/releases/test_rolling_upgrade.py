@@ -1,12 +1,15 @@
 """A release and the present code in one cluster, whose nodes are upgraded one after the other under load."""
 
 from collections.abc import Sequence
+from itertools import product
 from pathlib import Path
 from random import Random
 
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess, free_addresses
+from kvgossip.cli.main import main
+from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import call, status
 from tests.releases.load import Load
 from tests.releases.nodes import GC_INTERVAL_VARIABLE, Code, MixedCluster, wait_tombstones_collected
@@ -52,7 +55,9 @@ def test_a_rolling_upgrade_under_load_loses_nothing(
                 if node is old[0]:
                     cluster.add("joined", CURRENT, flags=redis_flags())
                 load.wait_acknowledged(nodes, WRITES_PER_PHASE)
-            cluster.wait_converged()
+                if compatible is LAST:
+                    run_check(cluster, node)
+            cluster.wait_converged()  # to compare each key with its last write
             if compatible is LAST and node is old[0]:
                 rewrite_large_values(cluster, [node, old[-1]])
             for item in cluster.nodes:
@@ -76,6 +81,18 @@ def test_a_rolling_upgrade_under_load_loses_nothing(
                 check_redis_values(node)
             if compatible.has_redis_databases:
                 check_redis_databases(node)
+
+
+def run_check(cluster: MixedCluster, upgraded: NodeProcess) -> None:
+    """Run the manual's check at the upgraded node. Every node must then have the writes from before it."""
+    paths = [f"/v1/kv/before-check/{upgraded.name}/{node.name}" for node in cluster.nodes]
+    for node, path in zip(cluster.nodes, paths, strict=True):
+        node.wait_ready(DEADLINE_S)
+        assert call(node, "PUT", path, b"written").status == 201
+    flags = ["--members", str(len(cluster.nodes)), "--wait", f"{DEADLINE_S:.0f}s", "--url", upgraded.url]
+    assert main(["check", *flags]) == ExitCode.OK
+    for node, path in product(cluster.nodes, paths):
+        assert call(node, "GET", path).body == b"written", f"{node.name} lacks {path}"
 
 
 def rewrite_large_values(cluster: MixedCluster, writers: Sequence[NodeProcess]) -> None:
