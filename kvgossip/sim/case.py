@@ -24,7 +24,7 @@ class Case:
     has_history: bool = False
     is_pinned: bool = False
     """True runs the seed as when the seeds of mutants were recorded: with the mechanism ``log``, and
-    without reads with ``copies`` and ``handle_reconnected``."""
+    without reads with ``copies``, checks during the workload and ``handle_reconnected``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,3 +79,5 @@ class Report:
     """Writes that lost an LWW conflict, which the version history was required to report."""
     hot_version_count: int = 0
     """Versions of hot keys that reached all nodes within the bound of ``KeysAdvance``."""
+    busy_check_count: int = 0
+    """Convergence checks that passed with different roots, and that ``ChecksPassTruly`` judged."""

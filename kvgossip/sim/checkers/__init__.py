@@ -50,6 +50,9 @@ cannot determine:
   * a majority write if every member in both majorities has since been restored, damaged or cloned, or if
     there is no such member and the two nodes counted different members, after a join, leave, wipe or
     ``forget``. It is judged again once so many members have it that every majority includes one.
+* ``ChecksPassTruly`` compares the same rows as ``ReadsReflectCopies``. It does not judge a check that fails,
+  whom that names as behind, or which members a check lists. It skips a member whose disk was replaced or
+  damaged during the check, or whose ID moved to a clone's address. No simulated disk loses a row unnoticed.
 * ``WritesCrossOnce`` counts copies only in steady state, after the last heal. During faults, a push is
   repeated until it is acknowledged, so the checker verifies only who sends it. It allows two copies of a
   write that an anti-entropy round meets on its way.

@@ -47,9 +47,6 @@ class QuorumRequests:
         self._cluster = cluster
         self._acked: list[MajorityWrite] = []
 
-    def is_serving(self, node: SimNode) -> bool:
-        return node.is_started and not node.is_frozen and node.name not in self._cluster.oracle.foreign.nodes
-
     def write(self, node: SimNode, key: Key, value: Value | None, on_acked: Action) -> None:
         """Overwrite or delete a register. Calls ``on_acked`` if a majority acknowledges that."""
         requests, began_ms = self._cluster.requests, self._cluster.history.wall_ms()
@@ -80,7 +77,7 @@ class QuorumRequests:
         on_read: Callable[[QuorumRead], None] | None = None,
         keys: tuple[Key, ...] = (),
     ) -> None:
-        if self.is_serving(node):
+        if is_serving(self._cluster, node):
             finish = self._begin_read(node, goal, keys, on_read)
             self._cluster.requests.catch_up_with(node, goal, WAIT_MS, finish, keys=keys)
 
@@ -91,7 +88,7 @@ class QuorumRequests:
         on_read: Callable[[QuorumRead], None] | None = None,
     ) -> None:
         """Catch up as the service layer would before ``change``, which depends on the state of its key."""
-        if not self.is_serving(node):
+        if not is_serving(self._cluster, node):
             return
         record = change.idempotency_key if isinstance(change, Increment) else None
         finish = self._begin_read(node, MAJORITY, (change.key, record) if record else (change.key,), on_read)
@@ -130,7 +127,7 @@ class QuorumRequests:
         return finish
 
     def _wait_for_majority(self, node: SimNode, key: Key, dot: Dot, began_ms: int, on_acked: Action) -> None:
-        if not self.is_serving(node):
+        if not is_serving(self._cluster, node):
             return
         members = self._members(node)
 
@@ -150,7 +147,7 @@ class QuorumRequests:
         return frozenset(s.member.replica for s in statuses if s.state != "left" or s.is_stopped)
 
     def _stored_states(self) -> dict[str, StoredState]:
-        return {node.name: _stored_state(node) for node in self._cluster.nodes}
+        return {node.name: stored_state(node) for node in self._cluster.nodes}
 
 
 class QuorumClients:
@@ -173,7 +170,7 @@ class QuorumClients:
 
     def _visit(self) -> None:
         rng = self._rng
-        nodes = [node for node in self._cluster.nodes if self._requests.is_serving(node)]
+        nodes = [node for node in self._cluster.nodes if is_serving(self._cluster, node)]
         if len(nodes) < 2:
             return
         writer, reader = rng.sample(nodes, 2)
@@ -212,7 +209,11 @@ class QuorumClients:
             self._cluster.scheduler.after(0, partial(self._requests.prepare, node, create))
 
 
-def _stored_state(node: SimNode) -> StoredState:
+def is_serving(cluster: Cluster, node: SimNode) -> bool:
+    return node.is_started and not node.is_frozen and node.name not in cluster.oracle.foreign.nodes
+
+
+def stored_state(node: SimNode) -> StoredState:
     store = node.disk.store
     rows = {row.key: row.data for row in store.scan(Key(b""), None, rows_max=ROWS_MAX, bytes_max=1 << 30)}
     stored_id = store.get_meta(META_REPLICA)
