@@ -6,7 +6,8 @@
 #   docker/up.sh 9 --no-build   further options go to `docker compose up`
 #
 # Surplus nodes are stopped and forgotten, so that they do not count toward a majority. n1 to n5 keep their volumes.
-# If the whole cluster does not converge first, the script fails and removes no node.
+# If the whole cluster does not converge first, the script fails and removes no node. Clients may keep writing:
+# the script also fails at the first node that cannot hand off its last writes, and keeps that node.
 # This is the trial cluster, unless COMPOSE_FILE selects another. Requires Compose 2.20 or later.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -27,6 +28,19 @@ extra_containers() { # Print the names of the containers of the service `node`, 
     for id in $(docker compose ps --all --quiet node); do
         docker inspect --format '{{.Name}}' "$id"
     done | sort -V
+}
+
+stop_surplus() { # container, name; fails unless a peer has the writes that the node accepted after the check
+    local log
+    docker stop "$1" >/dev/null
+    # The exit code is 0 even if the handoff fails. The log also covers the container's earlier runs.
+    if log=$(docker logs --since "$(docker inspect --format '{{.State.StartedAt}}' "$1")" "$1" 2>&1) &&
+        grep -q '"event": "node-left".*"peers": [1-9].*"unshared": 0[,}]' <<<"$log"; then
+        return
+    fi
+    echo "$2 was not removed, because it may hold the only copy of a write: heal any partition, and try again" >&2
+    docker start "$1" >/dev/null
+    exit 1
 }
 
 # First only add nodes, because the surplus ones may hold the only copies of a write.
@@ -53,15 +67,15 @@ if ((total > count)); then
     ((${#surplus[@]} == 0)) || docker compose up --wait --no-deps --no-recreate "${surplus[@]}"
     if ! report=$(kvgossip check --members "$total" --wait 1m); then
         echo "$report" >&2
-        echo "no node was removed, because that could lose writes: heal any partition, stop writing, and try again" >&2
+        echo "no node was removed, because that could lose writes: heal any partition, and try again" >&2
         exit 1
     fi
     for container in $(extra_containers | tail -n "+$((wanted_extra + 1))"); do
-        docker stop "$container" >/dev/null
+        stop_surplus "$container" "${container#/}"
         docker rm --volumes "$container" >/dev/null
     done
     for name in ${surplus[@]+"${surplus[@]}"}; do
-        docker compose stop "$name"
+        stop_surplus "$(docker compose ps --quiet "$name")" "$name"
         kvgossip forget "$name"
     done
 fi

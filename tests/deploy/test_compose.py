@@ -72,10 +72,22 @@ case $* in
     *"kvgossip check"*) exit "$CHECK_CODE" ;;
     *"ps --services") printf '%s\\n' $RUNNING ;;
     *"ps --all --quiet node") seq "$EXTRA" | sort ;;
+    *"ps --quiet"*) echo "$4" ;;
     inspect*) echo "node-$4" ;;
+    logs*) echo "$NODE_LOG" >&2 ;;
 esac
 """
 FIVE = "n1 n2 n3 n4 n5"
+NODE_LEFT = '{{"event": "node-left", "peers": {peers}, "unshared": {unshared}}}'
+
+
+def resize(directory: Path, size: int, **variables: str) -> tuple[int, str]:
+    """Run up.sh with ``FAKE_DOCKER``, and return its exit code and its Docker commands."""
+    (directory / "docker").write_text(FAKE_DOCKER)
+    (directory / "docker").chmod(0o755)
+    environment = {"PATH": f"{directory}:{os.environ['PATH']}", **variables}
+    result = subprocess.run(["bash", DOCKER / "up.sh", str(size)], env=environment, check=False)
+    return result.returncode, (directory / "docker.log").read_text()
 
 
 @pytest.mark.linux
@@ -95,21 +107,35 @@ def test_a_cluster_shrinks_only_if_all_its_nodes_have_converged(
     tmp_path: Path, size: int, cluster: tuple[str, str, int], surplus: list[str], has_converged: bool
 ) -> None:
     members, running, extra = cluster
-    (tmp_path / "docker").write_text(FAKE_DOCKER)
-    (tmp_path / "docker").chmod(0o755)
-    environment = {
-        "PATH": f"{tmp_path}:{os.environ['PATH']}",
-        "MEMBERS": members,
-        "RUNNING": running,
-        "EXTRA": str(extra),
-        "CHECK_CODE": "0" if has_converged else "5",
-    }
-    result = subprocess.run(["bash", DOCKER / "up.sh", str(size)], env=environment, check=False)
-    assert (result.returncode == 0) == has_converged
-    log = (tmp_path / "docker.log").read_text()
+    code, log = resize(
+        tmp_path,
+        size,
+        MEMBERS=members,
+        RUNNING=running,
+        EXTRA=str(extra),
+        CHECK_CODE="0" if has_converged else "5",
+        NODE_LOG=NODE_LEFT.format(peers=2, unshared=0),
+    )
+    assert (code == 0) == has_converged
     before, check, after = log.partition(f"check --members {size + len(surplus)} ")
     assert check
     assert not extra or f"--scale node={max(extra, size - 5)} " in before
     assert not {"stop", "rm", "forget"} & set((before if has_converged else log).split())
     stopped = [line.split()[-1] for line in after.splitlines() if "stop" in line.split()]
     assert stopped == (surplus if has_converged else [])
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize(("extra", "first"), [("0", "n4"), ("2", "node-1")])
+@pytest.mark.parametrize(
+    "node_log",
+    [NODE_LEFT.format(peers=2, unshared=10), NODE_LEFT.format(peers=0, unshared=0), ""],
+    ids=["unconfirmed", "alone", "killed"],
+)
+def test_a_node_whose_handoff_fails_is_kept(tmp_path: Path, extra: str, first: str, node_log: str) -> None:
+    code, log = resize(
+        tmp_path, 3, MEMBERS=FIVE, RUNNING=FIVE, EXTRA=extra, CHECK_CODE="0", NODE_LOG=node_log
+    )
+    assert code == 1
+    changes = [line for line in log.splitlines() if {"stop", "start", "rm", "forget"} & set(line.split())]
+    assert changes == [f"stop {first}", f"start {first}"]

@@ -42,13 +42,24 @@ class Load:
 
 @contextmanager
 def load(
-    apis: Sequence[Api], prefix: str, *, retries: bool = True, pause_s: float = PAUSE_S
+    apis: Sequence[Api],
+    prefix: str,
+    *,
+    retries: bool = True,
+    pause_s: float = PAUSE_S,
+    overwrites: bool = True,
 ) -> Iterator[Load]:
-    """Write to the nodes in turn while the block runs. With ``retries``, fail over to another node."""
+    """Write to the nodes in turn while the block runs. With ``retries``, fail over to another node.
+
+    Without ``overwrites``, each write has its own key, so that no later write can hide its loss.
+    """
     state = Load()
     threads = [
         threading.Thread(
-            target=_write, args=(state, apis, f"{prefix}/{number}", number, retries, pause_s), daemon=True
+            target=_write,
+            args=(state, apis, f"{prefix}/{number}", number, retries, pause_s),
+            kwargs={"overwrites": overwrites},
+            daemon=True,
         )
         for number in range(WRITERS)
     ]
@@ -62,10 +73,19 @@ def load(
             thread.join(DEADLINE_S)
 
 
-def _write(state: Load, apis: Sequence[Api], prefix: str, number: int, retries: bool, pause_s: float) -> None:
+def _write(
+    state: Load,
+    apis: Sequence[Api],
+    prefix: str,
+    number: int,
+    retries: bool,
+    pause_s: float,
+    *,
+    overwrites: bool,
+) -> None:
     count = 0
     while not state.stop.wait(pause_s):
-        key, value = f"{prefix}/{count % 200}", f"v{count}"
+        key, value = f"{prefix}/{count % 200 if overwrites else count}", f"v{count}"
         begin = (count + number) % len(apis)
         if _put(state, [*apis[begin:], *apis[:begin]], key, value, retries):
             state.acknowledged[key] = value

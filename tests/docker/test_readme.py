@@ -10,8 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.docker.api import Api
 from tests.docker.cluster import NODES, Cluster, wait_value
 from tests.docker.engine import BUILD_TIMEOUT_S, ROOT, attempt, base_image, cannot_run, run
+from tests.docker.load import load
 from tests.docs.markdown import is_shown, read, scripts, section, steps
 
 pytestmark = pytest.mark.docker
@@ -176,14 +178,26 @@ def test_one_variable_changes_the_fanout_and_tuning_variables_reach_the_nodes(tr
     assert trial.api("n5").value("kept") == "yes"
 
 
-def test_one_command_resizes_the_cluster(trial: TrialCluster) -> None:
+def test_one_command_resizes_the_cluster_while_clients_write(trial: TrialCluster) -> None:
     """This leaves three nodes, so only the removal may follow. Six cover the same steps as nine."""
     (resize,) = scripts(section(PAGE, "Choosing the size"))
     assert f"`{resize.strip()}`" in README
     benchmark, _ = scripts(section(PAGE, "Partitioning the network"))
-    assert "converged: all 6 nodes" in trial.paste(resize.replace("9", "6 --no-build"))
+    with load(
+        list(trial.apis().values()), "resize/up", retries=False, pause_s=0.2, overwrites=False
+    ) as growing:
+        growing.wait_writes(20)
+        assert "converged: all 6 nodes" in trial.paste(resize.replace("9", "6 --no-build"))
     assert "correct on all 6 nodes" in trial.paste(f"{benchmark.strip()} --keys 200 --duration 1s")
-    assert "converged: all 3 nodes" in trial.paste(resize.replace("9", "3 --no-build"))
+    extra = Api(int(trial.paste("docker compose port node 7700").rpartition(":")[2]))
+    apis = [*trial.apis().values(), extra]
+    with load(apis, "resize/down", retries=False, pause_s=0.05, overwrites=False) as shrinking:
+        shrinking.wait_writes(20)
+        assert "converged: all 3 nodes" in trial.paste(resize.replace("9", "3 --no-build"))
+    assert shrinking.errors, "the clients also wrote to the nodes that were removed"
+    trial.paste("docker compose exec -T n1 kvgossip check --members 3 --wait 2m")
+    stored = set(trial.paste("docker compose exec -T n1 kvgossip list resize/").split())
+    assert not {*growing.acknowledged, *shrinking.acknowledged} - stored
     assert sorted(trial.paste("docker compose ps --services").split()) == ["n1", "n2", "n3"]
     reply = trial.api("n1").request("PUT", "/v1/kv/size?copies=all&max-wait=30", body=b"3")
     assert reply.headers["Kv-Copies"] == "3/3"
