@@ -123,6 +123,7 @@ class ConvergenceChecks:
         horizon_state: GcHorizonState,
         polls: ClockPolls,
         read_stalls: Callable[[], list[Stall]],
+        first_sequence: int,
     ) -> None:
         self._table = table
         self._replica_at = replica_at
@@ -135,7 +136,7 @@ class ConvergenceChecks:
         self._read_stalls = read_stalls
         self.read_problems: Callable[[], tuple[str, ...]] = tuple
         """Returns the health problems that are not gossiped. Only the runtime knows all of them."""
-        self._rounds = RootChecks(outbox)
+        self._rounds = RootChecks(outbox, first_sequence)
         self._in_round: dict[int, _Check] = {}
         """By the sequence number of the round."""
         self._between_rounds: list[_Check] = []

@@ -27,10 +27,11 @@ class RootCheck:
 
 
 class RootChecks:
-    def __init__(self, outbox: Outbox) -> None:
+    def __init__(self, outbox: Outbox, first_sequence: int = 1) -> None:
+        """``first_sequence`` is random, so that a response from before a restart matches no round."""
         self._outbox = outbox
         self._checks: dict[int, RootCheck] = {}
-        self._next_sequence = 1
+        self._next_sequence = first_sequence
 
     def begin(self, addresses: Sequence[Address], now_ms: int) -> RootCheck:
         check = RootCheck(self._next_sequence, tuple(addresses), now_ms + CHECK_TIMEOUT_MS)

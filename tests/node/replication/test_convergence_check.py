@@ -168,3 +168,14 @@ def test_an_incomplete_node_does_not_prolong_its_check(cluster):
     table.local_member = replace(table.local_member, troubles=(HealthProblem.DATA_INCOMPLETE,))
     assert not cluster.check(dict).converged
     assert cluster.round_count == 1
+
+
+def test_a_restarted_node_does_not_reuse_the_number_of_a_round(cluster):
+    def first_requests(node):
+        node.replica.check_convergence(node.now)
+        node.pump()
+        return {message for message in node.take_messages() if isinstance(message, RootAsk)}
+
+    (before,) = first_requests(cluster.node)
+    (after,) = first_requests(cluster.node.crash_and_restart(start=1_000))
+    assert before != after
