@@ -2,13 +2,14 @@
 
 import os
 import pty
+import select
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from threading import Timer
 
 from tests.cli.processes import ROOT
-from tests.waiting import DEADLINE_S
+from tests.waiting import DEADLINE_S, until
 
 
 def on_terminal(*argv: str, typed: str = "", env: Mapping[str, str] | None = None) -> tuple[int, bytes]:
@@ -25,7 +26,7 @@ def on_terminal(*argv: str, typed: str = "", env: Mapping[str, str] | None = Non
         )
         os.close(child_end)
         os.write(terminal, typed.encode())
-        output = b"".join(iter(lambda: _read(terminal), b""))
+        output = b"".join(iter(lambda: read_output(terminal, process), b""))
         return process.wait(DEADLINE_S), output.replace(b"\r\n", b"\n")
     finally:
         os.close(terminal)
@@ -52,12 +53,12 @@ def conversation(*argv: str, answers: Sequence[tuple[bytes, bytes]]) -> tuple[in
     try:
         for question, answer in answers:
             while question not in output:
-                chunk = _read(terminal)
+                chunk = read_output(terminal, process)
                 assert chunk, f"{question!r} was not asked: {output!r}"
                 output += chunk
             os.write(terminal, answer + b"\n")
             output = b""
-        output = b"".join(iter(lambda: _read(terminal), b""))
+        output = b"".join(iter(lambda: read_output(terminal, process), b""))
         return process.wait(DEADLINE_S), output.replace(b"\r\n", b"\n")
     finally:
         watchdog.cancel()
@@ -66,8 +67,16 @@ def conversation(*argv: str, answers: Sequence[tuple[bytes, bytes]]) -> tuple[in
         os.close(terminal)
 
 
-def _read(terminal: int) -> bytes:
+def read_output(terminal: int, process: subprocess.Popen) -> bytes:
+    """Return the next output, or nothing once the process has exited, which gVisor does not signal."""
+
+    def is_readable() -> bool:
+        poller = select.poll()
+        poller.register(terminal, select.POLLIN)
+        return bool(poller.poll(0))
+
+    until(lambda: is_readable() or process.poll() is not None, "output on the terminal")
     try:
-        return os.read(terminal, 65_536)
+        return os.read(terminal, 65_536) if is_readable() else b""
     except OSError:  # Linux reports EIO once the last process has closed the other end
         return b""
