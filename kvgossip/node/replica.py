@@ -143,7 +143,7 @@ class Replica(ReplicaQueries):
         return self._respond_after_commit(ticket, outcomes, now)
 
     def check_convergence(self, now: Now, *, roots_only: bool = False) -> Ticket:
-        """Check that all members have all writes so far. ``Done`` carries a ``ConvergenceReport`` within 6 s.
+        """Check that all members have all writes. ``Done`` carries a ``ConvergenceReport`` within 10 s.
 
         With ``roots_only``, it compares the Merkle roots once, within 2 s. The report is empty if this node's
         first commit is not durable yet.

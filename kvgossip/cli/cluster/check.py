@@ -212,7 +212,7 @@ def _poll_until_converged(client: "Client", wait_s: float, member_count: int | N
             if member_count not in (None, len(members)) or _incomplete_names(members):
                 report = {**report, "converged": False}
             is_starting = any(HealthProblem.STARTING in member["troubles"] for member in members)
-            if is_last or (report["converged"] and not is_starting):
+            if time.monotonic() >= deadline_s or (report["converged"] and not is_starting):
                 return report
         time.sleep(POLL_INTERVAL_S)
 

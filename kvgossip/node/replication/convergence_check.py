@@ -43,8 +43,10 @@ from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.store.interface import Store
 from kvgossip.wire.messages import STALLED_PEERS_MAX, RootAnswer, RootAsk
 
-CATCH_UP_MS = 2_000
-"""How long the members have to reach the target, from the end of the first round to the last one."""
+STALL_MS = 2_000
+"""A check fails once the members have come no closer to the target for this long."""
+CATCH_UP_MS = 6_000
+"""It fails at the latest this long after its first round, so this is the most replication lag that passes."""
 ROUND_GAP_MS_MIN, ROUND_GAP_MS_MAX = 25, 400
 """The gap between rounds doubles, so that an operator who waits for a large heal does not slow it down."""
 
@@ -108,6 +110,10 @@ class _Check:
     gap_ms: int = 0
     next_round_ms: int = 0
     last_round_ms: int = 0
+    advanced_ms: int = 0
+    """When ``missing_count`` last fell."""
+    missing_count: int = 0
+    """The writes of the target that were missing in the latest round, summed over the members."""
 
 
 class ConvergenceChecks:
@@ -206,28 +212,34 @@ class ConvergenceChecks:
         report = ConvergenceReport(members)
         do_roots_differ = len({member.root for member in members} - {None}) > 1
         if check.poll is None:
-            check.last_round_ms = now_ms + check.catch_up_ms
+            check.advanced_ms, check.last_round_ms = now_ms, now_ms + check.catch_up_ms
         else:
             self._polls.close(check.poll)
             if do_roots_differ:
-                report = self._compare_clocks(check.target, check.poll, members)
+                report = self._compare_clocks(check, check.poll, members, now_ms)
+        end_ms = min(check.advanced_ms + STALL_MS, check.last_round_ms)
         # A node that is copying its data fails the check anyway, and ingests no snapshot while a check runs.
         is_incomplete = HealthProblem.DATA_INCOMPLETE in self._table.local_member.troubles
-        if not do_roots_differ or report.has_earlier_writes or is_incomplete or now_ms >= check.last_round_ms:
+        if not do_roots_differ or report.has_earlier_writes or is_incomplete or now_ms >= end_ms:
             self._effects.add(Done(check.ticket, report))
             return
-        check.next_round_ms = min(now_ms + check.gap_ms, check.last_round_ms)
+        check.next_round_ms = min(now_ms + check.gap_ms, end_ms)
         check.gap_ms = min(2 * check.gap_ms or ROUND_GAP_MS_MIN, ROUND_GAP_MS_MAX)
         self._between_rounds.append(check)
 
     def _compare_clocks(
-        self, target: _Target, poll: ClockPoll, members: tuple[MemberRoot, ...]
+        self, check: _Check, poll: ClockPoll, members: tuple[MemberRoot, ...], now_ms: int
     ) -> ConvergenceReport:
         responders = [member for member in members if member.root is not None]
         replicas = {member.replica for member in responders}
         clocks = {replica: each for replica, each in self._read_clocks(poll).items() if replica in replicas}
+        target = check.target
         target.extend(clocks, self._horizon_state.effective)
         behind = tuple(replica for replica, each in clocks.items() if not target.is_reached_by(each))
+        missing_count = sum(target.writes.count_beyond(clocks[replica].clock) for replica in behind)
+        if missing_count < check.missing_count:
+            check.advanced_ms = now_ms
+        check.missing_count = missing_count
         roots_by_clock = {member.clock_hash: member.root for member in responders}
         has_earlier_writes = (
             not behind

@@ -42,7 +42,7 @@ class Cluster:
     def check(self, n2, n3=dict, **options):
         """``n2`` and ``n3`` return the arguments of ``state``, or None to stay silent."""
         node = self.node
-        ticket, deadline_ms = node.replica.check_convergence(node.now, **options), node.ms + 6_000
+        ticket, deadline_ms = node.replica.check_convergence(node.now, **options), node.ms + 10_000
         node.pump()
         while ticket not in node.results:
             assert node.ms <= deadline_ms
@@ -111,6 +111,15 @@ def test_a_member_may_catch_up_during_the_check(cluster):
     assert (report.converged, cluster.round_count) == (True, 6)
 
 
+@pytest.mark.parametrize(("lag_s", "passes"), [(4, True), (9, False)])
+def test_a_member_that_is_catching_up_gets_more_time_but_not_forever(cluster, lag_s, passes):
+    def n3():
+        return {"old": ((1, min(cluster.node.ms // (10 * lag_s), 100)),)}
+
+    cluster.cover((1, 100))
+    assert cluster.check(starts_writing(cluster, old=((1, 100),)), n3).converged == passes
+
+
 def test_a_clock_that_may_omit_writes_proves_nothing(cluster):
     assert not cluster.check(starts_writing(cluster), lambda: {"is_vouched": False}).converged
 
@@ -177,5 +186,7 @@ def test_a_restarted_node_does_not_reuse_the_number_of_a_round(cluster):
         return {message for message in node.take_messages() if isinstance(message, RootAsk)}
 
     (before,) = first_requests(cluster.node)
-    (after,) = first_requests(cluster.node.crash_and_restart(start=1_000))
+    restarted = cluster.node.crash_and_restart(start=1_000)
+    restarted.meet(cluster.peers["n2:1"])
+    (after,) = first_requests(restarted)
     assert before != after
