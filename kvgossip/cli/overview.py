@@ -22,7 +22,7 @@ Common commands:
   incr KEY               increment a counter
   members                list the cluster's nodes
   status                 show the health and state of a node
-  check                  check whether all nodes hold the same data
+  check                  check whether all nodes have converged
   bench partition        measure how fast a cluster converges after a partition
 
 Commands connect to http://127.0.0.1:7700, or to --url URL or KVGOSSIP_URL.

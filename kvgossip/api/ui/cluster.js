@@ -100,7 +100,7 @@ async function checkConvergence() {
   const held = states > 1 ? "all earlier writes, and their Merkle roots differ because of newer ones" : `the same ${plural(responders[0]?.entries ?? 0, "entry", "entries")}`;
   if (converged) return `Converged at ${clockTime()}: every ${stopped.length ? "running " : ""}node has ${held}.${warnings}`;
   const behind = members.filter((member) => member.is_behind).map(({ name }) => escapeInvisible(name));
-  const cause = behind.length ? `${behind.join(", ")} ${behind.length > 1 ? "are" : "is"} behind` : `the nodes have ${states} different states`;
+  const cause = behind.length ? `${behind.join(", ")} ${behind.length > 1 ? "are" : "is"} behind` : "the Merkle roots differ, but no node is known to be behind";
   const summary = states > 1 ? `Not converged at ${clockTime()}: ${cause}.`
     : `The nodes that answered had the same data at ${clockTime()}.`;
   return (missing ? `${summary} ${plural(missing, "node")} did not answer.` : summary) + warnings;

@@ -58,7 +58,7 @@ member may be healthy even if it appears down, so the operator is not advised to
 def add_command(commands: Commands) -> None:
     parser = commands.add_parser(
         "check",
-        help="check whether all nodes hold the same data",
+        help="check whether all nodes have converged",
         description="Compares the Merkle root (ROOT), a digest of all data, of every node. While clients"
         " write, roots may differ if every node has all writes from before the check. The exit code is 5 if"
         " they differ otherwise, or if a node does not respond or is incomplete."
@@ -260,8 +260,10 @@ def convergence_summary(
         summary = f"{len(roots)} different roots, and replication is stalled"
     elif "is_behind" not in members[0]:  # releases up to 0.12.0 compare only the roots
         summary = f"{len(roots)} different roots; if clients are writing, check again"
-    elif behind or unresponsive:
+    elif behind:
         summary = f"{len(roots)} different roots"
+    elif unresponsive:
+        summary = f"none of the {len(members) - len(unresponsive)} nodes that responded is known to be behind"
     else:
         summary = (
             f"{len(roots)} different roots, but no node is known to be behind; a repair or tombstone GC may"
