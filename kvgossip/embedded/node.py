@@ -21,16 +21,17 @@ from kvgossip.client.http.request import Call, ClientOperation
 from kvgossip.client.http.session import Session
 from kvgossip.client.keep_alive.steps import Send
 from kvgossip.client.settings import TIMEOUT_S
+from kvgossip.embedded.ephemeral import EphemeralNode
 from kvgossip.embedded.local_discovery import bind_free_port, expand_seeds
 from kvgossip.embedded.log import EmbeddedLog
 from kvgossip.embedded.operations import entry_of, execute, only_key_of, to_client_error
 from kvgossip.embedded.watch import InProcessWatchPool
 from kvgossip.errors import KvGossipError, TokenError
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.model.member import NODE_NAME_CHARS_MAX
+from kvgossip.model.member import EPHEMERAL_TAG, NODE_NAME_CHARS_MAX
 from kvgossip.ports import ClientPorts
 from kvgossip.runtime import node as runtime
-from kvgossip.runtime.addresses.endpoint import Endpoint
+from kvgossip.runtime.addresses.endpoint import Endpoint, is_loopback_address
 from kvgossip.runtime.clock import wait_until
 from kvgossip.runtime.settings import Settings, default_node_name
 from kvgossip.service import operations
@@ -83,6 +84,9 @@ class Node(AsyncClient):
             peer_listen: The address for other nodes. Defaults to the first free port from 7701.
             data_dir: Where to store the data. By default it is kept only in memory.
             secret_file: A file with the cluster secret.
+
+        A node with no name, no ``data_dir`` and only loopback seeds is ephemeral: if it is killed, the
+        cluster forgets it after 30 seconds. ``tag=["kvgossip.ephemeral=false"]`` prevents that.
 
         Relative paths refer to the working directory at the node's first start. Raises ``SettingsError`` if a
         setting is invalid.
@@ -144,7 +148,8 @@ class Node(AsyncClient):
                 # Keep the host of the default listen address (``peer_place``), but find a free port.
                 host = Endpoint.parse(settings.peer_place).host
                 peer_socket = cleanup.enter_context(bind_free_port(host))
-            node = runtime.Node(settings, log=log, api_bound=ports.http_bound)
+            node_type = EphemeralNode if self._is_ephemeral_by_default() else runtime.Node
+            node = node_type(settings, log=log, api_bound=ports.http_bound)
             await node.start(peer_socket)
             # Shutdown runs in reverse: drain the node, close the client ports, stop the node. The earlier
             # ``ports.close`` covers a failed start.
@@ -276,6 +281,19 @@ class Node(AsyncClient):
                 self._session.abandon()
                 self._caller = self._new_caller(caller.node)
         return self._caller, wait_s
+
+    def _is_ephemeral_by_default(self) -> bool:
+        """Return True if this node can neither return after its process ends, nor be cut off from its seeds.
+
+        A node that is forgotten during a partition keeps accepting writes, which can revive deleted keys.
+        """
+        settings = self._settings
+        key, value = EPHEMERAL_TAG
+        has_opted_out = dict(settings.tags).get(key, value) != value
+        if has_opted_out or self._has_explicit_name or settings.data_dir is not None:
+            return False
+        # A node without seeds may itself be the seed of other hosts.
+        return all(map(is_loopback_address, settings.seeds or (settings.peer_place,)))
 
     def _new_caller(self, node: runtime.Node) -> Caller:
         """Create a caller that continues ``_session``, dropping any tokens from other clusters."""

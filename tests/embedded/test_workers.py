@@ -67,7 +67,7 @@ def test_a_start_that_fails_releases_its_port(ports: list[int], monkeypatch: pyt
     def refuse(*_: object, **__: object) -> None:
         raise KvGossipError("no start")
 
-    monkeypatch.setattr(runtime, "Node", refuse)
+    monkeypatch.setattr(runtime.Node, "__init__", refuse)
     with pytest.raises(KvGossipError, match="no start"):
         asyncio.run(Node().__aenter__())
     socket.create_server(("127.0.0.1", ports[0])).close()
