@@ -2,14 +2,13 @@
 
 import os
 import pty
-import select
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from threading import Timer
 
 from tests.cli.processes import ROOT
-from tests.waiting import DEADLINE_S, until
+from tests.waiting import DEADLINE_S
 
 
 def on_terminal(*argv: str, typed: str = "", env: Mapping[str, str] | None = None) -> tuple[int, bytes]:
@@ -25,8 +24,9 @@ def on_terminal(*argv: str, typed: str = "", env: Mapping[str, str] | None = Non
             env={**os.environ, **(env or {})},
         )
         os.close(child_end)
-        os.write(terminal, typed.encode())
-        output = b"".join(iter(lambda: read_output(terminal, process), b""))
+        if typed:  # under gVisor, an empty write blocks forever
+            os.write(terminal, typed.encode())
+        output = b"".join(iter(lambda: _read(terminal), b""))
         return process.wait(DEADLINE_S), output.replace(b"\r\n", b"\n")
     finally:
         os.close(terminal)
@@ -53,12 +53,12 @@ def conversation(*argv: str, answers: Sequence[tuple[bytes, bytes]]) -> tuple[in
     try:
         for question, answer in answers:
             while question not in output:
-                chunk = read_output(terminal, process)
+                chunk = _read(terminal)
                 assert chunk, f"{question!r} was not asked: {output!r}"
                 output += chunk
             os.write(terminal, answer + b"\n")
             output = b""
-        output = b"".join(iter(lambda: read_output(terminal, process), b""))
+        output = b"".join(iter(lambda: _read(terminal), b""))
         return process.wait(DEADLINE_S), output.replace(b"\r\n", b"\n")
     finally:
         watchdog.cancel()
@@ -67,16 +67,8 @@ def conversation(*argv: str, answers: Sequence[tuple[bytes, bytes]]) -> tuple[in
         os.close(terminal)
 
 
-def read_output(terminal: int, process: subprocess.Popen) -> bytes:
-    """Return the next output, or nothing once the process has exited, which gVisor does not signal."""
-
-    def is_readable() -> bool:
-        poller = select.poll()
-        poller.register(terminal, select.POLLIN)
-        return bool(poller.poll(0))
-
-    until(lambda: is_readable() or process.poll() is not None, "output on the terminal")
+def _read(terminal: int) -> bytes:
     try:
-        return os.read(terminal, 65_536) if is_readable() else b""
+        return os.read(terminal, 65_536)
     except OSError:  # Linux reports EIO once the last process has closed the other end
         return b""
