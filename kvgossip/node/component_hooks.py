@@ -81,7 +81,7 @@ def build_registry(node: Components) -> ComponentRegistry:
         ComponentHooks(
             node.gc_coordinator,
             next_deadline_ms=node.gc_coordinator.next_deadline_ms,
-            handle_timer=lambda now: node.gc_coordinator.handle_timer(node.clock.corrected(now)),
+            handle_timer=node.gc_coordinator.handle_timer,
             has_work=_reader(node.gc_coordinator, "has_work"),
             react=node.gc_coordinator.react,
             handle_committed=lambda _: node.gc_coordinator.handle_committed(),

@@ -22,7 +22,8 @@ Round numbers advance with wall time, so a freshly started member that knows of 
 that the others accept.
 
 All participants must have the same member list, which the leader checks by a hash in each ClockTold.
-Otherwise a member that was left out could resurrect deleted data.
+Otherwise a member that was overlooked could resurrect deleted data. A leader that leaves out members on
+purpose must limit the result (``node/gc/partial_rounds.py``).
 """
 
 from collections.abc import Callable, Sequence
@@ -133,7 +134,7 @@ class GcAgreement:
         return max(horizon_number, self._joined.number, wall_ms // MS_PER_ROUND_NUMBER) + 1
 
     def begin(self, number: int, participants: Sequence[Address], now_ms: int) -> None:
-        """Start a round with all other members. ``number`` becomes the number of the new horizon."""
+        """Start a round with ``participants``. ``number`` becomes the number of the new horizon."""
         self._joined = _JoinedRound(number, leader=None)
         self.leader.begin(number, participants, now_ms)
 

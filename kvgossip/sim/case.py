@@ -24,7 +24,8 @@ class Case:
     has_history: bool = False
     is_pinned: bool = False
     """True runs the seed as when the seeds of mutants were recorded: with the mechanism ``log``, and
-    without reads with ``copies``, checks during the workload and ``handle_reconnected``."""
+    without reads with ``copies``, checks during the workload, overlapping absences and
+    ``handle_reconnected``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,3 +82,5 @@ class Report:
     """Versions of hot keys that reached all nodes within the bound of ``KeysAdvance``."""
     busy_check_count: int = 0
     """Convergence checks that passed with different roots, and that ``ChecksPassTruly`` judged."""
+    partial_round_count: int = 0
+    """Completed GC rounds that left a member out."""

@@ -310,6 +310,7 @@ def _line(report: "Report") -> str:
         f" {report.simulated_s:.0f} s simulated, a core of {report.core_count} converged in"
         f" {report.core_settled_s:.1f} s (reads agreed in {report.core_reads_s:.1f} s),"
         f" all {report.settled_s:.1f} s after the heal;"
+        f" {report.partial_round_count} GC rounds left a member out;"
         f" {report.hot_version_count} hot versions; trace {report.trace[:8]}"
     )
 

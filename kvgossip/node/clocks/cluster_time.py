@@ -50,7 +50,7 @@ class ClusterTime:
     def read(self, now: Now) -> int | None:
         """Return the cluster time, or None after an unconfirmed jump. The caller then retries later."""
         extrapolated_ms = self._last.wall_ms + now.monotonic_ms - self._last.monotonic_ms
-        median_ms = self._median_time_ms(now)
+        median_ms = self.median_ms(now)
         if median_ms is None:
             return extrapolated_ms
         if median_ms > extrapolated_ms + self._jump_ms_max and not self._is_jump_confirmed(median_ms, now):
@@ -63,18 +63,7 @@ class ClusterTime:
         """Return the corrected local time. It is always available, but not safe for removing data."""
         return self._clock.wall_ms(now)
 
-    def _is_jump_confirmed(self, median_ms: int, now: Now) -> bool:
-        """Return True if ``median_ms`` continues the earlier jump, allowing for drift of either clock.
-
-        Since that jump, the median may have advanced by 1.5 times the elapsed time, plus ``jump_ms_max``.
-        Anything more counts as a new jump.
-        """
-        if self._unconfirmed_jump is None:
-            return False
-        elapsed_ms = now.monotonic_ms - self._unconfirmed_jump.monotonic_ms
-        return median_ms <= self._unconfirmed_jump.wall_ms + elapsed_ms + elapsed_ms // 2 + self._jump_ms_max
-
-    def _median_time_ms(self, now: Now) -> int | None:
+    def median_ms(self, now: Now) -> int | None:
         """Return the median of the members' clocks, or None if no majority is reachable."""
         live = [peer.member.replica for peer in self._table.live()]
         live_count = len(live) + 1  # including this node
@@ -91,3 +80,14 @@ class ClusterTime:
         times_ms = sorted([local_ms, *peer_times_ms])
         lower_median_index = (len(times_ms) - 1) // 2
         return times_ms[lower_median_index]
+
+    def _is_jump_confirmed(self, median_ms: int, now: Now) -> bool:
+        """Return True if ``median_ms`` continues the earlier jump, allowing for drift of either clock.
+
+        Since that jump, the median may have advanced by 1.5 times the elapsed time, plus ``jump_ms_max``.
+        Anything more counts as a new jump.
+        """
+        if self._unconfirmed_jump is None:
+            return False
+        elapsed_ms = now.monotonic_ms - self._unconfirmed_jump.monotonic_ms
+        return median_ms <= self._unconfirmed_jump.wall_ms + elapsed_ms + elapsed_ms // 2 + self._jump_ms_max

@@ -10,7 +10,8 @@ GC deadline, so neither reads all data.
 A new horizon comes from a *round* of agreement (``protocol/gc_agreement.py``), which needs all members that
 have not left. A member that is down thus blocks tombstone GC until it returns, is replaced, or is forgotten:
 by ``kvgossip forget``, or automatically after ``forget_after_ms`` (sooner if it is ephemeral). So does a
-member that cannot write to its disk, and a succession of members of which at least one is always down.
+member that cannot write to its disk. If failures overlap, a majority collects old garbage without the members
+that are down (``partial_rounds``).
 
 A horizon becomes *effective* on a node once its committed node clock covers the horizon's writes, and then
 triggers a pass. The members that agreed to it already have those writes. A node that joined later or was

@@ -12,12 +12,12 @@ A horizon has three times. For one that is agreed at 12:10, they might be::
     cleared_ms    12:00   All members have emptied the sets and maps expired by then, so their TTLs may go.
 
 There is no election. The member with the lowest replica ID leads, at most once per round interval. GC is
-*stalled* if a round is needed and all members are live, yet no round succeeds, perhaps because the leader has
+*stalled* if a round is needed and possible, yet no round succeeds, perhaps because the leader has
 no link to one of them. The other members then take over in the order of their IDs: the second after two round
-intervals, the third after four, and so on.
+intervals, the third after four, and so on. While members are down, ``partial_rounds`` limits the horizon.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from kvgossip.config import Tuning
@@ -33,15 +33,17 @@ from kvgossip.model.gc.horizon import HORIZON_NUMBER_MAX, INITIAL_HORIZON, GcHor
 from kvgossip.model.health import Reaction, causes
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import EPHEMERAL_TAG, MemberState
+from kvgossip.node.clocks.cluster_time import ClusterTime
 from kvgossip.node.gc.expiry_sweeper import expiry_grace_ms
 from kvgossip.node.gc.horizon_state import GcHorizonState
+from kvgossip.node.gc.partial_rounds import PartialRound, PartialRounds
 from kvgossip.node.interface.effects import Now
+from kvgossip.node.membership.peer_registry import PeerRegistry
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.anti_entropy.scheduler import ExchangeScheduler
-from kvgossip.protocol.gc_agreement import RETRY_MS, AgreedHorizon, GcAgreement, GcReport
+from kvgossip.protocol.gc_agreement import MS_PER_ROUND_NUMBER, RETRY_MS, AgreedHorizon, GcAgreement, GcReport
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_rows import TrackedMember
-from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.store.interface import Store
 from kvgossip.wire import messages
 
@@ -61,7 +63,7 @@ class GcBlockage:
     """A period in which tombstones wait for members. Only a new horizon or an empty backlog ends it.
 
     It outlasts the individual members. If ephemeral nodes keep being killed, each is soon forgotten, but GC
-    stays blocked for as long as the next one is down by then. Polls observe it, so both figures are minimums.
+    stays blocked until a tombstone is overdue. Polls observe it, so both figures are minimums.
     """
 
     since_ms: int
@@ -87,6 +89,10 @@ class GcStatus:
     blocked_by: tuple[TrackedMember, ...]
     """The members that are down, do not respond to this node, or cannot write to their disk."""
     blockage: GcBlockage | None
+    hold_ms: Mapping[ReplicaId, int]
+    """For each member that is down, the age at which a tombstone stops waiting for it."""
+    has_majority: bool
+    """True if enough members are up for a round without the others."""
 
 
 def is_ephemeral(peer: TrackedMember) -> bool:
@@ -101,7 +107,7 @@ def has_disk_problem(peer: TrackedMember) -> bool:
 class GcCoordinator:
     def __init__(
         self,
-        table: MemberTable,
+        peers: PeerRegistry,
         horizon_state: GcHorizonState,
         group_commit: GroupCommit,
         store: Store,
@@ -111,6 +117,7 @@ class GcCoordinator:
         has_found_cluster: Callable[[], bool],
         is_bootstrapping: Callable[[], bool],
         is_catching_up: Callable[[int], bool],
+        cluster_time: ClusterTime,
         read_cleared_ms: Callable[[], int],
         tuning: Tuning,
         now_ms: int,
@@ -120,7 +127,8 @@ class GcCoordinator:
         ``has_found_cluster`` returns False while this node is still trying to reach its seeds.
         ``is_catching_up(now_ms)`` returns True while anti-entropy is repairing differences.
         """
-        self._table = table
+        self._table = peers.membership.table
+        self._cluster_time = cluster_time
         self._horizon_state = horizon_state
         self._group_commit = group_commit
         self._store = store
@@ -138,7 +146,15 @@ class GcCoordinator:
             lambda: group_commit.committed_clock,
             lambda: group_commit.committed_clock_hash,
         )
-        self._next_poll_ms = now_ms + self._interval_ms // POLLS_PER_INTERVAL
+        poll_interval_ms = self._interval_ms // POLLS_PER_INTERVAL
+        self._partial_rounds = PartialRounds(peers, cluster_time, poll_interval_ms=poll_interval_ms)
+        self._due_partial: PartialRound | None = None
+        """The partial round that the latest poll found both safe and useful."""
+        self._led_partial: PartialRound | None = None
+        """The last round that this node started, if it was a partial one."""
+        self.partial_horizon_id: int | None = None
+        """The result of the last partial round that this node completed."""
+        self._next_poll_ms = now_ms + poll_interval_ms
         self._next_round_ms = self._next_poll_ms
         self._stalled_since_ms = now_ms
         self._horizon_number = horizon_state.latest.number
@@ -171,18 +187,24 @@ class GcCoordinator:
             case messages.FrontierShare():
                 self._handle_peer_horizon(sender, GcHorizon.decode(message.gc_horizon))
 
-    def handle_timer(self, now: Now) -> None:
-        self._now = now
+    def handle_timer(self, system_now: Now) -> None:
+        """``system_now`` has the uncorrected wall time, to which the peers' clock offsets refer."""
+        now = self._now = system_now._replace(wall_ms=self._cluster_time.estimate(system_now))
         self.agreement.handle_timer(now.monotonic_ms, is_catching_up=self._is_catching_up(now.monotonic_ms))
         if now.monotonic_ms < self._next_poll_ms:
             return
         self._next_poll_ms = now.monotonic_ms + self._interval_ms // POLLS_PER_INTERVAL
         self._advance_hlc_past_tombstones(now)
+        self._due_partial = self._poll_partial_rounds(system_now)
+        self._abandon_round_of_absent_member()
         self._track_progress(now.monotonic_ms)
         self._track_blockage(now.monotonic_ms)
         if now.monotonic_ms >= self._next_round_ms and self._should_start_round():
             self._next_round_ms = now.monotonic_ms + self._round_interval_ms
             others = sorted(peer.member.peer for peer in self._table.expected_members())
+            self._led_partial = self._due_partial
+            if self._led_partial is not None:
+                others = self._led_partial.participants
             self.agreement.begin(self._next_number(), others, now.monotonic_ms)
 
     def handle_committed(self) -> None:
@@ -199,6 +221,8 @@ class GcCoordinator:
         agreed = self.agreement.leader.take_agreed()
         if agreed is not None:
             gc_horizon = self._build_horizon(agreed)
+            if self._led_partial is not None:
+                self.partial_horizon_id = gc_horizon.id
             self._horizon_state.observe(gc_horizon)
             for live in self._table.live():
                 self._outbox.send(live.member.peer, messages.FrontierShare(gc_horizon.encode()))
@@ -220,6 +244,8 @@ class GcCoordinator:
             is_behind=self._horizon_state.is_behind,
             blocked_by=self._blockers(),
             blockage=self._blockage if self._store.tombstone_count else None,
+            hold_ms=self._partial_rounds.hold_ms(self._round_interval_ms),
+            has_majority=self._partial_rounds.has_majority,
         )
 
     def check_invariants(self) -> None:
@@ -272,6 +298,8 @@ class GcCoordinator:
         self._blockage = GcBlockage(previous.since_ms, failure_count, down)
 
     def _is_round_needed_and_possible(self) -> bool:
+        if self._due_partial is not None:
+            return True
         is_needed = self._needs_new_horizon(self._now.wall_ms)
         return is_needed and all(peer.is_live for peer in self._table.expected_members())
 
@@ -285,7 +313,12 @@ class GcCoordinator:
     def _build_horizon(self, agreed: AgreedHorizon) -> GcHorizon:
         """Build the GC horizon from the result of a round, adding ``expired_ms``."""
         number, seen, stable_stamp, cleared_ms = agreed
-        expired_ms = self._horizon_state.effective.expired_ms
+        effective = self._horizon_state.effective
+        if self._led_partial is not None:
+            seen = effective.seen.join(self._led_partial.seen)
+            limit = Stamp(stamp_at(self._led_partial.before_ms) - 1)
+            stable_stamp = max(effective.stable_stamp, min(stable_stamp, limit))
+        expired_ms = effective.expired_ms
         if self._group_commit.formats.has_extended_types:  # this node has stored a counter, set or map
             expired_ms = max(expired_ms, stamp_ms(stable_stamp) - self._expiry_grace_ms)
         return GcHorizon(number, seen, stable_stamp, expired_ms, min(cleared_ms, expired_ms))
@@ -353,12 +386,46 @@ class GcCoordinator:
             self._read_cleared_ms(),
         )
 
+    # -- rounds without the members that are down
+
+    def _poll_partial_rounds(self, system_now: Now) -> PartialRound | None:
+        if self._horizon_state.is_behind or self._is_bootstrapping() or not self._has_found_cluster():
+            return None
+        clock = self._group_commit.committed_clock
+        has_garbage = self._store.tombstone_count > 0 or self._has_collectable_expiry(0, self._now.wall_ms)
+        self._partial_rounds.poll(clock, system_now.monotonic_ms, has_garbage=has_garbage)
+        planned = self._partial_rounds.plan(clock, system_now, self._round_interval_ms)
+        return planned if planned is not None and self._would_collect_more(planned) else None
+
+    def _would_collect_more(self, planned: PartialRound) -> bool:
+        """Garbage that has outlasted the horizon in effect justifies a round only if that adds writes."""
+        horizon = self._horizon_state.effective
+        tombstones_from_ms = expiries_from_ms = 0
+        if horizon.seen.includes(planned.seen):
+            tombstones_from_ms, expiries_from_ms = stamp_ms(horizon.stable_stamp) + 1, horizon.cleared_ms + 1
+        last_ms = planned.before_ms - 1
+        last_expiry_ms = max(last_ms - self._expiry_grace_ms, 0)
+        ranges = (
+            (TOMBSTONE_BIT | tombstones_from_ms, TOMBSTONE_BIT | last_ms),
+            (shared_expiry_deadline(expiries_from_ms), shared_expiry_deadline(last_expiry_ms)),
+        )
+        return any(
+            first <= last and self._store.scan_gc_deadlines(first, last, rows_max=1) for first, last in ranges
+        )
+
+    def _abandon_round_of_absent_member(self) -> None:
+        """Make way for a partial round at once, if the running round awaits a member that has failed."""
+        running, due = self.agreement.leader.round, self._due_partial
+        if running is not None and due is not None and not running.awaited.issubset(due.participants):
+            self.agreement.leader.abandon()
+            self._next_round_ms = min(self._next_round_ms, running.started_ms + MS_PER_ROUND_NUMBER)
+
     # -- whose turn it is to lead
 
     def _may_lead(self, now_ms: int) -> bool:
-        """Return True if all members with a lower replica ID have had their turn."""
+        """Return True if all live members with a lower replica ID have had their turn."""
         own_id = self._table.local_member.replica
-        lower_peers = [peer for peer in self._table.expected_members() if peer.member.replica < own_id]
+        lower_peers = [peer for peer in self._table.live() if peer.member.replica < own_id]
         takeover_delay_ms = len(lower_peers) * TAKEOVER_INTERVALS * self._round_interval_ms
         return now_ms >= self._stalled_since_ms + takeover_delay_ms
 

@@ -33,6 +33,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Generation, ReplicaId, StartNumber
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import NO_START, Hello, ReplicaInfo
@@ -80,6 +81,12 @@ class AddressBook:
     def replica_at(self, address: Address) -> ReplicaId | None:
         handshake = self._handshakes.get(address)
         return None if handshake is None or handshake.identity is None else handshake.identity.replica
+
+    def announced_write(self, address: Address) -> Dot | None:
+        """Return the peer's last write at the time of its latest ``Hello``, if any."""
+        handshake = self._handshakes.get(address)
+        identity = None if handshake is None else handshake.identity
+        return Dot(identity.replica, identity.counter) if identity and identity.counter else None
 
     def is_handshake_complete(self, address: Address) -> bool:
         """Return True once the peer has sent its report on this node. No data is exchanged before that."""

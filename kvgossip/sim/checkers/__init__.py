@@ -24,6 +24,7 @@ cannot determine:
   in progress.
 * ``NoResurrection`` and ``ChangesAddUp`` skip a value that only a forgotten node had. Such a value counts as
   later than a delete whose tombstone has been garbage-collected.
+  Neither they nor ``TtlsHold`` excuse a member that was only left out (``GcLog.protects_all_nodes``).
 * ``ChangesAddUp`` also skips:
   * a run in which a disk lost rows, or that ends with a second cluster present;
   * a key if the last disk that held one of its changes was replaced;

@@ -23,7 +23,7 @@ from kvgossip.sim.world.requests import OnChanged
 from kvgossip.sim.world.scheduler import MS
 
 ENABLED_PROBABILITY = 0.4
-"""The fraction of runs in which these clients are active."""
+"""The fraction of runs in which these clients are active, besides those that require them."""
 CLIENT_COUNT = 4
 PAUSE_MS = 900
 EXPIRING_PROBABILITY = 0.3
@@ -35,11 +35,13 @@ FIELDS = tuple(make_element_key(MAP, b"%d" % i) for i in range(2))
 
 
 class CounterClients:
-    def __init__(self, cluster: Cluster, make_rng: Callable[[str], Random]) -> None:
+    def __init__(
+        self, cluster: Cluster, make_rng: Callable[[str], Random], *, is_required: bool = False
+    ) -> None:
         self._cluster = cluster
         # The names seed independent random streams. Changing them would change the run of every seed.
         self._rngs = [make_rng(f"accountant {i}") for i in range(CLIENT_COUNT)]
-        self._has_stopped = make_rng("accountants").random() >= ENABLED_PROBABILITY
+        self._has_stopped = not is_required and make_rng("accountants").random() >= ENABLED_PROBABILITY
         (self._ttl_checker,) = (checker for checker in cluster.checkers if isinstance(checker, TtlsHold))
 
     def start(self) -> None:

@@ -30,8 +30,8 @@ ChangeOutcome = Written | NoChange | Rejected
 class ThreeNodeCluster(InstantCluster):
     """Nodes that know each other: one for each wall-clock offset in ``skews_ms``, by default three."""
 
-    def __init__(self, seed: int, *, skews_ms: Collection[int] = (0, 0, 0)) -> None:
-        super().__init__("trio", seed, TUNING, frames_at_once_max=FRAMES_AT_ONCE_MAX)
+    def __init__(self, seed: int, *, skews_ms: Collection[int] = (0, 0, 0), tuning: Tuning = TUNING) -> None:
+        super().__init__("trio", seed, tuning, frames_at_once_max=FRAMES_AT_ONCE_MAX)
         self.isolated: frozenset[InstantNode] = frozenset()
         """The nodes that are partitioned from the rest, in both directions."""
         self.dropped: list[tuple[InstantNode, InstantNode, bytes]] = []

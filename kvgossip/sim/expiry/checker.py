@@ -97,6 +97,8 @@ class TtlsHold(Checker):
 
     def _leaves_node_behind(self, horizon: GcHorizon) -> bool:
         """Return True if some disk lacks an operation that ``horizon`` treats as known to all nodes."""
+        if self._oracle.gc_log.protects_all_nodes:
+            return False
         settled = [
             operation.dot
             for operation in self._durable_operations(*OWNERS)

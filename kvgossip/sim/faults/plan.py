@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from random import Random
 
+from kvgossip.sim.faults.absences import ABSENCE_US, FIRST_ABSENCE_US, OVERLAP_US, Absences
 from kvgossip.sim.faults.bursts import WORKLOAD_US, Burst
 from kvgossip.sim.faults.network import NetworkFaults
 from kvgossip.sim.faults.nodes import NodeFaults
@@ -119,6 +120,17 @@ def draw_hub_window(rng: Random, number: int, bursts: Sequence[Burst]) -> Window
     return Window(number, Fault.HUB, at_us, WORKLOAD_US)
 
 
+def draw_absence_windows(rng: Random, first_number: int) -> tuple[Window, ...]:
+    """Draw windows that each overlap the next, up to the end of the workload."""
+    windows: list[Window] = []
+    at_us = FIRST_ABSENCE_US
+    while at_us < WORKLOAD_US:
+        duration_us = rng.randrange(*ABSENCE_US)
+        windows.append(Window(first_number + len(windows), Fault.ABSENCE, at_us, duration_us))
+        at_us += duration_us - rng.randrange(*OVERLAP_US)
+    return tuple(windows)
+
+
 class FaultPlan:
     def __init__(
         self,
@@ -135,6 +147,7 @@ class FaultPlan:
         network = NetworkFaults(cluster, self.is_stopped)
         self._injectors: dict[Fault, Injector] = {
             **network.injectors,
+            Fault.ABSENCE: Absences(cluster, network).inject,
             **NodeFaults(cluster, self.is_stopped).injectors,
             **OperatorFaults(cluster, operator, network, self.is_stopped).injectors,
         }

@@ -65,6 +65,8 @@ class Fault(Enum):
     """A data directory loses rows, and the node detects the loss at its next start."""
     FORGET = "forget"
     """A node stays down until the others remove it, and then returns with its old data directory."""
+    ABSENCE = "absence"
+    """A node is away until shortly after the next one has gone (``sim/faults/absences.py``)."""
     LEAVE = "leave"
     JOIN = "join"
     PARTIAL_HEAL = "siege"

@@ -32,6 +32,11 @@ class _CollectedTombstone(NamedTuple):
 
 class GcLog:
     def __init__(self) -> None:
+        self.protects_all_nodes = False
+        """True if no disk is ever replaced, and every node was a member at every horizon so far.
+
+        The checkers then excuse nothing that GC does to a node, even if a round has left it out.
+        """
         self.non_registers: dict[Key, list[CollectedRow]] = {}
         self._tombstones: dict[Key, list[_CollectedTombstone]] = {}
         """The distinct collected tombstones of each register, in order of first removal."""
@@ -83,6 +88,8 @@ class GcLog:
         other nodes delete the key and collect the tombstone. When A returns, they cannot distinguish its
         write from a new one. The write therefore counts as later than ``earlier``, regardless of timestamps.
         """
+        if self.protects_all_nodes:
+            return False
         for tombstone, seen in self._tombstones.get(earlier.key, ()):
             if contains_or_supersedes(tombstone, earlier.dot, earlier.stamp, earlier.value):
                 return not seen.covers(dot)  # the first tombstone that superseded it decides
