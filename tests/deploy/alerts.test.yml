@@ -450,6 +450,15 @@ tests:
         values: '3600x2000'
       - series: 'kvgossip_oldest_tombstone_timestamp_seconds{instance="n3"}'
         values: '0+60x2000'
+      # n2 is within its wait for a member that is down, and n4 is far beyond it. n1 runs an older release.
+      - series: 'kvgossip_oldest_tombstone_timestamp_seconds{instance="n2"}'
+        values: '3600x2000'
+      - series: 'kvgossip_tombstone_hold_seconds{instance="n2"}'
+        values: '605040x2000'
+      - series: 'kvgossip_oldest_tombstone_timestamp_seconds{instance="n4"}'
+        values: '3600x2000'
+      - series: 'kvgossip_tombstone_hold_seconds{instance="n4"}'
+        values: '270x2000'
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 24h
@@ -459,6 +468,19 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="KvgossipNothingForgotten", alertstate="firing", severity="warning", instance="n1"}'
             value: 1
+          - labels: 'ALERTS{alertname="KvgossipNothingForgotten", alertstate="firing", severity="warning", instance="n4"}'
+            value: 1
+  - name: many ephemeral workers are killed and forgotten
+    interval: 1m
+    input_series:
+      - series: 'kvgossip_suspicions_total{instance="n1"}'
+        values: '0 0 12x10'
+      - series: 'kvgossip_members{instance="n1",state="down"}'
+        values: '0 0 12 0x9'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 10m
+        exp_samples: []
   - name: a read that the disk refuses
     interval: 1m
     input_series:

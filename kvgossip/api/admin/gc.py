@@ -4,7 +4,7 @@ from kvgossip.api.admin.member_json import blocked_peers
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, json_response
 from kvgossip.model.ids import format_id
-from kvgossip.node.gc.coordinator import has_disk_problem, is_ephemeral
+from kvgossip.node.gc.coordinator import GcStatus, has_disk_problem, is_ephemeral
 from kvgossip.node.interface.status import state_of
 from kvgossip.protocol.swim.member_rows import TrackedMember
 from kvgossip.runtime.node import Node
@@ -19,7 +19,7 @@ def gc_status_json(node: Node) -> dict[str, Json]:
     now = node.now()
     wall_ms = node.replica.wall_ms(now)
     blockage = status.blockage
-    blockers: list[Json] = [_blocker_json(node, peer) for peer in status.blocked_by]
+    blockers: list[Json] = [_blocker_json(node, peer, status) for peer in status.blocked_by]
     return {
         # These two fields are constant. Clients still read them, because a 0.2.0 node may delay GC.
         "has_begun": True,
@@ -31,13 +31,15 @@ def gc_status_json(node: Node) -> dict[str, Json]:
         # True if this node may still hold values whose tombstones the other nodes have collected.
         "is_behind": status.is_behind,
         "held_up_by": blockers,
+        # True if enough members are up to collect without those that are down.
+        "has_majority": status.has_majority,
         # These two also cover the members that blocked GC before the current ones.
         "held_up_ms_ago": None if blockage is None else now.monotonic_ms - blockage.since_ms,
         "ephemeral_failures": 0 if blockage is None else blockage.ephemeral_failure_count,
     }
 
 
-def _blocker_json(node: Node, peer: TrackedMember) -> Json:
+def _blocker_json(node: Node, peer: TrackedMember, status: GcStatus) -> Json:
     return {
         "name": peer.member.name,
         "replica": format_id(peer.member.replica),
@@ -47,5 +49,7 @@ def _blocker_json(node: Node, peer: TrackedMember) -> Json:
         "down_ms_ago": (
             None if peer.claim.is_present else node.replica.absent_ms(peer.member.replica, node.now())
         ),
+        # The age at which a tombstone stops waiting for this member, or None if there is no such limit.
+        "hold_ms": status.hold_ms.get(peer.member.replica) if status.has_majority else None,
         **({"has_fault_rule": True} if peer.member.peer in blocked_peers(node) else {}),
     }

@@ -106,9 +106,18 @@ async function checkConvergence() {
   return (missing ? `${summary} ${plural(missing, "node")} did not answer.` : summary) + warnings;
 }
 
+function describeGcBlocker(member, retirement) {
+  const reason = member.reason === "disk" ? "disk problem" : member.has_fault_rule ? "fault rule" : "unreachable";
+  let limit = "";
+  if (member.hold_ms) limit = `, until it is forgotten or they are about ${formatDuration(member.hold_ms)} old`;
+  else if (member.state === "alive") limit = ", no time limit";
+  else if (retirement.has_majority === false) limit = ", no time limit without a majority";
+  return `${member.name} (${reason}${limit})`;
+}
+
 function showFacts(list, status) {
   const { retirement, seeds, clock_correction_ms: skewMs } = status;
-  const blockers = retirement.held_up_by.map((member) => `${member.name} (${member.reason === "disk" ? "disk problem" : member.has_fault_rule ? "fault rule" : "unreachable"})`);
+  const blockers = retirement.held_up_by.map((member) => describeGcBlocker(member, retirement));
   const tombstones = retirement.waiting ? `${formatNumber(retirement.waiting)} awaiting garbage collection, the oldest for ${formatDuration(retirement.oldest_ms_ago)}` : "None";
   const isBlocked = retirement.waiting > 0 && blockers.length > 0;
   const unreached = seeds.filter((seed) => seed.state !== "reached" && seed.state !== "itself");

@@ -14,7 +14,8 @@ GcStatusJson: TypeAlias = dict[str, Any]
 
 ``waiting`` is the number of tombstones, and ``held_up_by`` lists the members that block their removal.
 ``oldest_ms_ahead`` is nonzero if even the oldest tombstone has a timestamp in the future. Older releases
-omit ``held_up_ms_ago`` and ``ephemeral_failures``, and each member's ``is_ephemeral`` and ``down_ms_ago``.
+omit ``held_up_ms_ago``, ``has_majority``, and each member's ``is_ephemeral``, ``down_ms_ago`` and
+``hold_ms``.
 """
 PATH = "/v1/cluster/retirement"
 
@@ -24,8 +25,8 @@ def add_command(commands: Commands) -> None:
         "gc",
         help="show the state of tombstone garbage collection",
         description="A deleted or expired key leaves a small tombstone, which is removed once every node has"
-        " seen it. This command shows how many tombstones remain, and which nodes are holding up their"
-        " removal.",
+        " seen it. A node that is down delays this for a limited time. This command shows how many tombstones"
+        " remain, which nodes are holding them back, and until when.",
         epilog="example: kvgossip gc",
     )
     parser.add_argument(
@@ -69,33 +70,17 @@ def describe_gc_status(gc_status: GcStatusJson) -> Iterator[str]:
 
 
 def blocker_advice(gc_status: GcStatusJson) -> Iterator[str]:
-    from shlex import quote
-
-    failure_count = gc_status.get("ephemeral_failures", 0)
-    is_succession = failure_count > 1
-    if (held_up_ms := gc_status.get("held_up_ms_ago")) and (gc_status["held_up_by"] or is_succession):
+    if (held_up_ms := gc_status.get("held_up_ms_ago")) and gc_status["held_up_by"]:
         yield f"blocked for at least {format_duration(held_up_ms)}"
-    if is_succession:
-        yield (
-            f"ephemeral nodes went down {failure_count:,} times in that period, and nothing is collected"
-            " while any node is down; stop them with SIGTERM or `kvgossip leave` instead of killing them, or"
-            " start no new ones until the tombstones are gone"
-        )
     yield from disk_blocker_advice(gc_status)
     for member in gc_status["held_up_by"]:
         name = member["name"]
         if member["reason"] == "disk":
             continue
-        if member.get("has_fault_rule"):
+        if member["state"] == "down":
+            yield "; ".join(_describe_down_member(member, gc_status))
+        elif member.get("has_fault_rule"):
             yield f"waiting for {name}, which this node's fault rules block"
-        elif member["state"] == "down":
-            down_ms = member.get("down_ms_ago")
-            down = "is down" if down_ms is None else f"has been down for {format_duration(down_ms)}"
-            if member.get("is_ephemeral"):
-                remedy = "it is ephemeral, and will be forgotten automatically if most members are up"
-            else:
-                remedy = f"only if it will never return, run `kvgossip forget {quote(name)}`"
-            yield f"waiting for {name}, which {down}; {remedy}"
         elif member["state"] == "alive":
             yield (
                 f"waiting for {name}, which is alive but does not respond to this node; check the network"
@@ -103,6 +88,8 @@ def blocker_advice(gc_status: GcStatusJson) -> Iterator[str]:
             )
         else:
             yield f"waiting for {name}, which has not responded recently"
+    if any(member["state"] == "alive" for member in gc_status["held_up_by"]):
+        yield "the wait for a member that is alive has no time limit"
 
 
 def disk_blocker_advice(gc_status: GcStatusJson) -> Iterator[str]:
@@ -110,3 +97,31 @@ def disk_blocker_advice(gc_status: GcStatusJson) -> Iterator[str]:
     for member in gc_status["held_up_by"]:
         if member["reason"] == "disk":
             yield f"{member['name']} cannot write to its disk; run `kvgossip status` there for the cause"
+
+
+def _describe_down_member(member: dict[str, Any], gc_status: GcStatusJson) -> Iterator[str]:
+    from shlex import quote
+
+    name, down_ms = member["name"], member.get("down_ms_ago")
+    if member.get("has_fault_rule"):
+        yield f"waiting for {name}, which this node's fault rules block"
+    else:
+        down = "is down" if down_ms is None else f"has been down for {format_duration(down_ms)}"
+        yield f"waiting for {name}, which {down}"
+    if hold_ms := member.get("hold_ms"):
+        left_ms = hold_ms - gc_status["oldest_ms_ago"] + gc_status["oldest_ms_ahead"]
+        oldest = (
+            f"for another {format_duration(left_ms)}"
+            if left_ms > 0
+            else "is due, but overlapping failures can delay it"
+        )
+        yield (
+            f"unless it returns or is forgotten first, it holds tombstones back until they are about"
+            f" {format_duration(hold_ms)} old (the oldest {oldest})"
+        )
+    elif gc_status.get("has_majority") is False:
+        yield "this wait has no time limit until a majority of the members is up"
+    if member.get("is_ephemeral"):
+        yield "it is ephemeral, and will be forgotten automatically if most members are up"
+    elif not member.get("has_fault_rule"):
+        yield f"only if it will never return, run `kvgossip forget {quote(name)}`"

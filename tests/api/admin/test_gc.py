@@ -51,6 +51,7 @@ def test_cli_suggests_remedy_for_each_blocking_node() -> None:
         "waiting for n 2, which is down; only if it will never return, run `kvgossip forget 'n 2'`",
         "waiting for n4, which has not responded recently",
         "waiting for n6, which is alive but does not respond to this node; check the network between them",
+        "the wait for a member that is alive has no time limit",
     ]
 
 
@@ -61,7 +62,7 @@ def test_cli_explains_tombstone_with_future_timestamp() -> None:
     assert "the first can be removed in 2 hours, because it was deleted while a clock was ahead" in ahead
 
 
-def test_cli_says_since_when_gc_is_blocked_and_names_a_succession_of_ephemeral_nodes() -> None:
+def test_cli_says_since_when_gc_is_blocked_and_promises_no_limit_for_an_older_release() -> None:
     blockers = [
         {**member("n2", "not-reached"), "is_ephemeral": False, "down_ms_ago": 600_000},
         {**member("e9", "not-reached"), "is_ephemeral": True, "down_ms_ago": 12_000},
@@ -69,12 +70,28 @@ def test_cli_says_since_when_gc_is_blocked_and_names_a_succession_of_ephemeral_n
     status = {**EMPTY_BACKLOG, "waiting": 3, "oldest_ms_ago": 7_300_000, "held_up_ms_ago": 7_200_000}
     assert list(describe_gc_status({**status, "held_up_by": blockers, "ephemeral_failures": 360}))[1:] == [
         "blocked for at least 2 hours",
-        "ephemeral nodes went down 360 times in that period, and nothing is collected while any node is down;"
-        " stop them with SIGTERM or `kvgossip leave` instead of killing them, or start no new ones until the"
-        " tombstones are gone",
         "waiting for n2, which has been down for 10 minutes; only if it will never return, run `kvgossip"
         " forget n2`",
         "waiting for e9, which has been down for 12 seconds; it is ephemeral, and will be forgotten"
         " automatically if most members are up",
     ]
     assert len(list(describe_gc_status(status))) == 1, "the member has returned, and a round is due"
+
+
+@pytest.mark.parametrize("has_fault_rule", [False, True])
+@pytest.mark.parametrize(
+    ("hold_ms", "expected"),
+    [
+        (605_040_000, "until they are about 7 days old (the oldest for another 6 days)"),
+        (270_000, "until they are about 4 minutes old (the oldest is due, but overlapping failures"),
+        (None, "no time limit until a majority of the members is up"),
+    ],
+)
+def test_cli_says_until_when_a_down_member_holds_tombstones_back(
+    hold_ms: int | None, expected: str, has_fault_rule: bool
+) -> None:
+    blocker = {**member("n2", "not-reached"), "hold_ms": hold_ms, "has_fault_rule": has_fault_rule}
+    status = {**EMPTY_BACKLOG, "waiting": 3, "oldest_ms_ago": 7_300_000, "oldest_ms_ahead": 0}
+    _, line = describe_gc_status({**status, "held_up_by": [blocker], "has_majority": hold_ms is not None})
+    assert expected in line
+    assert ("kvgossip forget" in line) != has_fault_rule

@@ -1,4 +1,4 @@
-"""Ephemeral members that are killed block tombstone GC, and the status says so after they are forgotten."""
+"""Ephemeral members that are killed hold tombstones back, and the status says until when."""
 
 import json
 from types import SimpleNamespace
@@ -47,29 +47,64 @@ def test_down_ephemeral_member_that_missed_a_delete_blocks_gc() -> None:
     assert 4_000 < status["held_up_ms_ago"] <= 5_000 < blocker["down_ms_ago"] < 13_000
 
 
-def test_status_reports_a_succession_of_killed_members_until_gc_resumes() -> None:
+def test_status_reports_no_limit_without_a_majority() -> None:
+    node = fast_gc_node()
+    join_and_kill([node], 1)
+    node.write(kv("a"), None)
+    run([node], 30_000)
+    status = report(node)
+    (blocker,) = status["held_up_by"]
+    assert (status["waiting"], status["has_majority"]) == (1, False)
+    assert (blocker["state"], blocker["hold_ms"]) == ("down", None)
+
+
+def test_succession_of_killed_members_is_reported_and_does_not_stop_gc() -> None:
     nodes = three_node_cluster()
     join_and_kill(nodes, 1)
     nodes[0].write(kv("a"), None)
-    for number in (2, 3, 4):
-        join_and_kill(nodes, number)
+    join_and_kill(nodes, 2)
     for node in nodes:
         status = report(node)
-        assert {"e1", "e2"}.isdisjoint(member["name"] for member in status["held_up_by"])
-        assert (status["waiting"], status["ephemeral_failures"]) == (1, 4)
-        assert 29_000 < status["held_up_ms_ago"] <= 30_000
+        assert (status["waiting"], status["ephemeral_failures"], status["has_majority"]) == (1, 2, True)
+        (hold_ms,) = {member["hold_ms"] for member in status["held_up_by"]}
+        assert 9_000 < status["held_up_ms_ago"] <= 10_000 < hold_ms < 30_000
     text = "; ".join(describe_gc_status(status))
-    assert "blocked for at least 29 seconds; ephemeral nodes went down 4 times in that period" in text
+    assert f"until they are about {hold_ms // 1_000} seconds old" in text
     assert "kvgossip forget" not in text
+    for number in (3, 4, 5):  # overlapping absences can double the hold time
+        join_and_kill(nodes, number)
+        assert report(nodes[0])["held_up_by"]
+    assert all(is_collected(node, kv("a")) for node in nodes)
 
     # New deletes keep the backlog from emptying, so that only the new horizon can end the period.
     for second in range(20):
         nodes[0].write(kv(f"later {second}"), None)
         run(nodes, 1_000)
-    assert all(is_collected(node, kv("a")) for node in nodes)
     nodes[0].write(kv("last"), None)
     status = report(nodes[0])
     assert (status["held_up_by"], status["held_up_ms_ago"], status["ephemeral_failures"]) == ([], None, 0)
+
+
+def test_paused_member_rejoins_with_its_writes_after_it_was_forgotten_and_revives_nothing() -> None:
+    nodes = three_node_cluster()
+    worker = fast_gc_node("e1", "n1", start=11, ms=nodes[0].ms, tags=(EPHEMERAL_TAG,))
+    run([*nodes, worker], 2_000)
+    worker.write(kv("kept"), b"1")
+    worker.write(kv("deleted"), b"1")
+    run([*nodes, worker], 2_000)
+    worker.write(kv("unreplicated"), b"1")
+    run([worker], 100)  # its rumors are lost
+    nodes[0].write(kv("deleted"), None)
+    run(nodes, 30_000)
+    for node in nodes:
+        assert report(node)["held_up_by"] == [], "the worker is forgotten"
+        assert is_collected(node, kv("deleted"))
+        assert node.bodies(kv("unreplicated")) == []
+    worker.ms = nodes[0].ms
+    run([*nodes, worker], 15_000)
+    for node in (*nodes, worker):
+        assert [member.state for member in node.replica.members(node.now)] == ["alive"] * 4
+        assert [node.bodies(kv(key)) for key in ("kept", "unreplicated", "deleted")] == [[b"1"], [b"1"], []]
 
 
 def test_ephemeral_member_that_leaves_does_not_block_gc() -> None:
