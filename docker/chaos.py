@@ -54,7 +54,7 @@ async def run_round(nodes: list[NodeClient], cut_s: float, rng: random.Random) -
     """Return a summary of the round. Raises ``CommandError`` if it fails."""
     side = rng.sample(range(len(nodes)), rng.randint(1, len(nodes) - 1))
     async with running_nodes(nodes, Sides.separating(side, len(nodes)), Progress(), "chaos/") as cluster:
-        plan = ExperimentPlan(KEYS, KEYS, cut_s, CONVERGE_TIMEOUT_S, samples_keys=False)
+        plan = ExperimentPlan(KEYS, KEYS, cut_s, CONVERGE_TIMEOUT_S)
         outcome = await run_experiment(cluster, plan, rng, Progress())
     if problems := [*outcome.verification.examples, *outcome.errors]:
         raise CommandError("; ".join(problems))

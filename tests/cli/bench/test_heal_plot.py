@@ -5,7 +5,7 @@ import pytest
 from kvgossip.cli.bench import experiment
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.measurements import ExperimentPlan
-from kvgossip.cli.bench.reporting.heal_plot import lacked_after_heal, lacked_during_partition
+from kvgossip.cli.bench.reporting.heal_plot import lacked_during_partition
 from kvgossip.cli.bench.sides import Split
 from kvgossip.cli.bench.simulated.target import SimulatedTarget, simulate
 from kvgossip.cli.bench.workload import SurvivingWrite
@@ -41,7 +41,7 @@ def test_the_estimate_is_within_a_tenth_of_the_peak(target, monkeypatch):
     run = simulate(target, ExperimentPlan(100, 100, 4.0), 1)
     for node in range(3):
         expected = [counts[node] for counts in actual[-len(run.samples) :]]
-        assert lacked_after_heal(run, node) == pytest.approx(expected, abs=expected[0] / 10)
+        assert run.lacked_after_heal(node) == pytest.approx(expected, abs=expected[0] / 10)
         assert lacked_during_partition(run, node, [0, run.healed_at_s - run.partitioned_at_s]) == [
             0,
             expected[0],
@@ -64,4 +64,4 @@ def test_the_fall_follows_the_new_entries_of_the_node(counts: list[int], expecte
     run.samples = [
         each._replace(new_by_node=[0, count]) for each, count in zip(run.samples, counts, strict=True)
     ]
-    assert lacked_after_heal(run, 1) == pytest.approx(expected)
+    assert run.lacked_after_heal(1) == pytest.approx(expected)

@@ -22,11 +22,13 @@ from math import cos, exp, log, log1p, pi, sin, sqrt, tan
 from statistics import fmean
 from typing import NamedTuple
 
+from kvgossip.cli.bench.polling import REAL_BACKOFF, Backoff
+
 CONFIDENCE = 0.95
 RUNS_MIN = 3
 POOLED_RUNS_MAX = 9
 RESOLUTION_S = 0.0075
-"""No interval is narrower than this in either direction, because one poll takes at least 5 ms."""
+"""No interval is narrower than this in either direction, or than the pause between the last polls."""
 SMALL_RATIO_MAX = 1.25
 _TIME_S_MIN = 0.001
 
@@ -40,7 +42,7 @@ class Comparison(NamedTuple):
     low: float
     high: float
     is_at_resolution: bool
-    """Whether ``RESOLUTION_S`` determines the interval, so that more runs would not narrow it."""
+    """Whether the polling determines the interval, so that more runs would not narrow it."""
 
     @property
     def is_effect(self) -> bool:
@@ -52,7 +54,9 @@ class Comparison(NamedTuple):
         return not (self.is_effect or self.is_at_resolution or self.high <= SMALL_RATIO_MAX)
 
 
-def compare_points(times_s: Sequence[Sequence[float]], pairs: Sequence[tuple[int, int]]) -> list[Comparison]:
+def compare_points(
+    times_s: Sequence[Sequence[float]], pairs: Sequence[tuple[int, int]], backoff: Backoff = REAL_BACKOFF
+) -> list[Comparison]:
     """Compare each of the ``pairs`` of points, which must be all that the sweep compares.
 
     ``times_s`` has a row for each point, with a column for each of at least two seeds.
@@ -62,7 +66,8 @@ def compare_points(times_s: Sequence[Sequence[float]], pairs: Sequence[tuple[int
     comparisons = []
     for pair, noise in zip(pairs, _margins(logs, pairs, 1 - CONFIDENCE, is_paired=True), strict=True):
         faster, slower = sorted(pair, key=means.__getitem__)
-        resolution = log1p(RESOLUTION_S / exp(means[faster]))
+        faster_s = exp(means[faster])
+        resolution = log1p(max(RESOLUTION_S, backoff.pause_s(faster_s)) / faster_s)
         ratio, margin = exp(means[slower] - means[faster]), exp(max(noise, resolution))
         comparisons.append(
             Comparison(slower, faster, ratio, ratio / margin, ratio * margin, noise <= resolution)

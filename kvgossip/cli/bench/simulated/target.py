@@ -12,6 +12,7 @@ from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.load import HostLoad
 from kvgossip.cli.bench.local_nodes import PREFIX, READY_TIMEOUT_S
 from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
+from kvgossip.cli.bench.polling import SIMULATED_BACKOFF
 from kvgossip.cli.bench.sides import Split
 from kvgossip.cli.bench.simulated.network import Network, SimulatedLink
 from kvgossip.cli.bench.simulated.nodes import SimulatedNode
@@ -62,7 +63,7 @@ class SimulatedTarget:
             node.cluster = nodes
         network.attach(nodes, sides)
         await _form_cluster(nodes, network, progress)
-        yield Cluster(nodes, sides, network, PREFIX, link, heal_poll_s=HEAL_POLL_S)
+        yield Cluster(nodes, sides, network, PREFIX, link, heal_poll_s=HEAL_POLL_S, backoff=SIMULATED_BACKOFF)
 
 
 def simulate(

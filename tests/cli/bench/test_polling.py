@@ -1,0 +1,41 @@
+"""The benchmark polls sparingly, but still sees the end of a heal in time."""
+
+import asyncio
+from random import Random
+from unittest.mock import Mock
+
+import pytest
+
+from kvgossip.cli.bench.clock import SimulatedLoop, now_s
+from kvgossip.cli.bench.experiment import Cluster, _Experiment
+from kvgossip.cli.bench.measurements import ExperimentPlan
+from kvgossip.cli.bench.polling import REAL_BACKOFF, SIMULATED_BACKOFF
+from kvgossip.cli.bench.reporting.effects import compare_points
+from kvgossip.cli.bench.sides import Split
+from kvgossip.cli.bench.tasks import Progress
+from kvgossip.sim.world.scheduler import Scheduler
+
+
+@pytest.mark.parametrize("busy_response_s", [0.001, 0.06])
+@pytest.mark.parametrize("heal_s", [0.05, 1.0, 30.0])
+def test_few_polls_see_the_end_of_a_heal_within_100_ms(heal_s: float, busy_response_s: float) -> None:
+    cluster = Cluster([Mock(), Mock()], Split().sides(2), Mock(), "bench/")
+    experiment = _Experiment(cluster, ExperimentPlan(1, 1, 1.0), Random(1), Progress())
+    polls_s = []
+
+    async def has_healed() -> bool:
+        polls_s.append(now_s())
+        is_healed = now_s() >= heal_s
+        await asyncio.sleep(0.01 if is_healed else busy_response_s)
+        return is_healed
+
+    with asyncio.Runner(loop_factory=lambda: SimulatedLoop(Scheduler())) as runner:
+        runner.run(experiment._wait(has_healed, "no heal", 0.015))
+        assert runner.get_loop().time() - polls_s[-2] <= 0.1
+    assert len(polls_s) <= 20 + 12 * heal_s
+
+
+def test_a_difference_of_one_poll_is_no_effect() -> None:
+    times_s = [[1.0] * 3, [1.08] * 3]
+    assert not compare_points(times_s, [(0, 1)], REAL_BACKOFF)[0].is_effect
+    assert compare_points(times_s, [(0, 1)], SIMULATED_BACKOFF)[0].is_effect
