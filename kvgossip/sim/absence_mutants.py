@@ -52,6 +52,14 @@ ABSENCE_MUTANTS = (
         "flapping_member_revives_nothing",
     ),
     Mutant(
+        "partial-round-ignores-exchanges",
+        "node/gc/partial_rounds.py",
+        "self._contacts[replica].share(checkpoint)",
+        "pass",
+        "SpaceComesBack",
+        "brief_returns_do_not_block_gc",
+    ),
+    Mutant(
         "partial-round-for-new-garbage",
         "node/gc/partial_rounds.py",
         "self._no_garbage_ms = now_ms",

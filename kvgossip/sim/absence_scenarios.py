@@ -159,6 +159,18 @@ def failure_does_not_stall_round(seed: int) -> None:
     cluster.expect_collected(OLD)
 
 
+def brief_returns_do_not_block_gc(seed: int) -> None:
+    """D and E take turns to return, each just long enough to sync, so neither is ever forgotten."""
+    cluster = _Absences(seed)
+    a, _, _, d, e = cluster.roles
+    cluster.at(0, away=[d, e])
+    cluster.apply(a, Write(OLD, None))
+    for turn in range(1, 9):
+        cluster.at(15 * turn, away=[d if turn % 2 else e])
+        cluster.at(15 * turn + 4, away=[d, e])
+    cluster.expect_collected(OLD)
+
+
 def _wall_ms(time_s: int) -> int:
     return WALL_MS + START_MS + time_s * 1_000
 

@@ -147,7 +147,7 @@ class GcCoordinator:
             lambda: group_commit.committed_clock_hash,
         )
         poll_interval_ms = self._interval_ms // POLLS_PER_INTERVAL
-        self._partial_rounds = PartialRounds(peers, cluster_time, poll_interval_ms=poll_interval_ms)
+        self.partial_rounds = PartialRounds(peers, cluster_time, poll_interval_ms=poll_interval_ms)
         self._due_partial: PartialRound | None = None
         """The partial round that the latest poll found both safe and useful."""
         self._led_partial: PartialRound | None = None
@@ -244,8 +244,8 @@ class GcCoordinator:
             is_behind=self._horizon_state.is_behind,
             blocked_by=self._blockers(),
             blockage=self._blockage if self._store.tombstone_count else None,
-            hold_ms=self._partial_rounds.hold_ms(self._round_interval_ms),
-            has_majority=self._partial_rounds.has_majority,
+            hold_ms=self.partial_rounds.hold_ms(self._round_interval_ms),
+            has_majority=self.partial_rounds.has_majority,
         )
 
     def check_invariants(self) -> None:
@@ -393,8 +393,8 @@ class GcCoordinator:
             return None
         clock = self._group_commit.committed_clock
         has_garbage = self._store.tombstone_count > 0 or self._has_collectable_expiry(0, self._now.wall_ms)
-        self._partial_rounds.poll(clock, system_now.monotonic_ms, has_garbage=has_garbage)
-        planned = self._partial_rounds.plan(clock, system_now, self._round_interval_ms)
+        self.partial_rounds.poll(clock, system_now.monotonic_ms, has_garbage=has_garbage)
+        planned = self.partial_rounds.plan(clock, system_now, self._round_interval_ms)
         return planned if planned is not None and self._would_collect_more(planned) else None
 
     def _would_collect_more(self, planned: PartialRound) -> bool:

@@ -29,8 +29,8 @@ from kvgossip.node.interface.effects import Now
 from kvgossip.node.membership.peer_registry import PeerRegistry
 from kvgossip.protocol.swim.member_rows import TrackedMember
 
-SYNC_MS = 5_000
-"""Two nodes that have been in contact for this long are assumed to have each other's earlier writes."""
+SYNC_POLLS, SYNC_MS_MIN = 6, 5_000
+"""Without an exchange, nodes in contact for this long are assumed to have each other's earlier writes."""
 HOLD_INTERVALS = 2
 """The age, in round intervals, that garbage reaches even while all members are up."""
 
@@ -57,6 +57,10 @@ class _Contact:
     since_ms: int | None = None
     """When the current contact began, or None if there is none."""
 
+    def share(self, checkpoint: _Checkpoint) -> None:
+        if self.shared is None or checkpoint.at_ms > self.shared.at_ms:
+            self.shared = checkpoint
+
 
 class PartialRounds:
     def __init__(self, peers: PeerRegistry, cluster_time: ClusterTime, *, poll_interval_ms: int) -> None:
@@ -65,7 +69,8 @@ class PartialRounds:
         self._absent_members = peers.absent_members
         self._cluster_time = cluster_time
         self._poll_interval_ms = poll_interval_ms
-        self._recent: deque[_Checkpoint] = deque(maxlen=SYNC_MS // max(poll_interval_ms, 1) + 3)
+        self._sync_ms = max(SYNC_POLLS * poll_interval_ms, SYNC_MS_MIN)
+        self._recent: deque[_Checkpoint] = deque(maxlen=self._sync_ms // max(poll_interval_ms, 1) + 3)
         self._contacts: dict[ReplicaId, _Contact] = {}
         self._no_garbage_ms: int | None = None
         """When this node last had no garbage. An expired value's tombstone is younger than its timestamp."""
@@ -94,6 +99,12 @@ class PartialRounds:
             for replica, contact in self._contacts.items()
         }
         self._recent.append(_Checkpoint(now_ms, clock, complete_until_ms))
+
+    def record_synced(self, peer: Address, at_ms: int) -> None:
+        """Record a complete exchange as of ``at_ms``. A member in a crash loop gives no other proof."""
+        replica = self._address_book.replica_at(peer)
+        if replica in self._contacts and (checkpoint := self._checkpoint_at(at_ms - SYNC_MS_MIN)):
+            self._contacts[replica].share(checkpoint)
 
     def plan(self, clock: NodeClock, now: Now, round_interval_ms: int) -> PartialRound | None:
         """Return the partial round that is safe now, if any. Call this right after ``poll``.
@@ -126,7 +137,9 @@ class PartialRounds:
     def _update_contact(self, peer: TrackedMember, clock: NodeClock, now_ms: int) -> _Contact:
         # A new member copies the writes from before it joined.
         contact = self._contacts.get(peer.member.replica) or _Contact(self._synced_by(peer.joined_ms))
-        was_paused = bool(self._recent) and now_ms > self._recent[-1].at_ms + self._poll_interval_ms + SYNC_MS
+        was_paused = (
+            bool(self._recent) and now_ms > self._recent[-1].at_ms + self._poll_interval_ms + SYNC_MS_MIN
+        )
         announced = self._address_book.announced_write(peer.address)
         lacks_writes = announced is not None and not clock.covers(announced)
         if not _is_up(peer) or lacks_writes:
@@ -134,14 +147,15 @@ class PartialRounds:
         elif contact.since_ms is None or was_paused:
             contact.since_ms = now_ms
         elif (synced := self._synced_by(peer.heard_ms)) and synced.at_ms >= contact.since_ms:
-            contact.shared = synced
+            contact.share(synced)
         return contact
 
     def _synced_by(self, contact_ms: int | None) -> _Checkpoint | None:
         """Return the latest checkpoint that has had time to replicate by ``contact_ms``."""
-        if contact_ms is None:
-            return None
-        return next((each for each in reversed(self._recent) if each.at_ms + SYNC_MS <= contact_ms), None)
+        return None if contact_ms is None else self._checkpoint_at(contact_ms - self._sync_ms)
+
+    def _checkpoint_at(self, at_ms: int) -> _Checkpoint | None:
+        return next((each for each in reversed(self._recent) if each.at_ms <= at_ms), None)
 
     def _shared_checkpoint(self, absent: list[TrackedMember]) -> _Checkpoint | None:
         """Return the latest checkpoint that all of ``absent`` have."""
