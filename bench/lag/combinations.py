@@ -54,6 +54,7 @@ LOADS = {
     "overtake": Load(5, 300, 1, 100),  # beside an import
     "stop": Load(1, 0, 1_000, 2_000),
     "busy-heal": Load(50, 40, 1, 200),  # in the partition, and at the same rate afterward
+    "reroute": Load(16, 500, 10, 4_000),  # after the round trip has risen
 }
 
 ALL = [Combination(*values) for values in product(CLUSTERS, LINKS, DISKS, LOADS)]

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from itertools import cycle, product
 
-from bench.lag.combinations import CLUSTERS, DISKS, LINKS, LOADS, Load
+from bench.lag.combinations import CLUSTERS, DISKS, LINKS, LOADS, Link, Load
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, Kind, make_key
@@ -37,6 +37,8 @@ MAJORITY_WAIT_MS = 5_000
 CHECK_RETRY_MS = 200
 """As in ``kvgossip check --wait``."""
 SEND_QUEUE_BYTES = 8 << 20
+REROUTED_ROUND_TRIP_MS = 700
+LAN_BITS_PER_S = 1_000_000_000
 PARTITION_COUNT = 6
 MANY_PARTITIONS_COUNT = 40
 """For three nodes with fast disks, which are cheap to simulate. Every seed then meets even a rare stall."""
@@ -61,10 +63,8 @@ class Simulation:
         self._sent_bytes = 0
         self._disable_recording()
         if shape := LINKS[link]:
-            delay_us, bytes_per_s = shape.round_trip_ms * MS // 2, shape.bits_per_s // 8
-            queue_us = SEND_QUEUE_BYTES * SECOND // bytes_per_s
-            harness.network.wan_link = WanLink(delay_us, bytes_per_s, queue_us, has_send_queue=True)
-            harness.network.zones.update({node.address: node.zone or node.name for node in self._nodes})
+            self._set_link(shape)
+        self._bits_per_s = shape.bits_per_s if shape else LAN_BITS_PER_S
         for node in self._nodes:
             harness.write(node, "warm" + node.name)
         harness.run(1_000)
@@ -81,6 +81,7 @@ class Simulation:
             "overtake": self._run_beside_import,
             "stop": self._run_stop,
             "busy-heal": self._run_busy_heal,
+            "reroute": self._run_on_longer_route,
         }
         figures = scenarios.get(load, self._run_writes)(LOADS[load])
         self._run(300)  # to count the last acknowledgments and duplicates
@@ -92,6 +93,10 @@ class Simulation:
         for _ in range(load.request_count):
             self._write(self._writer, load, self._track)
         return {"lag_ms": self._wait_for_replication()}
+
+    def _run_on_longer_route(self, load: Load) -> Figures:
+        self._set_link(Link(REROUTED_ROUND_TRIP_MS, self._bits_per_s))
+        return self._run_writes(load)
 
     def _run_heals(self, partition_count: int, load: Load) -> Figures:
         """Partition the cluster repeatedly, and write on both sides."""
@@ -245,6 +250,13 @@ class Simulation:
 
     def _elapsed_ms(self, since_us: int) -> int:
         return (self._harness.scheduler.now_us - since_us) // MS
+
+    def _set_link(self, shape: Link) -> None:
+        network = self._harness.network
+        delay_us, bytes_per_s = shape.round_trip_ms * MS // 2, shape.bits_per_s // 8
+        queue_us = SEND_QUEUE_BYTES * SECOND // bytes_per_s
+        network.wan_link = WanLink(delay_us, bytes_per_s, queue_us, has_send_queue=True)
+        network.zones.update({node.address: node.zone or node.name for node in self._nodes})
 
     def _count_frame(self, source: Address, target: Address, data: bytes, arrival_us: int | None) -> None:
         if arrival_us is not None:

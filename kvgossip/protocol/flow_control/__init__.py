@@ -9,6 +9,7 @@ transit*, which an early acknowledgment ends sooner (``node/replication/early_ac
 * ``allowance``: a peer's *allowance*, which is how much data may be ahead of a new write on the way to it.
 * ``fair_queue``: lets small writes and renewals overtake an import.
 * ``congestion_window``: a delay-based limit on the bytes in flight.
+* ``delay_probe``: tells a route that has become longer from a queue.
 * ``retransmission``: timers that distinguish a slow link from a lost message.
 * ``token_bucket``: the bandwidth limit for repair traffic.
 * ``repair_batch``: splits repair batches so that they do not stall clients.

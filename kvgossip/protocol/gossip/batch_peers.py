@@ -16,6 +16,8 @@ from kvgossip.protocol.peer_selection import choose_at_random
 
 REDRAW_MS = 1_000
 """How long a node keeps its random choices, so that consecutive batches rarely overtake each other."""
+LONG_ROUTE_REDRAW_MS = 30_000
+"""How much longer it keeps them on long routes, where a new target's allowance takes many seconds to grow."""
 
 Targets = list[tuple[BatchLink, int]]
 """The peers of a first round, each with the end of its arc."""
@@ -73,7 +75,7 @@ class BatchPeers:
 
     def targets(self, arc_end: int, now_ms: int) -> Targets:
         """Return the peers that divide the ring between this node and ``arc_end`` among them."""
-        if now_ms >= self._redraw_ms:
+        if now_ms >= self._redraw_ms and not self._keeps_targets(now_ms):
             self._redraw_ms = now_ms + REDRAW_MS
             self.redraw()
             for link in self.links.values():  # a peer that was slow eventually gets another chance
@@ -90,6 +92,11 @@ class BatchPeers:
             return 0
         wait_ms = WAIT_ROUND_TRIPS * median_low([link.round_trip_ms for link, _ in targets])
         return min(wait_ms, self._tuning.rumor_timeout_ms) if wait_ms > self._tuning.rumor_interval_ms else 0
+
+    def _keeps_targets(self, now_ms: int) -> bool:
+        links = [link for targets in self._targets_by_arc.values() for link, _ in targets]
+        are_routes_long = bool(links) and all(link.allowance.is_route_long for link in links)
+        return are_routes_long and now_ms < self._redraw_ms + LONG_ROUTE_REDRAW_MS
 
     def _choose_in_arc(self, arc_end: int, now_ms: int) -> list[BatchLink]:
         """Choose the successor and random peers. A slow peer gets no arc, so that nobody waits for it."""

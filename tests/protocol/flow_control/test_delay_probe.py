@@ -1,0 +1,91 @@
+"""A sender recovers when its route becomes longer, but does not mistake a narrow link for that."""
+
+from collections import deque
+from random import Random
+
+import pytest
+
+from bench.lag.simulation import Simulation
+from kvgossip.config import Tuning
+from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.protocol.anti_entropy.request_window import MESSAGES_PER_WINDOW, WINDOW_BYTES_MIN
+from kvgossip.protocol.flow_control.allowance import BYTES_MIN, DRAINED_BYTES, HANDOVER_BYTES, Allowance
+from kvgossip.protocol.gossip.batch_peers import LONG_ROUTE_REDRAW_MS, REDRAW_MS, BatchPeers
+from kvgossip.protocol.outbox import Outbox
+from kvgossip.wire.messages import Fetch, Fetched, InlineEntry
+from tests.protocol.anti_entropy.test_in_flight import SESSION, Initiator
+from tests.protocol.stores import kv
+
+
+def throttled_allowance() -> Allowance:
+    allowance = Allowance()
+    allowance.record_delivery(100, delay_ms=20, now_ms=20)
+    allowance.record_delivery(BYTES_MIN, delay_ms=700, now_ms=1_000)
+    return allowance
+
+
+@pytest.mark.parametrize(
+    ("probe_id", "probe_ms", "grows"),
+    [(1, 700, True), (1, 20, False), (1, 400, False), (1, 2_000, False), (2, 700, False)],
+)
+def test_allowance_grows_only_if_its_probe_is_as_late_as_the_data(
+    probe_id: int, probe_ms: int, grows: bool
+) -> None:
+    allowance = throttled_allowance()
+    assert allowance.try_start_probe(1, bytes_in_transit=0, now_ms=1_000)
+    allowance.handle_probe_response(probe_id, 1_000 + probe_ms)
+    allowance.record_delivery(BYTES_MIN, delay_ms=700, now_ms=3_000)
+    assert (allowance.size(3_000) > BYTES_MIN) == grows
+    assert not allowance.try_start_probe(2, bytes_in_transit=0, now_ms=3_000)
+
+
+def test_link_drains_before_a_probe_but_only_briefly_and_not_in_a_handover() -> None:
+    allowance = throttled_allowance()
+    assert not allowance.try_start_probe(1, bytes_in_transit=DRAINED_BYTES + 1, now_ms=1_000)
+    assert (allowance.size(1_000), allowance.size(2_400)) == (DRAINED_BYTES, BYTES_MIN)
+    allowance.begin_handover()
+    assert allowance.size(1_000) == HANDOVER_BYTES
+
+
+@pytest.mark.parametrize("cluster", ["3", "2+2"])
+def test_writes_keep_up_on_a_longer_route(cluster: str) -> None:
+    assert Simulation(cluster, "lan", 1).measure("fast", "reroute")["lag_ms"] < 4_000
+
+
+@pytest.mark.parametrize(
+    ("round_trip_ms", "bytes_per_ms", "grows"),
+    [(700, 10_000, True), (1_500, 10_000, True), (20, 32, False), (20, 8, False)],
+)
+def test_repair_window_reopens_on_a_longer_route_but_not_on_a_narrow_link(
+    round_trip_ms: int, bytes_per_ms: int, grows: bool
+) -> None:
+    initiator = Initiator()
+    in_flight, now_ms, idle_at_ms = initiator.in_flight, 0, 0
+    responses: deque[tuple[int, Fetched]] = deque()
+    while now_ms < (10 * round_trip_ms if grows else 60_000):
+        requests = initiator.take_sent()
+        while not in_flight.is_full:
+            requests.append(initiator.fetch(now_ms))
+        for request in requests:
+            assert isinstance(request, Fetch)
+            size = in_flight.window.message_bytes_max if request.ranges else 0
+            idle_at_ms = max(idle_at_ms, now_ms) + size // bytes_per_ms
+            response = Fetched(SESSION, request.sequence, (InlineEntry(kv("k"), bytes(size)),), (), 1, 0, b"")
+            responses.append((idle_at_ms + round_trip_ms, response))
+        now_ms, response = responses.popleft()
+        in_flight.match_response(response, now_ms)
+        in_flight.remove(response.sequence)
+    assert (in_flight.window.message_bytes_max > WINDOW_BYTES_MIN // MESSAGES_PER_WINDOW) == grows
+
+
+@pytest.mark.parametrize(
+    ("round_trip_ms", "kept_ms"), [(80, REDRAW_MS), (700, REDRAW_MS + LONG_ROUTE_REDRAW_MS)]
+)
+def test_targets_are_kept_longer_on_long_routes(round_trip_ms: int, kept_ms: int) -> None:
+    peers = BatchPeers(Tuning(), Random(1), Outbox())
+    peers.set_members(Address("local:1"), {Address(f"peer:{n}"): ReplicaId(n) for n in range(1, 40)}, ())
+    targets = peers.own_targets(0)
+    for link, _ in targets:
+        link.allowance.record_delivery(100, delay_ms=round_trip_ms, now_ms=round_trip_ms)
+    assert peers.own_targets(kept_ms - 1) == targets
+    assert peers.own_targets(kept_ms) != targets
