@@ -13,6 +13,8 @@ from kvgossip.model.ids import Address
 PAUSE_MS_MIN = 2_000
 PAUSE_MS_MAX = 8_000
 """The pause between probes doubles up to this, because each leaves a narrow link idle for a round trip."""
+EXPLAINED_MS = 60_000
+"""Once a probe has traced the delay to a queue, only a much longer delay causes another this soon."""
 
 ProbeId = int | Address
 """A probe's sequence number, or its receiver if it has none."""
@@ -25,11 +27,13 @@ class DelayProbe:
         self._pause_ms = PAUSE_MS_MIN
         self._pending: ProbeId | None = None
         self._sent_ms = 0
+        self._explained_delay_ms = self._explained_until_ms = 0
 
     def record_throttled(self, *, delay_ms: int, now_ms: int) -> None:
         """Make a probe due, unless one was recently. The data in transit gets ``2 * delay_ms`` to drain."""
         self._data_delay_ms = delay_ms
-        if now_ms >= self._paused_until_ms:
+        is_explained = now_ms < self._explained_until_ms and 2 * delay_ms < 3 * self._explained_delay_ms
+        if now_ms >= self._paused_until_ms and not is_explained:
             self._due_until_ms = now_ms + 2 * delay_ms
             self._paused_until_ms = self._due_until_ms + self._pause_ms
             self._pause_ms = min(2 * self._pause_ms, PAUSE_MS_MAX)
@@ -47,6 +51,8 @@ class DelayProbe:
             return 0
         self._pending = None
         rise_ms, data_rise_ms = now_ms - self._sent_ms - base_delay_ms, self._data_delay_ms - base_delay_ms
+        if 3 * rise_ms < 2 * data_rise_ms:
+            self._explained_delay_ms, self._explained_until_ms = self._data_delay_ms, now_ms + EXPLAINED_MS
         # A probe that is much slower than the data has met a loss or a growing queue.
         if not 2 * data_rise_ms <= 3 * rise_ms <= 4 * data_rise_ms:
             return 0

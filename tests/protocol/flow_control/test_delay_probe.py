@@ -39,6 +39,24 @@ def test_allowance_grows_only_if_its_probe_is_as_late_as_the_data(
     assert not allowance.try_start_probe(2, bytes_in_transit=0, now_ms=3_000)
 
 
+def test_a_moderate_rise_is_probed_too() -> None:
+    allowance = Allowance()
+    allowance.record_delivery(100, delay_ms=20, now_ms=20)
+    allowance.record_delivery(2 * BYTES_MIN, delay_ms=500, now_ms=1_000)
+    assert allowance.try_start_probe(1, bytes_in_transit=0, now_ms=1_000)
+
+
+@pytest.mark.parametrize(
+    ("delay_ms", "now_ms", "probes"), [(700, 20_000, False), (1_400, 20_000, True), (700, 70_000, True)]
+)
+def test_a_narrow_link_is_rarely_drained_again(delay_ms: int, now_ms: int, probes: bool) -> None:
+    allowance = throttled_allowance()
+    assert allowance.try_start_probe(1, bytes_in_transit=0, now_ms=1_000)
+    allowance.handle_probe_response(1, 1_020)
+    allowance.record_delivery(BYTES_MIN, delay_ms=delay_ms, now_ms=now_ms)
+    assert allowance.try_start_probe(2, bytes_in_transit=0, now_ms=now_ms) == probes
+
+
 def test_link_drains_before_a_probe_but_only_briefly_and_not_in_a_handover() -> None:
     allowance = throttled_allowance()
     assert not allowance.try_start_probe(1, bytes_in_transit=DRAINED_BYTES + 1, now_ms=1_000)
