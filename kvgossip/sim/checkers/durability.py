@@ -176,9 +176,7 @@ class CopiesAreReal(Checker):
             if status.state == "left"
             and self._will_return.get((status.member.replica, status.member.generation))
         ]
-        # A member that was removed during the wait is not in the report, but may have acknowledged the write.
-        count = copies.count + len(expected - {member.replica for member in copies.members})
-        member_count = len(expected) + len(stopped)
+        count, member_count = copies.count, len(expected) + len(stopped)
         if count < (member_count if goal.count is Quorum.ALL else member_count // 2 + 1):
             raise self.fail(
                 f"{copies.dot} is said to have reached {goal.count.value} with {count} copies, although there"
