@@ -32,8 +32,9 @@ LIMITS = {
     "total size of the headers": f"{head_parser.HEAD_BYTES_MAX >> 10} KiB",
     "number of headers": f"{head_parser.HEADERS_MAX}",
     "time to send the headers": f"{connection.HEAD_TIMEOUT_S:.0f} s",
-    "pause while sending the body": f"{body.BODY_TIMEOUT_S:.0f} s",
-    "average upload rate": f"at least {body.BODY_BYTES_PER_S_MIN >> 10} KiB/s",
+    "time to send the body, including pauses": (
+        f"{body.BODY_TIMEOUT_S:.0f} s, plus 1 s for each {body.BODY_BYTES_PER_S_MIN >> 10} KiB received"
+    ),
     "open connections": (
         "[as many as the host allows](../operations/running.md#connections),"
         f" but at least {connection_limits.CONNECTIONS_MIN:,}"
