@@ -11,6 +11,7 @@ therefore cost nothing extra, and a token that works is never replaced by one th
 import re
 import ssl
 import sys
+from binascii import a2b_base64
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -25,9 +26,13 @@ TOKEN_VARIABLE = "KVGOSSIP_TOKEN"
 It is not a setting, which keeps the secret out of configuration files and printed settings.
 """
 FILE_BYTES_MAX = 1 << 20
+CA_FILE_BYTES_MAX = 16 << 20
 _LOOPBACK = re.compile(r"localhost|127\.[\d.]+|::1")
 _TOKEN = re.compile(r"[!-~]+")
-_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
+_BLOCK = rb"(-----BEGIN (TRUSTED |X509 |)CERTIFICATE-----%b([^-]*)-----END \2CERTIFICATE-----)"
+_CERTIFICATE = rb"(?:^|(?<=[\r\n])|(?<=-----))(?:\xef\xbb\xbf)?[ \t]*" + _BLOCK % rb"(?=[ \t]*[\r\n]|\s*MI)"
+"""A block that starts a line or follows another block, and so is not part of a comment."""
+_EMBEDDED_CERTIFICATE = _BLOCK % b""
 _DER_PREFIX = b"\x30\x82"
 """The first bytes of a certificate in binary (DER) form."""
 
@@ -200,24 +205,60 @@ def _context_from_file(setting: str, file: Path, *, leaf_only: bool = False) -> 
 
     With ``leaf_only``, only the first certificate is trusted, and not the CA chain that follows it.
     """
-    content = _read(file, setting)
-    if not content:  # with empty ``cadata``, ``ssl`` would trust the system's CAs instead
-        raise SettingError(f"{setting} {file} contains no certificate")
-    if not content.startswith(_DER_PREFIX):
+    content = _read(file, setting, CA_FILE_BYTES_MAX)
+    blocks = re.findall(_CERTIFICATE, content) or re.findall(_EMBEDDED_CERTIFICATE, content)
+    if not blocks and not content.startswith(_DER_PREFIX):
         utf8_start_offset(file, content)  # raises a specific error for UTF-16
     try:
-        certificates = [ssl.PEM_cert_to_DER_cert(pem.decode()) for pem in _CERTIFICATE.findall(content)]
-        trusted = certificates[0] if certificates and leaf_only else b"".join(certificates) or content
-        context = ssl.create_default_context(cadata=trusted)
+        if not blocks:
+            context = _context_from_der([content])
+        elif leaf_only:
+            unindented = re.sub(rb"[ \t]-----BEGIN", b"", content)  # the node ignores indented blocks
+            _, _, body = (re.findall(_CERTIFICATE, unindented) or blocks)[0]
+            context = _context_from_der([_without_trust_settings(a2b_base64(body))])
+        else:
+            context = _context_from_blocks(file, blocks)
     except (ValueError, ssl.SSLError):
-        raise SettingError(f"{setting} {file} contains no certificate") from None
+        is_damaged = b"CERTIFICATE-----" in content
+        problem = "is truncated or corrupt; copy it again" if is_damaged else "contains no certificate"
+        raise SettingError(f"{setting} {file} {problem}") from None
+    except OSError as error:
+        raise SettingError(f"{setting} {file} cannot be read: {error.strerror}") from None
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
 
 
-def _read(file: Path, setting: str) -> bytes:
+def _context_from_blocks(file: Path, blocks: list[tuple[bytes, bytes, bytes]]) -> ssl.SSLContext:
+    """Trust the matches of ``_BLOCK``. OpenSSL reads a TRUSTED CERTIFICATE's settings only from a file."""
+    if all(label != b"TRUSTED " for _, label, _ in blocks):
+        with suppress(ValueError, ssl.SSLError):  # an indented block may be a mere comment to OpenSSL
+            return _context_from_der([a2b_base64(body) for _, _, body in blocks])
+    if file.is_file():  # a pipe cannot be read again
+        with suppress(ssl.SSLError):
+            return ssl.create_default_context(cafile=file)
+    from tempfile import TemporaryDirectory
+
+    with TemporaryDirectory() as directory:
+        copy = Path(directory, "ca.pem")
+        copy.write_bytes(b"\n".join(line.strip() for block, _, _ in blocks for line in block.splitlines()))
+        return ssl.create_default_context(cafile=copy)
+
+
+def _context_from_der(certificates: list[bytes]) -> ssl.SSLContext:
+    if not any(certificates):  # with empty ``cadata``, ``ssl`` would trust the system's CAs instead
+        raise ValueError("no certificate")
+    return ssl.create_default_context(cadata=b"".join(certificates))
+
+
+def _without_trust_settings(der: bytes) -> bytes:
+    """Return the first ASN.1 element, which is the certificate itself."""
+    header_size = 2 + (int.from_bytes(der[1:2]) & 0x7F)
+    return der[: header_size + int.from_bytes(der[2:header_size])]
+
+
+def _read(file: Path, setting: str, bytes_max: int = FILE_BYTES_MAX) -> bytes:
     try:
         with file.open("rb") as stream:
-            return stream.read(FILE_BYTES_MAX)
+            return stream.read(bytes_max)
     except OSError as error:
         raise SettingError(f"{setting} {file} cannot be read: {error.strerror}") from None

@@ -9,6 +9,7 @@ key never mismatch. The CA can be renewed in the same way, and the certificates 
 """
 
 import re
+from base64 import b64decode
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -122,13 +123,19 @@ def certificate_to_pem(certificate: x509.Certificate) -> bytes:
 def load_certificate(pem: bytes) -> x509.Certificate:
     """Parse the first certificate in ``pem``. Raises ``IssuanceError``."""
     try:
-        return x509.load_pem_x509_certificate(pem)
+        block = _first_block(pem, rb"(?:TRUSTED |X509 )?CERTIFICATE")
+        if block is None:
+            return x509.load_pem_x509_certificate(pem)
+        return x509.load_der_x509_certificate(_without_trust_settings(b64decode(block["body"])))
     except ValueError:
         raise IssuanceError("this is not a certificate in PEM") from None
 
 
 def load_key(pem: bytes) -> PrivateKey:
     """Parse an unencrypted private key. Raises ``IssuanceError``."""
+    block = _first_block(pem, rb"(?:[A-Z]+ )?PRIVATE KEY")
+    if block is not None:
+        pem = b"\n".join(line.strip() for line in block["block"].splitlines())
     try:
         return cast(PrivateKey, load_pem_private_key(pem, password=None))
     except TypeError:
@@ -208,3 +215,15 @@ def _extension(certificate: x509.Certificate, kind: type[Extension]) -> Extensio
         return certificate.extensions.get_extension_for_class(kind).value
     except x509.ExtensionNotFound:
         return None
+
+
+def _first_block(pem: bytes, label: bytes) -> re.Match[bytes] | None:
+    """Find a block as OpenSSL does, at the start of a line. ``cryptography`` also finds them in comments."""
+    block = rb"-----BEGIN %b-----[ \t\r]*\n(?P<body>.*?)-----END %b-----" % (label, label)
+    return re.search(rb"(?ms)^(?:\xef\xbb\xbf)?(?P<block>%b)" % block, pem)
+
+
+def _without_trust_settings(der: bytes) -> bytes:
+    """Return the first ASN.1 element. In a TRUSTED CERTIFICATE, OpenSSL's trust settings follow it."""
+    header_size = 2 + (int.from_bytes(der[1:2]) & 0x7F)
+    return der[: header_size + int.from_bytes(der[2:header_size])]
