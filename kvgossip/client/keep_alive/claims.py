@@ -10,7 +10,7 @@ A holder that ends writes its releases, and then reads the map. Of several that 
 therefore finds no claim. A lone holder never writes to the map. Claims are advisory: without them, a standby
 writes the key again in its next round.
 
-Redis listings omit these fields, which a node recognizes by their format (``service/keyspace/claims.py``).
+Redis listings, exports and diffs omit these fields, and recognize them by format (``model/holder_claim.py``).
 """
 
 import json
