@@ -41,6 +41,7 @@ def test_every_tuning_variable_is_passed_on_to_every_node() -> None:
     for name in ("n1", "n2", "n3", "n4", "n5", "node"):
         environment = mapping(at(SERVICES[name], "environment"))
         assert {key: value for key, value in environment.items() if "_TUNING_" in key} == expected
+        assert environment["KVGOSSIP_ANTI_ENTROPY_INTERVAL"] is None
 
 
 def test_the_trial_cluster_allows_faults_and_scripts_unless_its_ports_are_published_elsewhere() -> None:

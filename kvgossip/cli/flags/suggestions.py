@@ -9,6 +9,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from difflib import get_close_matches
 
+from kvgossip.cli.flags.interval_hints import guessed_interval
 from kvgossip.cli.terminal.output import escape
 
 
@@ -280,6 +281,10 @@ def flag_hint(flag: str, path: Sequence[str], flags: Collection[str]) -> str | N
         hint = hints.get(flag.lstrip("-"))
         if applies and hint and all(ours in flags for ours in _flags_named_by(hint)):
             return f"Did you mean {hint}?" if hint.startswith(("-", "`")) else hint
+    if "--anti-entropy-interval" in flags and (interval := guessed_interval(flag)):  # the command runs nodes
+        if interval.flag:
+            return f"Did you mean {interval.flag}?"
+        return f"Did you mean the variable {interval.variable}? {interval.explanation}"
     return None
 
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands, Extend, comma_separated, milliseconds, timeout_s
 from kvgossip.cli.flags.bandwidth import bytes_per_s_or_off
-from kvgossip.cli.flags.tuning import add_mechanism_flags
+from kvgossip.cli.flags.tuning import add_mechanism_flags, parse_interval_ms
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 if TYPE_CHECKING:
@@ -118,6 +118,13 @@ def add_command(commands: Commands) -> None:
         "--peer-congestion-control",
         choices=("auto", "system"),
         help="auto uses BBR on slow links between nodes; system keeps the kernel's default (default: auto)",
+    )
+    add(
+        "--anti-entropy-interval",
+        dest="exchange_interval_ms",
+        metavar="DURATION",
+        type=parse_interval_ms,
+        help="the mean time between this node's anti-entropy rounds (default: 10s)",
     )
     add(
         "--repair-bandwidth",
