@@ -16,7 +16,7 @@ from kvgossip.api.http.cors import (
 from kvgossip.api.http.finalize import finalize_request
 from kvgossip.api.http.methods import check_method
 from kvgossip.api.http.problem import Problem, ProblemError, drop_tracebacks, problem_of
-from kvgossip.api.http.query import split_target
+from kvgossip.api.http.query import FRAGILE_SEGMENTS_HEADER, is_rewritten, split_target
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Response
 from kvgossip.api.migration_hints import hint_for_path
@@ -29,6 +29,10 @@ from kvgossip.service.service import Service
 METRICS_PATH = "/metrics"
 OTHER_METHOD = "other"
 """The metrics label for unsupported methods, which keeps clients from creating new series."""
+_REWRITTEN_DETAIL = (
+    "a proxy removed '//', '.' or '..' from the path, which changes the key; make it forward paths unchanged"
+    " (nginx: no path in proxy_pass; Traefik: sanitizePath=false), or use a batch"
+)
 
 
 class Router:
@@ -75,6 +79,9 @@ class Router:
         if "#" in target or not target.startswith("/"):
             path, query = split_target(target)
             resource = find_resource(path)
+        fragile_segments = request.headers.get(FRAGILE_SEGMENTS_HEADER)
+        if fragile_segments and is_rewritten(path, fragile_segments):
+            raise ProblemError(Problem.BAD_TARGET, _REWRITTEN_DETAIL)
         # Host names are enforced on every node with accounts, so None also means no authentication.
         if allowed_hosts is None or self._is_public(resource, method):
             return await self._dispatch(request, resource, path, query)

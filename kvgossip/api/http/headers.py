@@ -9,7 +9,7 @@ ROUTER_HEADERS = frozenset({"content-encoding", "content-range", "kv-copies", "k
 
 STABLE_HEADERS = ROUTER_HEADERS | {
     *("host", "connection", "transfer-encoding", "expect", "content-type", "accept", "authorization"),
-    *("origin", "sec-fetch-site", "access-control-request-method", "prefer"),
+    *("origin", "sec-fetch-site", "access-control-request-method", "prefer", "kv-fragile-segments"),
     *("proxy-connection", "upgrade"),  # read by httptools
 }
 """A client repeats their values, so they are parsed once and cached."""

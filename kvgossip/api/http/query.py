@@ -10,6 +10,7 @@ query, a '+' means a space, as in form encoding, whereas in a key it is a litera
 Sources: RFC 9112, section 3.2 (forms of the target); RFC 3986, section 2.1 (percent-encoding).
 """
 
+import re
 from collections.abc import Callable, Collection, Mapping
 from difflib import get_close_matches
 
@@ -20,6 +21,10 @@ Query = Mapping[str, str]
 
 
 MAX_WAIT_PARAMETER = "max-wait"
+FRAGILE_SEGMENTS_HEADER = "Kv-Fragile-Segments"
+"""How many ``//``, ``.`` and ``..`` segments the decoded path had when the client sent it."""
+
+_FRAGILE_SEGMENT = re.compile(r"(?:/|%2[Ff])(?=/|%2[Ff]|(?:\.|%2[Ee]){1,2}(?:/|%2[Ff]|\Z))")
 
 _FLAGS = {"": True, "true": True, "1": True, "false": False, "0": False}
 """Matched case-insensitively, because several languages format true as ``True``."""
@@ -52,6 +57,11 @@ def split_authority(raw: str) -> str | None:
     """Return the authority of an absolute-form target, or None for any other form."""
     _, separator, rest = raw.partition("://")
     return rest.partition("/")[0] if separator and not raw.startswith("/") else None
+
+
+def is_rewritten(target: str, fragile_segments: str) -> bool:
+    """Return True if a proxy has normalized the path, given the value of ``FRAGILE_SEGMENTS_HEADER``."""
+    return str(len(_FRAGILE_SEGMENT.findall(target.partition("?")[0]))) != fragile_segments
 
 
 def decode_name(encoded: str) -> bytes:

@@ -21,6 +21,7 @@ from kvgossip.api.http.body import is_form
 from kvgossip.api.http.cors import is_valid_host
 from kvgossip.api.http.headers import ROUTER_HEADERS, SINGLETON_HEADERS, STABLE_HEADERS, VARYING_HEADERS
 from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.api.http.query import FRAGILE_SEGMENTS_HEADER
 from kvgossip.api.http.request import HTTP_1_1, FastPathHeaders, HttpVersion, RequestHead
 from kvgossip.api.http.session import SESSION_COOKIE
 from kvgossip.api.keys.items import JSON_LINES_TYPE
@@ -86,6 +87,7 @@ def with_varying(stable: RequestHead, fields: Sequence[tuple[str, str]]) -> Requ
                 read_condition(headers),
                 headers.get("Kv-Context", ""),
                 common.is_from_browser,
+                common.fragile_segments,
             )
         except ProblemError:
             common = None
@@ -144,6 +146,8 @@ def _stable_head(fields: Sequence[tuple[str, str]], version: HttpVersion, method
         variant = _PLAIN_VARIANT
         if origin or accept != "*/*":
             variant += f"\naccept:{accept}\norigin:{origin}".encode()
+        if common.fragile_segments:
+            variant += f"\nkv-fragile-segments:{common.fragile_segments}".encode()
     return RequestHead(headers, version, None, is_chunked, keep_alive, common, variant)
 
 
@@ -163,5 +167,9 @@ def _parse_fast_path_headers(headers: CIMultiDictProxy[str]) -> FastPathHeaders 
         return None
     is_from_browser = "Origin" in headers or "Sec-Fetch-Site" in headers
     return FastPathHeaders(
-        host, content_type, headers.get("Authorization", ""), is_from_browser=is_from_browser
+        host,
+        content_type,
+        headers.get("Authorization", ""),
+        is_from_browser=is_from_browser,
+        fragile_segments=headers.get(FRAGILE_SEGMENTS_HEADER, ""),
     )

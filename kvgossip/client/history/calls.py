@@ -13,7 +13,7 @@ from kvgossip.client import listings
 from kvgossip.client.arguments import Duration, duration_text, ttl_text
 from kvgossip.client.calls import entry_call
 from kvgossip.client.entry import Entry
-from kvgossip.client.errors import InvalidArgument
+from kvgossip.client.errors import InvalidArgument, UnexpectedResponseError
 from kvgossip.client.history.results import HistoryPolicy, Reverted, Version, VersionPage
 from kvgossip.client.http.request import Action, Call, ClientOperation, HttpResponse, Request, expect_status
 from kvgossip.client.http.urls import FLAG, RawText, Text, prefix_text, query_of, target_of
@@ -220,6 +220,10 @@ def _json_call(
 
 
 def _parse_version_page(document: dict[str, Any]) -> VersionPage:
+    if "versions" not in document:  # the key ".." can lead to the list of policies
+        raise UnexpectedResponseError(
+            "the response has no versions; a proxy may have rewritten the path", status=200
+        )
     parsed = [*map(Version.of_json, document["versions"])]
     return VersionPage(parsed, _parse_policy(document), document["since"], document["cursor"])
 

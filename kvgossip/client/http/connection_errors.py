@@ -201,7 +201,8 @@ def _is_path_rewritten(request: Request, response: HttpResponse) -> bool:
     """Whether a proxy has rewritten the path. Every node serves ``/v1/kv/``, so it cannot be unknown."""
     if response.status != 404 or b"unknown-path" not in response.body:  # avoids parsing JSON on a miss
         return False
-    return request.target.startswith("/v1/kv/") and response.problem == "unknown-path"
+    has_dot_key = "/%2E" in request.target  # normalizing "." or ".." leaves the endpoint of any type
+    return (has_dot_key or request.target.startswith("/v1/kv/")) and response.problem == "unknown-path"
 
 
 def _describe_failure(url: NodeUrl, credentials: ClientCredentials, error: Exception) -> str:

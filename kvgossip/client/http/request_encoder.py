@@ -8,6 +8,7 @@ from collections.abc import Mapping
 
 from kvgossip.address import format_host, without_zone
 from kvgossip.client.http.request import Request
+from kvgossip.client.http.urls import count_fragile_segments
 from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import NodeUrl
 
@@ -49,6 +50,8 @@ class RequestEncoder:
             if headers != self._last_headers:
                 self._last_lines, self._last_headers = self._format_headers(headers), dict(headers)
             lines = self._last_lines
+        if "%" in target and (count := count_fragile_segments(target)):
+            lines = f"{lines}Kv-Fragile-Segments: {count}\r\n"
         if session:
             lines = f"{lines}Kv-Session: {session}\r\n"
         if is_chunked:
