@@ -29,6 +29,13 @@ CAUGHT_BY: dict[Mutant, Callable[[], None]] = {
         "WholeBeforeServing",
     ): exemptions.test_restored_directory_is_a_bootstrap_source,
     Mutant(
+        "tie-between-resets-goes-to-the-first",
+        "sim/checkers/counter_semantics.py",
+        "(self._timestamp(reset), reset.dot.writer)",
+        "self._timestamp(reset)",
+        "ChangesAddUp",
+    ): exemptions.test_the_higher_writer_wins_between_resets_with_one_timestamp,
+    Mutant(
         "source-with-only-counters-counts-as-empty",
         "sim/world/oracle/disk_view.py",
         "return {*self.rows, *self.non_registers}",

@@ -105,7 +105,7 @@ class ChangesAddUp(Checker):
     def _value_of_latest(self, resets: Sequence[CounterOperation]) -> int | None:
         if not resets:
             return None
-        latest = max(resets, key=self._timestamp)
+        latest = max(resets, key=lambda reset: (self._timestamp(reset), reset.dot.writer))
         return None if latest.op is Op.DELETE else latest.value
 
     def _timestamp(self, reset: CounterOperation) -> int:
