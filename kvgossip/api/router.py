@@ -31,7 +31,7 @@ OTHER_METHOD = "other"
 """The metrics label for unsupported methods, which keeps clients from creating new series."""
 _REWRITTEN_DETAIL = (
     "a proxy removed '//', '.' or '..' from the path, which changes the key; make it forward paths unchanged"
-    " (nginx: no path in proxy_pass; Traefik: sanitizePath=false), or use a batch"
+    " (nginx: no path in proxy_pass, or merge_slashes off; Traefik: sanitizePath=false), or use a batch"
 )
 
 

@@ -133,6 +133,11 @@ def check_response_origin(
     is_peer_port = response.body.startswith(PEER_PORT_BANNER.encode())
     if is_peer_port:
         reason = "this is the peer port; use the client port, which --listen sets (7700 by default)"
+    elif status == 400 and "%2F" in request.target.partition("?")[0]:
+        reason = (
+            "a proxy rejected the key's path (HTTP status 400); make it accept %2F"
+            " (Traefik: allowEncodedSlash), or use a batch"
+        )
     elif status in _PROXY_REJECTIONS:
         cause, remedy = _PROXY_REJECTIONS[status]
         reason = f"a proxy {cause} (HTTP status {status}); {remedy}"
