@@ -1,7 +1,5 @@
 """Rare but valid histories that the checkers must accept, each with the closest one that they must reject."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from kvgossip.model.causality.dot import Dot
@@ -149,11 +147,11 @@ def test_retry_needs_only_its_row_while_the_node_clock_is_rebuilt() -> None:
 def test_the_higher_writer_wins_between_resets_with_one_timestamp() -> None:
     def settle_without_value(*, put: Dot, delete: Dot) -> None:
         script = ScriptedHistory(ChangesAddUp)
-        script.persist(1, {}, put, delete)
         for op, written in ((Op.PUT, put), (Op.DELETE, delete)):
             script.history.counter_operations.append(CounterOperation(COUNTER, op, 5, written, clock()))
+            script.persist(written.writer, {}, written)
             script.oracle.non_register_stamps[written] = 10
-        script.checker.on_settled([SimpleNamespace(node="n1")])
+        script.settle(1)
 
     settle_without_value(put=A1, delete=B1)
     with pytest.raises(Violation):
