@@ -26,7 +26,7 @@ class ManualNode:
     def now(self):
         return self._manual.now
 
-    async def check(self):
+    async def check(self, *, roots_only: bool):
         return SimpleNamespace(members=[])
 
     def begin_writes(self, changes, finish, _origin):
