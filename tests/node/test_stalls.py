@@ -15,6 +15,7 @@ from kvgossip.model.member import Member, MemberClaim, MemberState
 from kvgossip.node.interface.effects import Send
 from kvgossip.node.interface.status import ConvergenceReport, StallCause
 from kvgossip.node.lag.stalls import HEARD_MS, KEYS_MAX, OVERWRITTEN_MS, SILENT_MS, StallDetector
+from kvgossip.node.replication.convergence_check import STALL_MS
 from kvgossip.protocol.flow_control.token_bucket import BandwidthLimit
 from kvgossip.protocol.swim.member_rows import TrackedMember
 from kvgossip.wire import codec
@@ -100,7 +101,7 @@ def test_a_check_at_the_sender_reports_the_stall_of_the_receiver() -> None:
     n1, _ = pair.nodes
     ticket = n1.replica.check_convergence(n1.now)
     n1.pump()
-    pair.run(500)
+    pair.run(STALL_MS + 500)
     report = n1.results[ticket]
     assert isinstance(report, ConvergenceReport)
     assert [member.stalled_peers for member in report.members] == [(), (n1.replica.status().replica,)]
