@@ -32,6 +32,7 @@ def catch_up_and_leave(node: ManualReplica) -> None:
     run([node, ManualReplica("n2", seeds=["n1"], start=2)], 1_000)
     node.replica.begin_catch_up(HealthProblem.PAUSED, node.now)
     node.replica.catch_up_with(AckGoal(2), node.now, wait_ms=1_000)
+    node.replica.check_convergence(node.now)
     node.replica.leave(node.now)
 
 
