@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from bench.lag.combinations import LINKS, Link
 from bench.lag.simulation import Simulation
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
@@ -107,3 +108,27 @@ def test_targets_are_kept_longer_on_long_routes(round_trip_ms: int, kept_ms: int
         link.allowance.record_delivery(100, delay_ms=round_trip_ms, now_ms=round_trip_ms)
     assert peers.own_targets(kept_ms - 1) == targets
     assert peers.own_targets(kept_ms) != targets
+
+
+@pytest.mark.parametrize(
+    ("delay_ms", "age_ms", "share"),
+    [(520, 0, 0.5), (520, 1_000, 1), (100, 0, 1)],
+    ids=["full", "idle", "fast"],
+)
+def test_only_a_saturated_link_gets_smaller_pushes(delay_ms: int, age_ms: int, share: float) -> None:
+    allowance = Allowance()
+    allowance.record_delivery(100, delay_ms=20, now_ms=20)
+    allowance.record_delivery(4 * BYTES_MIN, delay_ms=delay_ms, now_ms=1_000)
+    assert allowance.push_bytes_max(1_000 + age_ms) == share * allowance.size(1_000 + age_ms)
+
+
+@pytest.mark.parametrize("cluster", ["3", "2+2"])
+@pytest.mark.parametrize("bits_per_s", [256_000, 512_000])
+def test_an_import_keeps_a_narrow_link_busy_after_a_probe(
+    cluster: str, bits_per_s: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def import_ms(round_trip_ms: int) -> int:
+        monkeypatch.setitem(LINKS, "narrow", Link(round_trip_ms, bits_per_s))
+        return Simulation(cluster, "narrow", 1).measure("fast", "import")["lag_ms"]
+
+    assert import_ms(200) < 1.1 * import_ms(2)
