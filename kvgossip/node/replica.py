@@ -465,6 +465,7 @@ class Replica(ReplicaQueries):
         if self._admission.is_started:
             self._disseminator.handle_reconnected(to, now.monotonic_ms)
             self._exchanges.handle_reconnected(to, now.monotonic_ms)
+            self._components.snapshot_receiver.handle_reconnected(to, now.monotonic_ms)
             self._react(now)
 
     def handle_send_failed(self, to: Address, now: Now) -> None:

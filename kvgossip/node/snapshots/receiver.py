@@ -55,6 +55,9 @@ class _Transfer:
     received_count: int = 0
     checksum: int = 0
     early_blocks: dict[int, SnapshotBlock] = field(default_factory=dict)
+    reconnected_ms: int = 0
+    at_risk_count: int = 0
+    """The blocks below this index may have been lost with the previous connection."""
 
 
 class SnapshotReceiver:
@@ -125,7 +128,7 @@ class SnapshotReceiver:
         transfer = self._transfer
         if transfer is None:
             return None
-        return min(transfer.asked_ms + self._retry_ms, transfer.advanced_ms + self._timeout_ms)
+        return min(transfer.asked_ms + self._retry_ms, self._fails_at_ms(transfer))
 
     # -- inputs
 
@@ -159,6 +162,12 @@ class SnapshotReceiver:
         except (EncodingError, StoreError) as error:
             self._handle_error(error)
 
+    def handle_reconnected(self, to: Address, now_ms: int) -> None:
+        transfer = self._transfer
+        if transfer is not None and transfer.source == to:
+            transfer.reconnected_ms, transfer.at_risk_count = now_ms, transfer.received_count + WINDOW_BLOCKS
+            self._ask(transfer, now_ms)
+
     def handle_send_failed(self, to: Address) -> None:
         self._offers.pop(to, None)
         transfer = self._transfer
@@ -171,7 +180,7 @@ class SnapshotReceiver:
         if transfer is not None:
             if not self._is_safe() or not self._is_compatible(transfer.hello):
                 self._fail("this node is no longer empty and idle")
-            elif now_ms >= transfer.advanced_ms + self._timeout_ms:
+            elif now_ms >= self._fails_at_ms(transfer):
                 self._fail("it has made no progress")
             elif now_ms >= transfer.asked_ms + self._retry_ms:
                 self._ask(transfer, now_ms)
@@ -234,6 +243,13 @@ class SnapshotReceiver:
 
     def _is_compatible(self, hello: Hello) -> bool:
         return (hello.cluster, hello.digest_seed) == (self._cluster.identity.id, self._store.digest_seed)
+
+    def _fails_at_ms(self, transfer: _Transfer) -> int:
+        """The source cannot resend a block, so one that was probably lost gets little time."""
+        at_ms = transfer.advanced_ms + self._timeout_ms
+        if transfer.staged.is_complete or transfer.received_count >= transfer.at_risk_count:
+            return at_ms
+        return min(at_ms, max(transfer.advanced_ms, transfer.reconnected_ms) + self._retry_ms // 2)
 
     def _next_source(self) -> Address | None:
         return next((peer for peer, hello in self._offers.items() if self._is_compatible(hello)), None)

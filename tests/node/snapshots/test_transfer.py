@@ -64,6 +64,14 @@ class Copy:
     def run_to_the_middle(self) -> None:
         self.run_until(lambda: sum(isinstance(message, SnapshotBlock) for message in self.seen) >= 20)
 
+    def lose_messages(self, kind: type, duration_ms: int) -> None:
+        self.tamper = lambda message: None if isinstance(message, kind) else message
+        self.harness.run(duration_ms)
+        self.tamper = lambda message: message
+
+    def reconnect(self, peer: Address) -> None:
+        self.harness.cluster.feed(self.new, lambda replica, now: replica.handle_reconnected(peer, now))
+
     def finish(self) -> tuple[int, int]:
         """Wait until the new node serves. Return how many snapshots it has ingested, and how many failed."""
         self.run_until(lambda: not self.new.running.is_bootstrapping)
@@ -153,6 +161,30 @@ def test_a_lost_or_corrupt_block_fails_the_transfer(
 
     copy.tamper = damage
     assert copy.finish() == outcome
+
+
+@pytest.mark.parametrize(("lost", "failure_count"), [(SnapshotBlock, 1), (SnapshotAsk, 0)])
+def test_a_reconnection_restarts_the_transfer_soon_but_only_if_blocks_were_lost(
+    copy: Copy, lost: type, failure_count: int
+) -> None:
+    copy.run_to_the_middle()
+    copy.lose_messages(lost, 1_100)
+    copy.reconnect(copy.source.address)
+    copy.harness.run(700)
+    assert copy.harness.count("snapshots_ingested") == 1
+    assert copy.finish() == (1, failure_count)
+
+
+@pytest.mark.parametrize("is_source", [True, False])
+def test_a_harmless_reconnection_does_not_shorten_the_timeout(copy: Copy, is_source: bool) -> None:
+    copy.run_until(lambda: any(isinstance(message, SnapshotAsk) for message in copy.seen))
+    if is_source:
+        copy.reconnect(copy.source.address)
+    copy.lose_messages(SnapshotAsk, 100)
+    copy.reconnect(Address("another:1"))
+    copy.lose_messages(SnapshotAsk, 3_000)
+    assert not copy.harness.count("snapshots_ingested")
+    assert copy.finish() == (1, 0)
 
 
 def test_a_dead_source_leaves_the_node_empty_and_unready(copy: Copy) -> None:
