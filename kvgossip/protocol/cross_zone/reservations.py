@@ -8,7 +8,7 @@ Exchanges also wait while a zone is pushing a backlog of writes. Suppose that B1
 push to this node over a slow link. Anti-entropy would find them missing, and fetch them a second time. B1
 therefore sends a ``BACKLOG_NOTICE`` ahead of each large push, and anti-entropy with zone B waits until
 shortly after that push has arrived. If the receiver is not the gateway, which runs anti-entropy, B1 sends
-the gateway the notice too, and later ``BACKLOG_DELIVERED``.
+the gateway the notice too, and later ``BACKLOG_DELIVERED``. That also withdraws the notice of a lost push.
 """
 
 from dataclasses import dataclass
