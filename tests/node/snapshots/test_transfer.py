@@ -12,6 +12,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.replica import Replica
+from kvgossip.node.snapshots.receiver import SnapshotReceiver
 from kvgossip.node.snapshots.source import WINDOW_BLOCKS
 from kvgossip.node.traffic_stats import ANTI_ENTROPY
 from kvgossip.node.write_path.metadata import META_UNINDEXED
@@ -184,6 +185,17 @@ def test_a_harmless_reconnection_does_not_shorten_the_timeout(copy: Copy, is_sou
     copy.reconnect(Address("another:1"))
     copy.lose_messages(SnapshotAsk, 3_000)
     assert not copy.harness.count("snapshots_ingested")
+    assert copy.finish() == (1, 0)
+
+
+def test_a_reconnection_does_not_discard_a_complete_snapshot(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as busy_disk:
+        busy_disk.setattr(SnapshotReceiver, "can_ingest", False)
+        copy.run_until(lambda: copy.harness.count("snapshots_sent") == 1)
+        copy.reconnect(copy.source.address)
+        copy.harness.run(2_000)
     assert copy.finish() == (1, 0)
 
 

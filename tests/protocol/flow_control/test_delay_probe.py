@@ -40,6 +40,19 @@ def test_allowance_grows_only_if_its_probe_is_as_late_as_the_data(
     assert not allowance.try_start_probe(2, bytes_in_transit=0, now_ms=3_000)
 
 
+def test_a_fast_link_is_not_drained() -> None:
+    allowance = Allowance()
+    allowance.record_delivery(BYTES_MIN // 2, delay_ms=20, now_ms=20)
+    assert allowance.size(20) == 2 * BYTES_MIN
+
+
+def test_a_late_push_shrinks_the_allowance_at_once() -> None:
+    allowance = Allowance()
+    allowance.record_delivery(8 * BYTES_MIN, delay_ms=20, now_ms=2_000)
+    allowance.record_delivery(8 * BYTES_MIN, delay_ms=1_040, now_ms=2_100)
+    assert allowance.size(2_100) == 4 * BYTES_MIN
+
+
 def test_a_moderate_rise_is_probed_too() -> None:
     allowance = Allowance()
     allowance.record_delivery(100, delay_ms=20, now_ms=20)
