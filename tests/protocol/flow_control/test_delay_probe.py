@@ -145,3 +145,11 @@ def test_an_import_keeps_a_narrow_link_busy_after_a_probe(
         return Simulation(cluster, "narrow", 1).measure("fast", "import")["lag_ms"]
 
     assert import_ms(200) < 1.1 * import_ms(2)
+
+
+@pytest.mark.parametrize("cluster", ["3", "2+2"])
+def test_small_writes_overtake_an_import_within_a_second_at_256_kbit_per_s(
+    cluster: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(LINKS, "narrow", Link(80, 256_000))
+    assert Simulation(cluster, "narrow", 1).measure("fast", "overtake")["lag_ms"] < 1_000
