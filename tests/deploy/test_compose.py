@@ -64,6 +64,7 @@ def test_no_profile_hides_the_extra_nodes_from_down() -> None:
     assert "profiles" not in mapping(SERVICES["node"])
     assert "scale" not in mapping(SERVICES["node"]), "Compose v1 rejects it beside deploy.replicas"
     assert at(SERVICES["node"], "deploy", "replicas") == 0
+    assert at(SERVICES["node"], "deploy", "mode") == "replicated", "podman-compose ignores replicas otherwise"
 
 
 FAKE_DOCKER = """#!/bin/sh
@@ -73,7 +74,11 @@ case $* in
     *"kvgossip check"*) exit "$CHECK_CODE" ;;
     *"ps --services") printf '%s\\n' $RUNNING ;;
     *"ps --all --quiet node") seq "$EXTRA" | sort ;;
+    *"ps --quiet n1 "*) for name in $RUNNING; do case "$* " in *" $name "*) echo "$name" ;; esac; done ;;
     *"ps --quiet"*) echo "$4" ;;
+    "compose up"*) echo "variables: $IMAGE,$CLUSTER,$PEER_SUBNET" >>"$0.log" ;;
+    *.Config.Image*) echo shop:1 ;;
+    *.Config.Env*) printf '%s\\n' KVGOSSIP_CLUSTER=shop KVGOSSIP_PEER_LISTEN=10.1.2.0/24:7701 ;;
     inspect*) echo "node-$4" ;;
     logs*) echo "$NODE_LOG" >&2 ;;
 esac
@@ -82,13 +87,40 @@ FIVE = "n1 n2 n3 n4 n5"
 NODE_LEFT = '{{"event": "node-left", "peers": {peers}, "unshared": {unshared}}}'
 
 
-def resize(directory: Path, size: int, **variables: str) -> tuple[int, str]:
+def resize(directory: Path, size: int, *options: str, **variables: str) -> tuple[int, str]:
     """Run up.sh with ``FAKE_DOCKER``, and return its exit code and its Docker commands."""
     (directory / "docker").write_text(FAKE_DOCKER)
     (directory / "docker").chmod(0o755)
     environment = {"PATH": f"{directory}:{os.environ['PATH']}", **variables}
-    result = subprocess.run(["bash", DOCKER / "up.sh", str(size)], env=environment, check=False)
+    result = subprocess.run(["bash", DOCKER / "up.sh", str(size), *options], env=environment, check=False)
     return result.returncode, (directory / "docker.log").read_text()
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize("size", [3, 5, 9])
+@pytest.mark.parametrize("running", [FIVE, "n2 n3", "node"])
+def test_a_running_cluster_keeps_its_containers_and_network(tmp_path: Path, size: int, running: str) -> None:
+    left = NODE_LEFT.format(peers=2, unshared=0)
+    code, log = resize(
+        tmp_path, size, MEMBERS=FIVE, RUNNING=running, EXTRA="1", CHECK_CODE="0", NODE_LOG=left
+    )
+    assert code == 0
+    starts = [set(line.split()) for line in log.splitlines() if line.startswith("compose up")]
+    assert {"--no-build", "--no-recreate"} <= set.intersection(*starts)
+    assert log.count("variables: shop:1,shop,10.1.2.0/24\n") == len(starts)
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize(
+    ("running", "option"),
+    [("", "--quiet-pull"), ("grafana", "--quiet-pull"), (FIVE, "--build"), (FIVE, "--force-recreate")],
+)
+def test_a_first_start_or_an_option_lets_compose_build_and_recreate(
+    tmp_path: Path, running: str, option: str
+) -> None:
+    code, log = resize(tmp_path, 5, option, MEMBERS=FIVE, RUNNING=running, EXTRA="0", CHECK_CODE="0")
+    assert code == 0
+    assert f"compose up --wait {option} {FIVE}\nvariables: ,,\n" in log
 
 
 @pytest.mark.linux
@@ -123,7 +155,8 @@ def test_a_cluster_shrinks_only_if_all_its_nodes_have_converged(
     assert not extra or f"--scale node={max(extra, size - 5)} " in before
     assert not {"stop", "rm", "forget"} & set((before if has_converged else log).split())
     stopped = [line.split()[-1] for line in after.splitlines() if "stop" in line.split()]
-    assert stopped == (surplus if has_converged else [])
+    removed = [line.split()[-1] for line in after.splitlines() if line.startswith("rm ")]
+    assert stopped == removed == (surplus if has_converged else [])
 
 
 @pytest.mark.linux

@@ -55,6 +55,11 @@ class TrialCluster(Cluster):
         """Return how many new entries a mechanism has delivered to the nodes since they started."""
         return sum(api.status()["received"][mechanism]["entries"] for api in self.apis().values())
 
+    def starts(self, *names: str) -> set[str]:
+        """Return the ID and the start time of each node's container."""
+        containers = self.paste(f"docker compose ps --quiet {' '.join(names)}").split()
+        return set(run("docker", "inspect", "--format", "{{.Id}}@{{.State.StartedAt}}", *containers).split())
+
     def follow(self, commands: str, shown: str) -> None:
         """Paste a step of the README once, and require the response that it shows."""
         output = self.paste(commands)
@@ -170,7 +175,7 @@ def test_faults_are_on_by_default_only_in_the_trial_cluster_on_loopback(
 
 
 def test_one_variable_changes_the_fanout_and_tuning_variables_reach_the_nodes(trial: TrialCluster) -> None:
-    """The next test's ``docker/up.sh`` restores the fan-out."""
+    """The next test runs ``docker/up.sh`` without these variables."""
     (switch,) = scripts(section(PAGE, "Choosing the fan-out"))
     trial.api("n1").put("kept", "yes")
     trial.paste(f"export KVGOSSIP_TUNING_OWN_FANOUT=8\n{switch.replace('up --wait', 'up --wait --no-build')}")
@@ -182,18 +187,22 @@ def test_one_command_resizes_the_cluster_while_clients_write(trial: TrialCluster
     """This leaves three nodes, so only the removal may follow. Six cover the same steps as nine."""
     (resize,) = scripts(section(PAGE, "Choosing the size"))
     assert f"`{resize.strip()}`" in README
+    resize = f"unset IMAGE PEER_SUBNET\n{resize}"  # as in another shell
+    five, three = trial.starts(*NODES), trial.starts(*NODES[:3])
     benchmark, _ = scripts(section(PAGE, "Partitioning the network"))
     with load(
         list(trial.apis().values()), "resize/up", retries=False, pause_s=0.2, overwrites=False
     ) as growing:
         growing.wait_writes(20)
-        assert "converged: all 6 nodes" in trial.paste(resize.replace("9", "6 --no-build"))
+        assert "converged: all 6 nodes" in trial.paste(resize.replace("9", "6"))
+    assert trial.starts(*NODES) == five
     assert "correct on all 6 nodes" in trial.paste(f"{benchmark.strip()} --keys 200 --duration 1s")
     extra = Api(int(trial.paste("docker compose port node 7700").rpartition(":")[2]))
     apis = [*trial.apis().values(), extra]
     with load(apis, "resize/down", retries=False, pause_s=0.05, overwrites=False) as shrinking:
         shrinking.wait_writes(20)
-        assert "converged: all 3 nodes" in trial.paste(resize.replace("9", "3 --no-build"))
+        assert "converged: all 3 nodes" in trial.paste(resize.replace("9", "3"))
+    assert trial.starts(*NODES) == three
     assert shrinking.errors, "the clients also wrote to the nodes that were removed"
     trial.paste("docker compose exec -T n1 kvgossip check --members 3 --wait 2m")
     stored = set(trial.paste("docker compose exec -T n1 kvgossip list resize/").split())
