@@ -1,4 +1,4 @@
-"""Runs Traefik, HAProxy or nginx on loopback in front of one node, with their default handling of paths."""
+"""Runs Traefik, HAProxy, nginx or Apache on loopback in front of a node."""
 
 import json
 import subprocess
@@ -13,17 +13,27 @@ from tests.faults.conftest import need
 from tests.redis_suites.installation import traefik
 from tests.waiting import DEADLINE_S, until
 
-PROXIES = ("traefik", "traefik-no-encoded-slash", "haproxy", "nginx", "nginx-uri", "nginx-manual")
+DENIED, ROUTED = "/v1/kv//secret/", "/v1/kv//app/"
+"""With a second node, a proxy denies the first of these paths, and routes the second to that node."""
+_NO_ENCODED_SLASH, _NO_SANITIZING = "encodedcharacters.allowencodedslash=false", "sanitizepath=false"
+_TRAEFIK_OPTIONS = {
+    "traefik": [],
+    "traefik-no-encoded-slash": [_NO_ENCODED_SLASH],
+    "traefik-verbatim": [_NO_ENCODED_SLASH, _NO_SANITIZING],
+}
 
 
 @contextmanager
-def running_proxy(name: str, directory: Path, node: str) -> Iterator[str]:
-    """Yield the URL of one of ``PROXIES``."""
-    configure = {"traefik": _traefik, "haproxy": _haproxy, "nginx": _nginx}[name.partition("-")[0]]
+def running_proxy(name: str, directory: Path, node: str, *, other: str = "") -> Iterator[str]:
+    """Yield the proxy's URL. ``name`` is the program, with a suffix unless it has its default settings."""
+    programs = {"traefik": _traefik, "haproxy": _haproxy, "nginx": _nginx, "apache": _apache}
+    configure = programs[name.partition("-")[0]]
     [address] = free_addresses(1)
     log = directory / "proxy.log"
     with log.open("w") as output:
-        process = subprocess.Popen(configure(name, directory, address, node), stdout=output, stderr=output)
+        process = subprocess.Popen(
+            configure(name, directory, address, node, other), stdout=output, stderr=output
+        )
 
     def forwards() -> bool:
         assert process.poll() is None, log.read_text()
@@ -42,29 +52,39 @@ def running_proxy(name: str, directory: Path, node: str) -> Iterator[str]:
         process.wait(DEADLINE_S)
 
 
-def _traefik(name: str, directory: Path, address: str, node: str) -> list[str | Path]:
+def _traefik(name: str, directory: Path, address: str, node: str, other: str) -> list[str | Path]:
     routers = {"kv": {"rule": "PathPrefix(`/`)", "service": "kv"}}
     services = {"kv": {"loadBalancer": {"servers": [{"url": f"http://{node}"}]}}}
-    (directory / "routes.yaml").write_text(json.dumps({"http": {"routers": routers, "services": services}}))
-    strict = "--entrypoints.web.http.encodedcharacters.allowencodedslash=false"
+    if other:
+        routers["denied"] = {"rule": f"PathPrefix(`{DENIED}`)", "service": "kv", "middlewares": ["office"]}
+        routers["routed"] = {"rule": f"PathPrefix(`{ROUTED}`)", "service": "other"}
+        services["other"] = {"loadBalancer": {"servers": [{"url": f"http://{other}"}]}}
+    middlewares = {"office": {"ipAllowList": {"sourceRange": ["127.9.9.9/32"]}}}
+    routes = {"http": {"routers": routers, "services": services, "middlewares": middlewares}}
+    (directory / "routes.yaml").write_text(json.dumps(routes))
     return [
         traefik(),
         "--global.checknewversion=false",
         "--global.sendanonymoususage=false",
         f"--entrypoints.web.address={address}",
         f"--providers.file.filename={directory}/routes.yaml",
-        *([strict] if name == "traefik-no-encoded-slash" else []),
+        *(f"--entrypoints.web.http.{option}" for option in _TRAEFIK_OPTIONS[name]),
     ]
 
 
-def _haproxy(name: str, directory: Path, address: str, node: str) -> list[str | Path]:
+def _haproxy(name: str, directory: Path, address: str, node: str, other: str) -> list[str | Path]:
     need(name)
     config = directory / "haproxy.cfg"
-    config.write_text(f"global\n maxconn 100\nlisten kv\n mode http\n bind {address}\n server n1 {node}\n")
+    lines = ["global", "maxconn 100", "listen kv", "mode http", f"bind {address}", f"server n1 {node}"]
+    if other:
+        lines += [f"http-request deny if {{ path_beg {DENIED} }}"]
+        lines += [f"use_backend other if {{ path_beg {ROUTED} }}"]
+        lines += ["backend other", "mode http", f"server n2 {other}"]
+    config.write_text("\n".join(lines) + "\n")
     return ["haproxy", "-db", "-f", config]
 
 
-def _nginx(name: str, directory: Path, address: str, node: str) -> list[str | Path]:
+def _nginx(name: str, directory: Path, address: str, node: str, other: str) -> list[str | Path]:
     need("nginx")
     if name == "nginx-manual":  # with its restriction of endpoints, but without TLS and passwords
         omitted = ("ssl_certificate", "auth_basic", "backup")
@@ -72,9 +92,29 @@ def _nginx(name: str, directory: Path, address: str, node: str) -> list[str | Pa
         rule = ONLY_KEYS.replace("batch", "batch|history|revert")
         site = site.replace("n1.example:7700", node).replace("443 ssl;", f"{address};\n{rule}")
     else:
-        upstream = f"http://{node}/" if name == "nginx-uri" else f"http://{node}"
+        upstream = f"http://{node}/" if name.startswith("nginx-uri") else f"http://{node}"
         location = f"gzip off; proxy_http_version 1.1; proxy_pass {upstream};"
-        site = f"server {{ listen {address}; location / {{ {location} }} }}"
+        if other:
+            location += f' if ($request_uri ~ "^{DENIED}") {{ return 403; }}'
+            location += f' if ($request_uri ~ "^{ROUTED}") {{ proxy_pass http://{other}; }}'
+        merging = "merge_slashes off;" if name == "nginx-uri-no-merging" else ""
+        site = f"server {{ listen {address}; {merging} location / {{ {location} }} }}"
     (directory / "site.conf").write_text(site)
     (directory / "nginx.conf").write_text(MAIN.format(folder=directory))
     return ["nginx", "-e", "stderr", "-c", directory / "nginx.conf"]
+
+
+def _apache(name: str, directory: Path, address: str, node: str, other: str) -> list[str | Path]:
+    need("apache2")
+    modules = ("mpm_event", "authz_core", "proxy", "proxy_http")
+    lines = [f"LoadModule {module}_module /usr/lib/apache2/modules/mod_{module}.so" for module in modules]
+    lines += [f"Listen {address}", "ServerName localhost", "PidFile pid", "ErrorLog proxy.log"]
+    lines += ["User nobody", "Group nogroup"]
+    if name == "apache-encoded-slash":
+        lines += ["AllowEncodedSlashes NoDecode"]
+    if other:
+        lines += ["MergeSlashes Off", f"<LocationMatch ^{DENIED}>", "Require all denied", "</LocationMatch>"]
+        lines += [f"ProxyPass {ROUTED} http://{other}{ROUTED} nocanon"]
+    lines += [f"ProxyPass / http://{node}/ {'' if name == 'apache' else 'nocanon'}"]
+    (directory / "apache.conf").write_text("\n".join(lines) + "\n")
+    return ["apache2", "-X", "-d", directory, "-f", directory / "apache.conf"]
