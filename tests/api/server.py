@@ -17,6 +17,7 @@ from kvgossip.api.server import ApiServer, start_api
 from kvgossip.config import Tuning
 from kvgossip.node.interface.effects import Now
 from kvgossip.runtime.addresses.endpoint import Endpoint
+from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
@@ -142,13 +143,21 @@ def serving(
             node._log.close()
 
 
+@dataclass
+class WallClock:
+    ms: int
+
+
 @contextmanager
-def stopped_wall_clock(server: RunningServer) -> Iterator[None]:
-    """Keep keys from expiring."""
-    now = server.node.now
-    wall_ms = now().wall_ms
-    with patch.object(server.node, "now", lambda: Now(now().monotonic_ms, wall_ms)):
-        yield
+def stopped_wall_clock() -> Iterator[WallClock]:
+    """Keep keys from expiring on all nodes of this process, unless the test advances the returned clock.
+
+    Many modules import ``read_now`` by name, so this replaces the constructor of its result. The other
+    clocks keep running, and no node detects a clock step afterward.
+    """
+    clock = WallClock(read_now().wall_ms)
+    with patch("kvgossip.runtime.clock.Now", lambda *readings: Now(*readings)._replace(wall_ms=clock.ms)):
+        yield clock
 
 
 def memory_node(

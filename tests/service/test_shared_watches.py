@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import sys
 from contextlib import contextmanager
 from math import inf
 from random import Random
@@ -17,12 +16,12 @@ from kvgossip.model.tokens.watch_token import encode_token
 from kvgossip.node.read_path.view import read_collection_expiry, read_view
 from kvgossip.node.watches.shared_reads import SharedReads
 from kvgossip.node.write_path.operations import Increment, Touch, Write
-from kvgossip.runtime.clock import read_now
 from kvgossip.service.access import AccessControl
 from kvgossip.service.caller import Caller
 from kvgossip.service.watch import Watcher
 from tests.api.fake_authenticator import authorization_for, trusting_node
 from tests.api.fast_path_fuzzing import NO_GC
+from tests.api.server import stopped_wall_clock
 from tests.waiting import until_async
 
 KINDS = (Kind.KV, Kind.MV, Kind.SET, Kind.MAP)
@@ -133,17 +132,6 @@ def draw_change(rng, kind, wall_ms):
     return rng.choice(changes)
 
 
-class WallClock:
-    """Advances only when the test says so."""
-
-    def __init__(self, monkeypatch):
-        self.ms, real_now = read_now().wall_ms, read_now
-        for name, module in list(sys.modules.items()):
-            is_user = name.startswith("kvgossip.") and name != "kvgossip.runtime.clock"
-            if is_user and vars(module).get("read_now") is real_now:
-                monkeypatch.setattr(module, "read_now", lambda: real_now()._replace(wall_ms=self.ms))
-
-
 @pytest.fixture
 def clock(monkeypatch):
     # No read suspends, so nothing happens between those of a client's two watches.
@@ -153,7 +141,8 @@ def clock(monkeypatch):
     monkeypatch.setattr("kvgossip.node.watches.delivery.STEP_ROWS", 2)
     monkeypatch.setattr("kvgossip.node.watches.delivery.READ_BATCH_ROWS", 1)
     monkeypatch.setattr("kvgossip.node.watches.cursor.PENDING_KEYS_MAX", 5)
-    return WallClock(monkeypatch)
+    with stopped_wall_clock() as clock:
+        yield clock
 
 
 async def compare(seed, clock):

@@ -55,6 +55,7 @@ class EventStreamClient:
         return event
 
     def close(self) -> None:
+        self.response.close()
         self._connection.close()
 
 

@@ -243,7 +243,7 @@ def test_failed_precondition_echoes_client_context(server: RunningServer) -> Non
 def test_a_read_is_not_304_when_one_of_two_values_has_expired(server: RunningServer) -> None:
     target = "/v1/mv/expiring"
     server.put(target, b"stays")
-    with stopped_wall_clock(server):
+    with stopped_wall_clock():
         server.put(f"{target}?ttl=0.05", b"goes")
         before = server.get(target)
     assert before.status == 300
