@@ -11,7 +11,9 @@ import pytest
 
 from kvgossip import AsyncClient, Client
 from kvgossip.api.http.query import is_rewritten
-from kvgossip.client.errors import RejectedError
+from kvgossip.client.errors import RejectedError, UnexpectedResponseError
+from kvgossip.client.http.connection import Connection
+from kvgossip.client.http.request import Headers, HttpResponse
 from kvgossip.client.http.request_encoder import RequestEncoder
 from kvgossip.client.http.urls import RawText, count_fragile_segments, escape_empty_segments, target_of
 from tests.api.server import memory_node, serving
@@ -71,6 +73,15 @@ def test_another_bad_request_is_not_repeated(monkeypatch):
         with pytest.raises(RejectedError) as caught:
             kv.mv.set("/a", "value", context="invalid")
         assert caught.value.status == 400
+
+
+@pytest.mark.parametrize(
+    ("key", "remedy"), [("/a", "merge_slashes"), ("./a", "AllowEncodedSlashes"), ("a", "not a kvgossip node")]
+)
+def test_a_foreign_404_names_the_settings_that_the_key_needs(monkeypatch, key, remedy):
+    monkeypatch.setattr(Connection, "send", lambda *_, **__: HttpResponse(404, Headers(), b""))
+    with pytest.raises(UnexpectedResponseError, match=remedy):
+        Client("http://127.0.0.1:1").get(key)
 
 
 def test_a_node_reads_the_whole_body_before_it_rejects_a_rewritten_path():

@@ -94,11 +94,11 @@ def _nginx(name: str, directory: Path, address: str, node: str, other: str) -> l
     else:
         upstream = f"http://{node}/" if name.startswith("nginx-uri") else f"http://{node}"
         location = f"gzip off; proxy_http_version 1.1; proxy_pass {upstream};"
+        rules = "merge_slashes off;" if other or name == "nginx-uri-no-merging" else ""
         if other:
-            location += f' if ($request_uri ~ "^{DENIED}") {{ return 403; }}'
-            location += f' if ($request_uri ~ "^{ROUTED}") {{ proxy_pass http://{other}; }}'
-        merging = "merge_slashes off;" if name == "nginx-uri-no-merging" else ""
-        site = f"server {{ listen {address}; {merging} location / {{ {location} }} }}"
+            rules += f" location {DENIED} {{ deny all; }}"
+            rules += f" location {ROUTED} {{ {location.replace(node, other)} }}"
+        site = f"server {{ listen {address}; {rules} location / {{ {location} }} }}"
     (directory / "site.conf").write_text(site)
     (directory / "nginx.conf").write_text(MAIN.format(folder=directory))
     return ["nginx", "-e", "stderr", "-c", directory / "nginx.conf"]
