@@ -8,7 +8,10 @@ CONTROLS = "document.querySelector('#controls')"
 
 def press(tab: Tab, label: str, within: str = CONTROLS) -> None:
     """Click a button of the lab, and wait until its action has finished."""
-    is_idle = "document.querySelector('#write').ariaDisabled === 'false'"
-    tab.until(is_idle)
+    wait_until_idle(tab)
     tab.click(label, within)
-    tab.until(is_idle)
+    wait_until_idle(tab)
+
+
+def wait_until_idle(tab: Tab) -> None:
+    tab.until("document.querySelector('#place').textContent && pendingActionCount === 0")

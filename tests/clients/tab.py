@@ -7,6 +7,7 @@ NUL-terminated JSON messages from file descriptor 3, and writes them to 4.
 import json
 import os
 import subprocess
+import time
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,6 +18,7 @@ from tests.clients.browser import FLAGS
 from tests.waiting import DEADLINE_S, until
 
 POLL_S = 0.03
+KEYS = {"Enter": (13, "\r"), " ": (32, " "), "Escape": (27, ""), "Tab": (9, "")}
 
 
 class PageError(AssertionError):
@@ -90,10 +92,28 @@ class Tab:
         self.until(f"document.body.innerText.includes({json.dumps(text)})")
 
     def click(self, label: str, within: str = "document") -> None:
-        """Click the button or link with this label, once it is visible and enabled."""
-        is_match = f"one.textContent.trim() === {json.dumps(label)} && !one.disabled && one.checkVisibility()"
-        found = f"[...{within}.querySelectorAll('button, a, summary')].find((one) => {is_match})"
-        self.until(f"(() => {{ const one = {found}; one?.click(); return !!one; }})()")
+        """Click the button or link with this label, once it is visible, enabled and not busy."""
+        self.until(f"(() => {{ const one = {_control(label, within)}; one?.click(); return !!one; }})()")
+
+    def locate(self, label: str, within: str = "document") -> tuple[float, float]:
+        """Scroll to the control that ``click`` would choose, and return its center."""
+        measure = "one?.scrollIntoView({block: 'nearest'}); return one?.getBoundingClientRect().toJSON()"
+        box = self.until(f"(() => {{ const one = {_control(label, within)}; {measure}; }})()")
+        return box["x"] + box["width"] / 2, box["y"] + box["height"] / 2
+
+    def click_at(self, point: tuple[float, float], *, count: int = 1) -> None:
+        """Click with the mouse. With ``count=2``, this is the second click of a double click."""
+        x, y = point
+        for kind in ("mousePressed", "mouseReleased"):
+            self.call("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=count)
+
+    def press_key(self, key: str, *, repeats: int = 0, at_s: float | None = None) -> None:
+        """Press a key, hold it for ``repeats`` repetitions, and release it. ``at_s`` is the Unix time."""
+        code, text = KEYS[key]
+        event = {"key": key, "windowsVirtualKeyCode": code, "timestamp": at_s or time.time()}
+        for index in range(1 + repeats):
+            self.call("Input.dispatchKeyEvent", type="keyDown", text=text, autoRepeat=index > 0, **event)
+        self.call("Input.dispatchKeyEvent", type="keyUp", **event)
 
     def type(self, label: str, text: str) -> None:
         """Write into the field with this accessible name or placeholder, once it is there."""
@@ -151,3 +171,9 @@ def open_tab(home: Path) -> Iterator[Tab]:
         process.wait(DEADLINE_S)
         os.close(to_browser)
         os.close(from_browser)
+
+
+def _control(label: str, within: str) -> str:
+    is_usable = "!one.disabled && !one.ariaBusy && one.checkVisibility()"
+    is_match = f"one.textContent.trim() === {json.dumps(label)} && {is_usable}"
+    return f"[...{within}.querySelectorAll('button, a, summary')].find((one) => {is_match})"
