@@ -10,7 +10,7 @@ const TYPES = {
 };
 
 const typeTag = (type) => el("span", { class: `tag ${type}`, title: TYPES[type] }, type);
-const ttlText = (expiresMs) => (expiresMs ? `${formatDuration(Math.max(0, expiresMs - Date.now()))} (expires ${fullTime(expiresMs)})` : "None");
+const ttlText = (expiresMs) => (expiresMs ? `${formatDuration(Math.max(0, expiresMs - nodeNow()))} (expires ${fullTime(expiresMs)})` : "None");
 
 /** Create a card with a header (type, name and `actions`), a `body`, and `facts` as pairs of label and text. A map field is
  *  shown below its map, so it gets a lower-level heading, and its `key` is the map's name. */
@@ -23,7 +23,7 @@ function detailCard({ type, name, key = name, actions, body, facts = [] }) {
 
 /** Fetch the listing entry of one key, or undefined if it has no value. A key sorts before all keys that it is a prefix of. */
 async function summaryOf(kind, name) {
-  const { items } = await requestJson(`/v1/keys?limit=1&kind=${kind}&prefix=${encodeURIComponent(name)}`, { timeoutMs: 20_000 });
+  const { items } = await requestDataJson(`/v1/keys?limit=1&kind=${kind}&prefix=${encodeURIComponent(name)}`, { timeoutMs: 20_000 });
   return items.find((item) => item.key === name);
 }
 

@@ -13,23 +13,25 @@ const VERSION_STATES = {
 };
 
 const historyLink = (kind, name, version = "") => `#/history/${kind}/${encodeURIComponent(name)}${version && `/${version}`}`;
-const historyButton = (kind, name) => el("button", { type: "button", onclick: () => { location.hash = historyLink(kind, name); } }, "History");
-const hasExpired = (version) => version.expires_ms <= Date.now();
+const historyButton = (kind, name) => el("button", { type: "button", onclick: () => navigate(historyLink(kind, name)) }, "History");
+const hasExpired = (version) => version.expires_ms <= nodeNow();
 /** True if a read of the key returns this version. */
 const isLive = (version) => version.state === "current" && !version.deleted && !hasExpired(version);
+const readHistory = ({ kind, name }) => requestDataJson(`/v1/history/${kind}/${encodeURIComponent(name)}`, { timeoutMs: 20_000 });
 const shortVersion = (version) => version.replace(/^(.{4}).+-/, "$1…-");
 
 /** Show the history of a key in `pane`, with the version `requested` selected. `onChange` is called after a restore. */
 async function showHistory(pane, kind, name, requested, onChange, outcome = null) {
   const isCurrent = beginRender(pane);
   const key = { kind, name };
-  const { versions, policy } = await requestJson(`/v1/history/${kind}/${encodeURIComponent(name)}`, { timeoutMs: 20_000 });
-  if (!isCurrent()) return;
+  const { versions, policy } = await readHistory(key);
+  if (!isCurrent() || !mayDiscard(pane)) return;
   const [body, detail] = [el("tbody"), el("section", { class: "version" })];
   const more = el("button", { type: "button", class: "small", onclick: () => addRows(PAGE_VERSIONS) }, "Show older versions");
 
   function addRows(count) {
     body.append(...versions.slice(body.childElementCount, body.childElementCount + count).map((version) => versionRow(version, () => {
+      if (!mayDiscard(detail)) return;
       history.replaceState(null, "", historyLink(kind, name, version.version));
       choose(version);
     })));
@@ -39,10 +41,10 @@ async function showHistory(pane, kind, name, requested, onChange, outcome = null
   function choose(version) {
     body.querySelector("[aria-current]")?.removeAttribute("aria-current");
     body.children[versions.indexOf(version)].setAttribute("aria-current", "true");
-    showVersion(detail, key, version, versions, async (text) => {
+    showVersion(detail, key, version, versions, async (text, tone = "ok") => {
       onChange();
       if (!isCurrent()) return;
-      await showHistory(pane, kind, name, version.version, onChange, el("p", { class: "notice ok", role: "status" }, text));
+      await showHistory(pane, kind, name, version.version, onChange, el("p", { class: `notice ${tone}`, role: "status" }, text));
     });
   }
 
@@ -53,7 +55,7 @@ async function showHistory(pane, kind, name, requested, onChange, outcome = null
   fill(pane, detailCard({
     type: kind,
     name,
-    actions: el("button", { type: "button", onclick: () => { location.hash = keyLink(kind, name); } }, "Back to the key"),
+    actions: el("button", { type: "button", onclick: () => navigate(keyLink(kind, name)) }, "Back to the key"),
     body: [
       outcome,
       requested && !linked && el("p", { class: "notice", role: "status" }, "The version in this link is not in the history on this node."),
@@ -91,10 +93,10 @@ function versionRow(version, onChoose) {
 
 /** The value of a version that has one. Listings include only small values. */
 async function readVersion({ kind, name }, version) {
-  if (version.value != null) return valueOf(new TextEncoder().encode(version.value));
-  if (version.value_base64 != null) return valueOf(bytesOf(version.value_base64));
-  const response = await request(`/v1/history/${kind}/${encodeURIComponent(name)}?version=${version.version}`, { headers: { Accept: "*/*" }, timeoutMs: 20_000 });
-  return valueOf(new Uint8Array(await response.arrayBuffer()));
+  if (version.value != null) return storedValue(new TextEncoder().encode(version.value));
+  if (version.value_base64 != null) return storedValue(bytesOf(version.value_base64));
+  const response = await requestData(`/v1/history/${kind}/${encodeURIComponent(name)}?version=${version.version}`, { headers: { Accept: "*/*" }, timeoutMs: 20_000 });
+  return storedValue(new Uint8Array(await response.arrayBuffer()));
 }
 
 /** List the versions that `version` can be compared with, as pairs of label and version. Null stands for no value. */
@@ -154,7 +156,7 @@ async function compareVersions(key, before, after) {
   const [from, to] = await Promise.all([before, after].map((version) => (version && !version.deleted ? readVersion(key, version) : null)));
   if (!from && !to) return paragraph("The key has no value in either case.");
   const retyped = from && to && before.type !== after.type && paragraph(`The content type changes from ${before.type} to ${after.type}.`);
-  if (from?.body.length === to?.body.length && from.body.every((byte, at) => byte === to.body[at])) return [retyped, paragraph("The two values are identical.")];
+  if (from && to && isSameBytes(from.body, to.body)) return [retyped, paragraph("The two values are identical.")];
   if (from?.text !== null && to?.text !== null) return [retyped, showDiff(from?.text ?? null, to?.text ?? null)];
   const describe = (value) => (value ? `${formatBytes(value.body.length)} of ${value.text === null ? "binary data" : "text"}` : "no value");
   return [retyped, paragraph(`Binary values are not compared line by line. The change is from ${describe(from)} to ${describe(to)}.`)];
@@ -162,13 +164,20 @@ async function compareVersions(key, before, after) {
 
 /** Create the button that restores a version after confirmation. `onRestored` receives a description of the result. */
 function restoreForm({ kind, name }, version, versions, onRestored) {
-  const ttl = version.expires_ms && el("input", { id: "ttl", placeholder: hasExpired(version) ? "required" : "unchanged" });
+  const ttl = version.expires_ms && guarded(el("input", { id: "ttl", placeholder: hasExpired(version) ? "required" : "unchanged" }));
   const restore = async () => {
     const newTtl = ttl ? ttl.value.trim() : "";
-    const result = await requestJson(`/v1/revert/${kind}/${encodeURIComponent(name)}?to=${version.version}${newTtl && `&ttl=${encodeURIComponent(newTtl)}`}`, { method: "POST", timeoutMs: REVERT_MS });
+    // A revert has no precondition, so compare the current versions first.
+    const liveOf = (all) => JSON.stringify(all.filter(isLive).map((live) => [live.version, live.value]));
+    if (liveOf((await readHistory({ kind, name })).versions) !== liveOf(versions)) {
+      await onRestored("The key has changed since you opened its history, so nothing was written.", "bad");
+      return;
+    }
+    const result = await requestDataJson(`/v1/revert/${kind}/${encodeURIComponent(name)}?to=${version.version}${newTtl && `&ttl=${encodeURIComponent(newTtl)}`}`, { method: "POST", timeoutMs: REVERT_MS });
     const [{ action, unrecorded }] = result.keys;
     const done = { restore: `Restored version ${shortVersion(version.version)}.`, delete: "Deleted the key.", unchanged: "The key already matches this version, so nothing was written." }[action];
     if (!done) throw new Error("The key changed in the meantime, so nothing was written.");
+    if (ttl) guarded(ttl);
     await onRestored([
       done,
       unrecorded && "This write could not be recorded in the history.",
@@ -190,7 +199,7 @@ async function readDeletedKeys(view, from, requested, isCurrent) {
   const listing = { items: [], cursor: from?.cursor ?? "kv:", scanned: from?.scanned ?? 0, nextKey: from?.nextKey ?? view.prefix };
   for (let requests = 0; requests < REQUESTS_MAX && listing.cursor !== null && listing.items.length < requested && isCurrent(); requests += 1) {
     const [kind, cursor] = listing.cursor.split(":");
-    const page = await requestJson(`/v1/history/${kind}?prefix=${encodeURIComponent(view.prefix)}&limit=${LIST_KEYS_MAX}${cursor && `&cursor=${cursor}`}`, { timeoutMs: 20_000 });
+    const page = await requestDataJson(`/v1/history/${kind}?prefix=${encodeURIComponent(view.prefix)}&limit=${LIST_KEYS_MAX}${cursor && `&cursor=${cursor}`}`, { timeoutMs: 20_000 });
     const keys = [...new Set(page.versions.map((version) => version.key))];
     const live = new Set(page.versions.filter(isLive).map((version) => version.key));
     const matches = (key) => key.slice(view.prefix.length).toLowerCase().includes(view.search.toLowerCase());

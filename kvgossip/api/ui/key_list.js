@@ -28,8 +28,8 @@ const folderOf = (name) => foldersOf(name).join("");
 const isFlat = (view) => view.search !== "" || view.filter === "conflicts" || view.filter === "deleted";
 
 /** Create the panel that lists the keys of `view`. `reload` fetches them again, and `choose` highlights the row with a given
- *  link. */
-function keyList(view) {
+ *  link. `onDeleted` is called after "Delete all". */
+function keyList(view, onDeleted) {
   const body = el("tbody", { onkeydown: moveInList, onfocusin: ({ target }) => makeTabStop(body, target) });
   const titles = ["Key", "Type", "Size", "TTL"].map((title, index) => el("th", { scope: "col", class: index > 1 && "num" }, title));
   const emptyNotice = el("p", { class: "empty", hidden: true });
@@ -75,7 +75,7 @@ function keyList(view) {
   }
 
   const root = el("section", { class: "panel card keys", "aria-label": "Keys" },
-    breadcrumbs(view), list, el("div", { class: "foot" }, state, more, !view.search && folderActions(view, report, () => load(null))), outcome);
+    breadcrumbs(view), list, el("div", { class: "foot" }, state, more, !view.search && folderActions(view, report, () => { load(null); onDeleted(); })), outcome);
   return { root, choose, reload: () => load(null), has: (link) => [...body.querySelectorAll("a")].some((item) => item.getAttribute("href") === link) };
 }
 
@@ -84,7 +84,7 @@ async function readKeys(view, from, limit, isCurrent) {
   const query = `prefix=${encodeURIComponent(view.prefix)}&search=${encodeURIComponent(view.search)}${FILTERS[view.filter].query}${isFlat(view) ? "" : `&separators=${SEPARATORS}`}`;
   const found = { items: [], cursor: from?.cursor ?? "", scanned: from?.scanned ?? 0, nextKey: null };
   for (let requests = 0; requests < REQUESTS_MAX && found.cursor !== null && found.items.length < limit && isCurrent(); requests += 1) {
-    const page = await requestJson(`/v1/keys?${query}&limit=${limit - found.items.length}&cursor=${found.cursor}`, { timeoutMs: 20_000 });
+    const page = await requestDataJson(`/v1/keys?${query}&limit=${limit - found.items.length}&cursor=${found.cursor}`, { timeoutMs: 20_000 });
     found.items.push(...page.items);
     Object.assign(found, { cursor: page.cursor, scanned: found.scanned + page.scanned, nextKey: page.next_key });
   }
@@ -113,7 +113,7 @@ function keyRow(item, view) {
   return el("tr", { onclick: ({ target }) => { if (!link.contains(target)) link.click(); } },
     el("td", {}, link), el("td", {}, isFolder ? el("span", { class: "tag" }, "folder") : typeTag(item.kind)),
     el("td", { class: item.siblings > 1 ? "num warn" : "num" }, size),
-    el("td", { class: "num" }, item.expires_ms ? formatDuration(Math.max(0, item.expires_ms - Date.now())) : !isFolder && "–"));
+    el("td", { class: "num" }, item.expires_ms ? formatDuration(Math.max(0, item.expires_ms - nodeNow())) : !isFolder && "–"));
 }
 
 /** A name with the first occurrence of `search` marked. */
@@ -164,11 +164,14 @@ function folderActions({ filter, prefix }, report, onChange) {
   const exclusionNote = deletable.length < stores.length ? " Sets and maps are not deleted." : "";
   const removeAll = async () => {
     let [deleted, kept] = [0, 0];
-    for (const kind of deletable) {
-      const done = await requestJson(`/v1/${kind}?prefix=${encodeURIComponent(prefix)}`, { method: "DELETE", timeoutMs: 60_000 });
-      [deleted, kept] = [deleted + done.deleted, kept + done.kept];
+    try {
+      for (const kind of deletable) {
+        const done = await requestJson(`/v1/${kind}?prefix=${encodeURIComponent(prefix)}`, { method: "DELETE", timeoutMs: 60_000 });
+        [deleted, kept] = [deleted + done.deleted, kept + done.kept];
+      }
+    } finally {
+      onChange();
     }
-    onChange();
     report(`Deleted ${plural(deleted, "key")}.${kept ? ` Kept ${plural(kept, "key")} that changed in the meantime.` : ""}`);
   };
   const question = `Type ${escapeInvisible(prefix)} to delete every ${deletable.join(" and ")} key with this prefix${deletable.includes("kv") ? ", including counters" : ""}.${exclusionNote}`;

@@ -84,7 +84,7 @@ function route() {
   screen(main, names);
 }
 
-addEventListener("hashchange", route);
+addEventListener("hashchange", routeUnlessDeclined);
 addEventListener("keydown", (event) => {
   const isTyping = /^(INPUT|TEXTAREA|SELECT)$/.test(document.activeElement.tagName);
   const field = $("search") || document.querySelector("main input");

@@ -274,7 +274,7 @@ def test_an_edit_keeps_the_moment_at_which_a_value_expires(
     clicked_s = time.monotonic()
     tab.click("Save")
     tab.until("[...document.querySelectorAll('pre')].some((one) => one.textContent === 'bob')")
-    # The page sends the remaining TTL, rounded up to seconds, and the node counts it from its arrival.
+    # The page sends the remaining TTL, and the node counts it from its arrival.
     in_transit_ms = 1_000 * (time.monotonic() - clicked_s)
     shift_ms = int(server.get(f"/v1/{kind}/session").headers["kv-expires"]) - expires_ms
     assert 0 <= shift_ms <= 1_000 + in_transit_ms

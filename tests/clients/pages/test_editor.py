@@ -1,0 +1,392 @@
+"""The web UI loses and alters nothing by accident: each situation, for each data type that has an editor."""
+
+import json
+from base64 import b64decode
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from itertools import count
+from typing import Any
+
+import pytest
+
+from tests.api.server import RunningServer, memory_node, serving
+from tests.clients.pages.test_pages import key_screen, page
+from tests.clients.tab import Tab, open_tab
+from tests.faults.conftest import need
+
+pytestmark = pytest.mark.clients
+
+FOLDERS = count()
+CHANGED = "has changed since you opened"
+INSTRUMENTS = """
+var questions = 0, agrees = false, nextWrite = null, release = null;
+var realFetch = realFetch ?? fetch, realNow = realNow ?? Date.now;
+Date.now = realNow;
+confirm = () => { questions += 1; return agrees; };
+fetch = (url, options) => {
+  if (!nextWrite || options.method === 'GET' || url.endsWith('/batch')) return realFetch(url, options);
+  const fault = nextWrite;
+  nextWrite = null;
+  return fault((to = url) => realFetch(to, options), url);
+};
+"""
+"""Counts and answers the page's questions, and passes the next write to ``nextWrite``."""
+LOST = "async (send) => { await send(); throw new TypeError(); }"
+APPLIED_502 = "async (send) => { await send(); return new Response('', {status: 502}); }"
+UNAPPLIED_503 = "async () => new Response('', {status: 503})"
+HELD = "async (send) => { await new Promise((done) => { release = done; }); return send(); }"
+BLOCKS_UNLOAD = "!dispatchEvent(new Event('beforeunload', {cancelable: true}))"
+
+
+@dataclass
+class Subject:
+    """A key or field, which a user edits in ``tab`` and a colleague through the API."""
+
+    tab: Tab
+    server: RunningServer
+    kind: str
+    name: str
+
+    @property
+    def url(self) -> str:
+        return f"/v1/{self.kind}/{self.name}" + ("?field=f" if self.kind == "map" else "")
+
+    def batch(self, op: str, **fields: Any) -> Any:
+        line = {"op": op, "kind": self.kind, "key": self.name, **fields}
+        line |= {"field": "f"} if self.kind == "map" else {}
+        return self.server.call("POST", "/v1/batch", json.dumps(line).encode()).json()
+
+    def put(self, text: str, **fields: Any) -> None:
+        if context := self.batch("get").get("context"):
+            fields["context"] = context
+        assert self.batch("put", value=text, **fields)["status"] < 300
+
+    def stored(self) -> Any:
+        line = self.batch("get")
+        (value,) = line.get("siblings", [line])
+        return value | {"text": b64decode(value.get("value_base64", value.get("value"))).decode()}
+
+    def open(self) -> None:
+        self.tab.run(f"location.hash = '{key_screen(self.name, self.kind)}'")
+        self.tab.until(f"document.querySelector('.pane h1')?.textContent === '{self.name}'")
+        if self.kind == "map":
+            self.tab.click("f")
+        self.tab.until("document.querySelector('.pane pre')")
+
+    def edit(self, text: str | None) -> None:
+        self.open()
+        if self.kind != "mv":
+            self.tab.click("Edit")
+        if text is not None:
+            self.type(text)
+
+    def type(self, text: str) -> None:
+        self.tab.type("Value to write" if self.kind == "mv" else "Value", text)
+
+    def typed(self) -> Any:
+        return self.tab.run("document.querySelector('textarea')?.value")
+
+    def save(self, label: str = "Save") -> Any:
+        self.tab.run("var editor = document.querySelector('textarea')")
+        self.tab.click(label)
+        self.tab.until("!editor.isConnected")
+        return self.stored()
+
+
+@pytest.fixture(scope="module")
+def ui(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Tab, RunningServer]]:
+    need("chromium")
+    with serving(memory_node()) as server, open_tab(tmp_path_factory.mktemp("browser")) as tab:
+        tab.open(page(server, "#/keys"))
+        tab.shows("No key selected")
+        yield tab, server
+
+
+@pytest.fixture(params=["kv", "mv", "map"])
+def key(request: pytest.FixtureRequest, ui: tuple[Tab, RunningServer]) -> Iterator[Subject]:
+    tab, server = ui
+    tab.run(INSTRUMENTS)
+    tab.errors.clear()
+    subject = Subject(tab, server, request.param, f"{next(FOLDERS)}/key")
+    subject.put("first")
+    yield subject
+    tab.run("agrees = true; navigate('#/keys/all/none')")
+    tab.shows("No key selected")
+    assert not [error for error in tab.errors if "exceptionDetails" in error]
+
+
+def only(*kinds: str) -> pytest.MarkDecorator:
+    return pytest.mark.parametrize("key", kinds, indirect=True)
+
+
+# -- what an edit keeps
+
+
+@pytest.mark.parametrize(
+    ("before", "content_type", "after"),
+    [
+        ("\ufeffx\r\n", "text/x-ini", "\ufeffa\r\nb"),
+        ("", "application/octet-stream", "a\nb"),
+        ("x", "application/x-www-form-urlencoded", "a\nb"),
+        ("x", "text/plain; charset=latin1", "a\nb"),
+    ],
+)
+def test_an_edit_keeps_the_format(key: Subject, before: str, content_type: str, after: str) -> None:
+    key.put(before, type=content_type)
+    key.edit("a\nb")
+    stored = key.save()
+    assert (stored["text"], stored["type"]) == (after, content_type)
+    assert key.tab.run("questions") == 0
+
+
+@pytest.mark.parametrize(("text", "charset"), [("a\r\nb\n", "utf-8"), ("a\0", "utf-8"), ("ä", "latin1")])
+def test_a_value_that_would_be_corrupted_has_no_editor(key: Subject, text: str, charset: str) -> None:
+    key.put(text, type=f"text/plain; charset={charset}")
+    key.open()
+    assert key.typed() is None
+    assert "Edit" not in key.tab.text()
+
+
+@pytest.mark.parametrize("skew_ms", [-86_400_000, 86_400_000])
+def test_a_wrong_browser_clock_does_not_change_the_ttl(key: Subject, skew_ms: int) -> None:
+    key.put("first", ttl=3600)
+    expires_ms = key.stored()["expires_ms"]
+    key.tab.run(f"Date.now = () => realNow() + {skew_ms}")
+    key.edit("mine")
+    assert key.save()["expires_ms"] == pytest.approx(expires_ms, abs=600_000)
+
+
+@only("kv")
+@pytest.mark.parametrize(("before", "after"), [(3600, 86_400), (3600, "never"), ("never", 3600)])
+def test_an_edit_keeps_a_ttl_that_changed_meanwhile(key: Subject, before: object, after: object) -> None:
+    key.batch("touch", ttl=before)
+    key.edit("mine")
+    expires_ms = key.batch("touch", ttl=after).get("expires_ms", 0)
+    assert key.save().get("expires_ms", 0) == pytest.approx(expires_ms, abs=600_000)
+
+
+@only("map")
+def test_a_field_does_not_inherit_the_ttl_of_its_map(key: Subject) -> None:
+    key.server.call("POST", f"/v1/map/{key.name}?ttl=1h")
+    key.edit("mine")
+    assert key.save()["expiries"]["element_ms"] == 0
+
+
+@only("kv")
+def test_a_key_named_like_a_dot_segment_takes_a_ttl(key: Subject) -> None:
+    key.name = ".."
+    key.put("first")
+    key.edit("mine")
+    key.tab.type("TTL", "1h30m")
+    assert "expires_ms" in key.save()
+
+
+def test_invalid_json_is_saved_only_after_a_question(key: Subject) -> None:
+    key.put('{"a": 1}')
+    key.edit('{\n  "a": x}')
+    key.tab.click("Save")
+    key.tab.shows("line 2, column 8")
+    assert key.stored()["text"] == '{"a": 1}'
+    assert key.save("Save anyway")["text"] == '{\n  "a": x}'
+
+
+@only("kv")
+def test_json_errors_are_located(key: Subject) -> None:
+    positions = {"": 0, "[1,]": 3, '{"a":1,}': 7, '"a\n"': 2, "01": 1, "[1}": 2, '{"a" 1}': 5, '"\\x"': 1}
+    positions[' {"a": [-1.5e3, {}, [], null, "\\u00e4\\"\U0001f600"], "a": true}\n'] = -1
+    assert key.tab.run(f"{json.dumps(list(positions))}.map(jsonErrorIndex)") == list(positions.values())
+
+
+# -- other writers and failed requests
+
+
+@pytest.mark.parametrize("moment", ["before", "in flight", "after a failure"])
+def test_a_colleagues_write_is_shown_before_it_is_replaced(key: Subject, moment: str) -> None:
+    key.edit("mine")
+    if moment != "before":
+        key.tab.run(f"nextWrite = {HELD if moment == 'in flight' else UNAPPLIED_503}")
+        key.tab.click("Save")
+        key.tab.until("!!release || document.body.innerText.includes('not confirmed')")
+    key.put("theirs")
+    key.tab.run("release?.()")
+    key.tab.click("Save")
+    key.tab.shows(CHANGED)
+    key.tab.shows("theirs")
+    assert key.stored()["text"] == "theirs"
+    assert key.save("Overwrite")["text"] == "mine"
+
+
+def test_a_deleted_value_returns_only_on_request(key: Subject) -> None:
+    key.edit("mine")
+    key.batch("delete")
+    key.tab.click("Save")
+    key.tab.shows("It has been deleted or has expired.")
+    assert key.save("Overwrite")["text"] == "mine"
+
+
+@pytest.mark.parametrize("fault", [LOST, APPLIED_502], ids=["lost", "502"])
+def test_an_applied_write_is_recognized_without_its_response(key: Subject, fault: str) -> None:
+    key.edit("mine")
+    key.tab.run(f"nextWrite = {fault}")
+    assert key.save()["text"] == "mine"
+    assert key.tab.run("nextWrite") is None
+
+
+def test_a_proxy_that_merges_slashes_cannot_redirect_a_write(key: Subject) -> None:
+    key.name += "//a"
+    key.put("first")
+    key.edit("mine")
+    key.tab.run("nextWrite = (send, url) => send(url.replace('%2F%2F', '/'))")
+    key.tab.click("Save")
+    key.tab.shows("proxy")
+
+
+@pytest.mark.parametrize(
+    ("key", "label"),
+    [("kv", "Delete"), ("mv", "Delete"), ("map", "Delete"), ("map", "Remove")],
+    indirect=["key"],
+)
+def test_an_unseen_value_is_not_deleted(key: Subject, label: str) -> None:
+    key.open()
+    key.put("theirs")
+    for outcome in ((CHANGED, "theirs"), ("does not exist",)):
+        assert key.stored()["text"] == "theirs"
+        key.tab.click(f"{label}…")
+        key.tab.click(label)
+        for text in outcome:
+            key.tab.shows(text)
+
+
+@only("kv", "mv")
+def test_an_unseen_value_is_not_reverted(key: Subject) -> None:
+    key.server.put(f"/v1/history/{key.kind}?prefix={key.name}&keep=1d", b"")
+    key.put("second")
+    key.put("third")
+    key.open()
+    key.tab.click("History")
+    key.tab.click("Restore…")
+    key.put("theirs")
+    key.tab.click("Restore")
+    key.tab.shows(CHANGED)
+    assert key.stored()["text"] == "theirs"
+
+
+@only("kv", "map")
+@pytest.mark.parametrize(
+    ("fault", "amount", "total"),
+    [(LOST, "5", "15"), (LOST, "7", "15"), (UNAPPLIED_503, "7", "17")],
+    ids=["same amount", "other amount", "not applied"],
+)
+def test_a_retried_increment_counts_once(key: Subject, fault: str, amount: str, total: str) -> None:
+    key.put("10")
+    key.open()
+    key.tab.run(f"nextWrite = {fault}")
+    key.tab.type("Amount", "5")
+    key.tab.click("Increment")
+    key.tab.shows("may have been applied")
+    key.tab.type("Amount", amount)
+    key.tab.click("Increment")
+    key.tab.until(f"document.querySelector('pre').textContent === '{total}'")
+
+
+@only("mv")
+def test_a_binary_sibling_is_not_erased_without_a_question(key: Subject) -> None:
+    key.server.put(key.url, b"\xff")
+    key.edit("mine")
+    key.tab.click("Resolve")
+    key.tab.shows("also replaces 1 sibling")
+    key.tab.click("Use this value")
+    assert key.typed() == "mine"
+    key.tab.run("agrees = true")
+    key.tab.click("Keep only this value")
+    key.tab.shows("To write another value")
+    assert key.server.get(key.url).body == b"\xff"
+
+
+@only("map")
+def test_add_keeps_an_existing_field_and_all_typed_text(key: Subject) -> None:
+    key.edit("mine")
+    key.tab.type("New field", "f")
+    key.tab.click("Add")
+    key.tab.shows("This field already exists")
+    key.tab.type("New field", "g")
+    key.tab.click("Add")
+    key.tab.click("g")
+    assert (key.typed(), key.stored()["text"], key.tab.run("questions")) == ("mine", "first", 1)
+    key.tab.type("New field", "h")
+    key.save()
+    assert key.tab.run(BLOCKS_UNLOAD)
+
+
+# -- unsaved text
+
+
+def escape(tab: Tab) -> None:
+    tab.run("document.querySelector('textarea').focus()")
+    tab.press_key("Escape")
+
+
+EXITS: dict[str, Callable[[Tab], object]] = {
+    "Escape": escape,
+    "Back": lambda tab: tab.run("history.back()"),
+    "Cancel": lambda tab: tab.click("Cancel"),
+    "Refresh": lambda tab: tab.click("Refresh"),
+    "New key": lambda tab: tab.click("New key"),
+    "the list": lambda tab: tab.click("key"),
+    "another screen": lambda tab: tab.click("Cluster"),
+}
+
+
+@pytest.mark.parametrize("way", EXITS)
+def test_typed_text_is_discarded_only_after_one_question(key: Subject, way: str) -> None:
+    key.edit("mine")
+    EXITS[way](key.tab)
+    key.tab.until("questions === 1")
+    assert (key.typed(), key.tab.run("location.hash")) == ("mine", key_screen(key.name, key.kind))
+    assert key.tab.run(BLOCKS_UNLOAD)
+    key.tab.run("var editor = document.querySelector('textarea'); agrees = true")
+    EXITS[way](key.tab)
+    key.tab.until("!editor.isConnected")
+    assert key.tab.run("questions") == 2
+
+
+def test_text_typed_during_a_save_is_kept(key: Subject) -> None:
+    key.edit("mine")
+    key.tab.run(f"nextWrite = {HELD}")
+    key.tab.click("Save")
+    key.tab.until("!!release")
+    key.type("mine and more")
+    key.tab.run("release()")
+    key.tab.shows("without what you have typed since")
+    assert key.save()["text"] == "mine and more"
+
+
+# -- what the page shows
+
+
+def test_refresh_updates_an_untouched_editor_without_a_question(key: Subject) -> None:
+    key.put("a\r\n", ttl=3600)
+    key.edit(None)
+    assert not key.tab.run(BLOCKS_UNLOAD)
+    key.put("theirs")
+    key.tab.click("Refresh")
+    key.tab.until("document.querySelector('pre')?.textContent === 'theirs'")
+    assert key.tab.run("questions") == 0
+
+
+@only("kv", "mv")
+def test_delete_all_updates_the_open_key(key: Subject) -> None:
+    key.open()
+    folder = key.name.removesuffix("key")
+    key.tab.click("Delete all…")
+    key.tab.type(folder, folder)
+    key.tab.click("Delete all")
+    key.tab.shows("does not exist")
+
+
+@only("map")
+def test_the_table_shows_json_as_it_was_written(key: Subject) -> None:
+    text = '{"base64":1.10,"n":12345678901234567890.5,"n":"\\u00e4 b"}'
+    key.put(text, type="application/json")
+    key.open()
+    assert key.tab.run("document.querySelector('.elements .value').textContent") == text
