@@ -84,7 +84,6 @@ function route() {
   screen(main, names);
 }
 
-addEventListener("hashchange", routeUnlessDeclined);
 addEventListener("keydown", (event) => {
   const isTyping = /^(INPUT|TEXTAREA|SELECT)$/.test(document.activeElement.tagName);
   const field = $("search") || document.querySelector("main input");
@@ -96,5 +95,6 @@ addEventListener("keydown", (event) => {
     setAccount(await requestJson("/v1/account"));
     if (hasPermission("observe")) rememberMembers((await requestJson("/v1/cluster/members")).members);
   } catch { /* the screen's own requests will report the error */ }
+  addEventListener("hashchange", routeUnlessDeclined); // not earlier, or the next line could replace a form that is in use
   route();
 })();
