@@ -350,6 +350,16 @@ def test_typed_text_is_discarded_only_after_one_question(key: Subject, way: str)
     assert key.tab.run("questions") == 2
 
 
+@only("kv")
+def test_a_declined_sign_out_keeps_the_credentials(key: Subject) -> None:
+    key.edit("mine")
+    key.tab.run("setAccount({name: 'ada', rights: ['write', 'operate']})")
+    sign_out = "sessionStorage.account = 'Bearer x'; $('who').querySelector('button').click()"
+    take_account = "var kept = sessionStorage.account; sessionStorage.clear()"
+    assert key.tab.run(f"{sign_out}; {take_account}; [questions, kept]") == [1, "Bearer x"]
+    assert key.save()["text"] == "mine"
+
+
 def test_text_typed_during_a_save_is_kept(key: Subject) -> None:
     key.edit("mine")
     key.tab.run(f"nextWrite = {HELD}")
