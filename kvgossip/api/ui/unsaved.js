@@ -44,3 +44,8 @@ addEventListener("click", (event) => {
 addEventListener("beforeunload", (event) => {
   if (unsavedFields(document).length) event.preventDefault();
 });
+
+// Signing out drops the credentials before it reloads the page, so `beforeunload` would ask too late.
+addEventListener("beforesignout", (event) => {
+  if (!mayDiscard()) event.preventDefault();
+});

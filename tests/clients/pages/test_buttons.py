@@ -151,3 +151,4 @@ def test_the_lab_acts_once_per_double_click_and_queues_other_buttons(tab: Tab) -
         double_click_in_lab(tab, "Side 1 ⇄", "document")
         assert tab.run("nodes.map((node) => node.side)") == [1, 1]
         assert tab.errors == []
+        tab.run("signOut()")  # it must work without the scripts of the editor

@@ -257,6 +257,16 @@ def test_an_unseen_value_is_not_deleted(key: Subject, label: str) -> None:
             key.tab.shows(text)
 
 
+@pytest.mark.parametrize(("key", "label"), [("kv", "Delete"), ("map", "Remove")], indirect=["key"])
+def test_a_double_click_leaves_the_confirmation_open(key: Subject, label: str) -> None:
+    key.open()
+    key.tab.click_at(key.tab.locate(f"{label}…"))
+    key.tab.click_at(key.tab.locate("Cancel"), count=2)
+    assert "Cancel" in key.tab.text()
+    key.tab.click_at(key.tab.locate(label))
+    key.tab.shows("does not exist")
+
+
 @only("kv", "mv")
 def test_an_unseen_value_is_not_reverted(key: Subject) -> None:
     key.server.put(f"/v1/history/{key.kind}?prefix={key.name}&keep=1d", b"")
