@@ -328,6 +328,20 @@ def test_add_keeps_an_existing_field_and_all_typed_text(key: Subject) -> None:
     assert key.tab.run(BLOCKS_UNLOAD)
 
 
+@only("map")
+def test_add_refuses_pasted_lines_that_it_would_join(key: Subject) -> None:
+    paste = """((text) => {
+        const clipboardData = new DataTransfer();
+        clipboardData.setData("text/plain", text);
+        const event = new ClipboardEvent("paste", { clipboardData, cancelable: true });
+        return document.querySelector("[aria-label='Field value']").dispatchEvent(event);
+    })"""
+    key.edit("mine")
+    assert key.tab.run(paste + r"('one line\n')")
+    assert not key.tab.run(paste + r"('two\nlines')")
+    key.tab.shows("would lose its line breaks")
+
+
 # -- unsaved text
 
 
