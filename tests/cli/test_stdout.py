@@ -48,11 +48,21 @@ def test_a_full_disk_is_reported_when_the_buffer_is_flushed(url: str, argv: str)
     "argv",
     [
         *("get large", "get small absent", "list", "status", "check", "members", "watch small", "backup -"),
-        *("batch -", "import -", "--version", "completion bash", "serve --print-config"),
+        *("import -", "--version", "completion bash", "serve --print-config"),
     ],
 )
 def test_every_kind_of_output_reports_a_full_disk(url: str, argv: str, unbuffered: str) -> None:
     assert shell(f"kvgossip {argv} >/dev/full", url, unbuffered=unbuffered) == DISK_FULL
+
+
+@pytest.mark.long
+@pytest.mark.linux
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+def test_a_batch_reports_its_progress_as_well_as_a_full_disk(url: str, unbuffered: str) -> None:
+    code, message = shell("kvgossip batch - >/dev/full", url, unbuffered=unbuffered)
+    progress, error = message.splitlines(keepends=True)
+    assert "had responded to 1 operation" in progress
+    assert (code, error) == DISK_FULL
 
 
 @pytest.mark.long

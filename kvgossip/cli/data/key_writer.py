@@ -29,6 +29,7 @@ from kvgossip.cli.remote.client import Client
 from kvgossip.cli.remote.current_values import CurrentValues, read_current_values
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import Listing
+from kvgossip.cli.terminal.progress import PROGRESS
 from kvgossip.config import ENTRY_BYTES_MAX, SIBLINGS_MAX
 from kvgossip.formats.text import pluralize
 from kvgossip.model.crdt.value import Value
@@ -181,6 +182,7 @@ def apply_changes(
             counts.put += changed.count("put")
             counts.delete += changed.count("delete")
             put, deleted = counts.put, counts.delete
+            PROGRESS.summary = ""  # the error has the exact counts
             if not put + deleted:
                 raise
             raise CommandError(
