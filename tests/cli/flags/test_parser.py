@@ -94,7 +94,7 @@ def test_unknown_command_gets_a_suggestion(capfd: Captured, suggestion: str, att
         ("--ulr x get key", "--url?"),
         ("get key --ttl 5", "`kvgossip get --help`"),
         ("trace key other", "quotes"),
-        ("list --prefix a/", "takes PREFIX as an argument"),
+        ("load dir a/ --prefix a/", "takes PREFIX as an argument"),
         ("export --prefix=a/", "takes PREFIX as an argument"),
         ("delete -key", "Put -- before"),
         ("\x1b[2J", r"'\x1b[2J'"),

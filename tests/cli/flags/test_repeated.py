@@ -14,7 +14,7 @@ Captured = pytest.CaptureFixture[str]
     [
         ("--url http://ada:secret@a get k --url=b --url c", "--url", 'url = "c"'),
         ("list -o json --output plain", "--output", 'output = "plain"'),
-        ("delete --prefix a/ --prefix b/", "--prefix", 'prefix = "b/"'),
+        ("get --prefix a/ --prefix b/", "--prefix", 'prefix = "b/"'),
         ("import --prefix a/ --prefix b/", "--prefix", 'prefix = "b/"'),
         ("serve --seeds a --seeds b", "--seeds", 'seeds = ["b"]'),
         ("sim check --seeds 1 --seeds 2", "--seeds", "seeds = 2"),
