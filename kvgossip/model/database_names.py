@@ -113,6 +113,23 @@ def prepend_prefix(kind: Kind, prefix: bytes, stored: bytes) -> bytes:
     return encode_name(kind, key.database, prefix + key.name)
 
 
+def strip_prefix(kind: Kind, prefix: bytes, stored: bytes) -> bytes:
+    """Remove ``prefix`` from a name that ``with_binary_prefix`` covers, so ``prepend_prefix`` restores it.
+
+    The result is empty for the key that equals the prefix. A binary key stays escaped, in database 0.
+    """
+    if not prefix:
+        return stored
+    if prefix.startswith(RESERVED_PREFIX):
+        rest = stored.removeprefix(prefix)
+    elif stored.startswith(prefix):
+        return encode_name(kind, 0, stored.removeprefix(prefix))
+    else:
+        rest = stored.removeprefix(prefixed_name(0, prefix))
+    escaped = DATABASE_PREFIXES[0] + rest
+    return rest if decode_name(kind, escaped) is None else escaped
+
+
 def is_storable(kind: Kind, name: bytes) -> bool:
     """Return True if ``name`` has only bytes that are allowed in a stored name of this type."""
     try:

@@ -80,6 +80,11 @@ def test_the_import_and_export_examples_do_what_they_say(tmp_path: Path) -> None
 
 
 @pytest.mark.long
+def test_a_prefix_is_copied_and_moved_as_shown(tmp_path: Path) -> None:
+    run_section(read("docs/guides/import-export.md"), "Copying or moving a prefix", tmp_path, start_node=True)
+
+
+@pytest.mark.long
 def test_configuration_file_example_runs(tmp_path):
     run_section(read("docs/guides/import-export.md"), "Configuration files", tmp_path, start_node=True)
 

@@ -27,6 +27,30 @@ def add_key_or_prefix(parser: argparse.ArgumentParser) -> None:
     _add_prefix(parser)
 
 
+def add_optional_prefix(parser: argparse.ArgumentParser, text: str) -> None:
+    """Accept a prefix with or without ``--prefix``. Call ``merge_prefix_option`` before reading it."""
+    parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help=text)
+    parser.add_argument(
+        "--prefix",
+        dest="prefix_option",
+        metavar="PREFIX",
+        nargs="?",
+        default=argparse.SUPPRESS,
+        help="the same as the argument PREFIX",
+    )
+
+
+def merge_prefix_option(arguments: argparse.Namespace) -> str | None:
+    """Store the value of ``--prefix`` in ``arguments.prefix``, and return it, or None if there is none."""
+    if "prefix_option" not in arguments:
+        return None
+    option: str | None = arguments.prefix_option
+    if (option is not None) == bool(arguments.prefix):
+        arguments.parser.error("specify exactly one prefix, as in --prefix app/")
+    arguments.prefix = option or arguments.prefix
+    return option
+
+
 def chosen_key_or_prefix(arguments: argparse.Namespace) -> tuple[str | None, str | None]:
     """Return the key and the prefix from ``add_key_or_prefix``. Giving both is a usage error."""
     if arguments.is_prefix:
@@ -50,6 +74,19 @@ def warn_of_patterns(prefixes: str | list[str] | None) -> None:
     for prefix in [prefixes] if isinstance(prefixes, str) else prefixes or []:
         if prefix.endswith("*"):
             explain_pattern(prefix)
+
+
+def warn_of_missing_separator(prefix: str, name: str) -> bool:
+    """Warn if prepending ``prefix`` to ``name`` joins two words. Return whether it does."""
+    is_joined = prefix[-1:].isalnum() and name[:1].isalnum()
+    if is_joined:
+        from shlex import quote
+
+        print_note(
+            f"--prefix adds no separator, so {quote(name)} becomes {quote(prefix + name)}; if you want one,"
+            f" use --prefix {quote(prefix + '/')}"
+        )
+    return is_joined
 
 
 def explain_pattern(prefix: str) -> bool:

@@ -63,7 +63,10 @@ OTHER_NAMES = _index_by_synonym(
 )
 """Maps the command names of other tools to the equivalent kvgossip command."""
 
-_COPY = "To copy a key, run `kvgossip get KEY -o json | kvgossip put OTHER --from-json`."
+_COPY = (
+    "To copy a key, run `kvgossip get KEY -o json | kvgossip put OTHER --from-json`. To copy a prefix, run"
+    " `kvgossip export old/ --strip-prefix | kvgossip import --prefix new/`."
+)
 _NO_TRANSACTIONS = "There are no transactions; `kvgossip batch` runs many independent operations."
 _STOP = "To stop a node, send it SIGTERM. To remove it, run `kvgossip leave`."
 EXPLANATIONS = _index_by_synonym(

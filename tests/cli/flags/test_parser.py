@@ -95,7 +95,7 @@ def test_unknown_command_gets_a_suggestion(capfd: Captured, suggestion: str, att
         ("get key --ttl 5", "`kvgossip get --help`"),
         ("trace key other", "quotes"),
         ("load dir a/ --prefix a/", "takes PREFIX as an argument"),
-        ("export --prefix=a/", "takes PREFIX as an argument"),
+        ("load dir a/ --prefix=a/", "takes PREFIX as an argument"),
         ("delete -key", "Put -- before"),
         ("\x1b[2J", r"'\x1b[2J'"),
     ],

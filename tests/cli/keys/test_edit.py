@@ -157,3 +157,22 @@ def test_missing_editor_is_reported(edit: Edit, monkeypatch: pytest.MonkeyPatch,
     monkeypatch.setenv("VISUAL", "no-such-editor")
     assert edit("", "edit/editor") == ExitCode.FAILURE
     assert "the editor 'no-such-editor' cannot be run" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("old", "content_type", "new", "warns"),
+    [
+        (b"5", "application/json", "NaN", True),
+        (b"[1]", "text/plain", "[1,]", True),
+        (b"[1]", "application/json", "[2]", False),
+        (b"5", "text/plain", "five", False),
+        (b"[main]", "text/plain", "[other]", False),
+    ],
+)
+def test_invalid_json_over_json_is_saved_with_a_warning(
+    edit: Edit, server: RunningServer, capfd: Captured, old: bytes, content_type: str, new: str, warns: bool
+) -> None:
+    server.put("/v1/kv/edit/json", old, Content_Type=content_type)
+    assert edit(f"file.write_text({new!r})", "edit/json") == ExitCode.OK
+    assert server.get("/v1/kv/edit/json").body == new.encode()
+    assert ("not valid JSON" in capfd.readouterr().err) is warns
