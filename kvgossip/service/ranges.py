@@ -16,6 +16,7 @@ from typing import NamedTuple, TypeVar
 from kvgossip.model.crdt.value import parse_integer
 from kvgossip.model.ids import Key, Kind, element_bounds, make_element_key
 from kvgossip.model.permissions import Action
+from kvgossip.model.tokens.envelope import NULL_WORDS
 from kvgossip.node.read_path.scan import STEP_ROWS, Scan
 from kvgossip.node.read_path.view import View, expiry_ms, read_collection_expiry
 from kvgossip.service import cached_reads
@@ -260,6 +261,12 @@ def encode_cursor(position: Key, *, reverse: bool) -> str:
 
 def decode_cursor(text: str, *, reverse: bool) -> Key:
     """Return the position in a cursor. Raises ``OperationError``."""
+    if text in NULL_WORDS:
+        raise OperationError(
+            Reason.BAD_CURSOR,
+            f"the cursor is {text}; check the variable that holds it. The first page needs no cursor, and the"
+            " last page returns none",
+        )
     try:
         padding = "=" * (-len(text) % 4)
         decoded = urlsafe_b64decode(text[:_CURSOR_CHARS_MAX] + padding)

@@ -23,7 +23,7 @@ from msgspec import UNSET, Struct, UnsetType
 
 from kvgossip.api.collections.element import element_key
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.keys.items import ELEMENT_NOUNS
+from kvgossip.api.keys.items import ELEMENT_NOUNS, EMPTY_ELEMENT_HINT
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import ContextError
 from kvgossip.model.causality.version_vector import VersionVector
@@ -38,6 +38,8 @@ from kvgossip.service.errors import OperationError
 
 KindName = Literal["kv", "mv", "set", "map"]
 _KINDS: dict[str, Kind] = {"kv": Kind.KV, "mv": Kind.MV, "set": Kind.SET, "map": Kind.MAP}
+_PLAUSIBLE_EXPIRY_MS_MIN = 10**11
+"""A time in 1973. A smaller number is probably a time in seconds, or a duration."""
 
 
 class BatchOperation(Struct, tag_field="op", forbid_unknown_fields=True, gc=False):
@@ -120,6 +122,19 @@ def to_mutation(caller: Caller, operation: WriteOperation, key: Key) -> Change:
     if operation.ttl is UNSET and operation.expires_ms is UNSET:
         raise ProblemError(Problem.BAD_LINE, "a touch requires either ttl or expires_ms")
     return validation.touch(key, _expiry_of(operation, now_ms))
+
+
+def hint_for_write(operation: WriteOperation) -> str | None:
+    """Return a warning if a valid line probably does not do what was meant."""
+    if not isinstance(operation, Delete) and operation.expires_ms is not UNSET:
+        if operation.expires_ms < _PLAUSIBLE_EXPIRY_MS_MIN:
+            return (
+                "expires_ms is a time before 1974, which is long past; give milliseconds since the Unix"
+                " epoch, or a duration in seconds as ttl"
+            )
+        if operation.ttl is not UNSET:
+            return "ttl was ignored, because the line also has expires_ms; send only one of them"
+    return EMPTY_ELEMENT_HINT if operation.member == "" or operation.map_field == "" else None
 
 
 def _expiry_of(operation: Put | Add | Touch, now_ms: int) -> int:
