@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, Generic, TypeVar
 
 from kvgossip.client import element_calls, listings, procedures
-from kvgossip.client.arguments import Duration
+from kvgossip.client.arguments import Duration, warn_if_split
 from kvgossip.client.async_handles import (
     AsyncCounterHandle,
     AsyncMapHandle,
@@ -101,6 +101,7 @@ class AsyncSet(AsyncSetHandle):
 
     async def issubset(self, other: Operand) -> bool:
         """Return whether every member is in ``other``."""
+        warn_if_split(other)
         return (await self.copy()).issubset(await as_iterable(other))
 
 
