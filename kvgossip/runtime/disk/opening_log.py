@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from kvgossip.node.interface.effects import Event
 from kvgossip.store.rocks.progress import ReportStep, Step
-from kvgossip.store.rocks.tails import Tail
+from kvgossip.store.rocks.tails import ForeignLog, Tail
 
 FIRST_LINE_S = 2.0
 INTERVAL_S = 5.0
@@ -15,7 +15,12 @@ HANDOVER_S = 0.02
 """How long the log's thread gets to write a line before RocksDB takes the GIL."""
 
 
-def describe_tail(tail: Tail) -> Event:
+def describe_tail(tail: Tail | ForeignLog) -> Event:
+    if isinstance(tail, ForeignLog):
+        reason = "RocksDB deletes files with such names: keep other logs outside the data directory"
+        return Event(
+            "foreign-log-kept", {"file": str(tail.file), "copy": str(tail.kept_path), "reason": reason}
+        )
     outcome = {"copy_error": tail.copy_error} if tail.copy_error else {"copy": str(tail.copy_path)}
     return Event(
         "log-truncated", {"file": str(tail.file), "offset": tail.offset, "bytes": tail.size, **outcome}

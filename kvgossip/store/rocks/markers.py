@@ -38,7 +38,7 @@ GAP_NOTE = ", and later writes may have survived"
 _ENTRY = struct.Struct(">QQ")
 """The number of a WAL file, and its synced length."""
 _LOG_BYTES_LIMIT = 1 << 30
-_UNRECORDED_FILES_LIMIT = 1 << 12
+UNRECORDED_FILES_LIMIT = 1 << 12
 """Far more file numbers than RocksDB uses between two edits of the MANIFEST."""
 _CHUNK_BYTES = 1 << 20
 
@@ -84,6 +84,11 @@ def read_synced_sizes(path: Path, next_file: int) -> dict[int, int]:
     return listed | synced
 
 
+def read_oldest_listed_log(path: Path, next_file: int) -> int:
+    """Return the number below which no WAL file was needed at the last rotation, or 0 if it is unknown."""
+    return min(_read_entries(path / LOG_LIST, next_file), default=0)
+
+
 def _read_entries(file: Path, next_file: int) -> dict[int, int]:
     try:
         entries: dict[int, int] = dict(_ENTRY.iter_unpack(file.read_bytes()))
@@ -92,7 +97,7 @@ def _read_entries(file: Path, next_file: int) -> dict[int, int]:
     tag, own_tag = entries.pop(0, 0), _read_tag(file.parent)
     is_foreign = tag and own_tag and tag != own_tag
     is_plausible = all(
-        number < next_file + _UNRECORDED_FILES_LIMIT and size < _LOG_BYTES_LIMIT
+        number < next_file + UNRECORDED_FILES_LIMIT and size < _LOG_BYTES_LIMIT
         for number, size in entries.items()
     )
     return entries if is_plausible and not is_foreign else {}

@@ -25,10 +25,17 @@ class Tail(NamedTuple):
     """Why the tail was not copied, or None if it was."""
 
 
-ReportTail = Callable[[Tail], None]
+class ForeignLog(NamedTuple):
+    """A file that recovery would have cut entirely, and has kept instead (``foreign_logs.py``)."""
+
+    file: Path
+    kept_path: Path
 
 
-def ignore_tail(_tail: Tail) -> None:
+ReportTail = Callable[[Tail | ForeignLog], None]
+
+
+def ignore_tail(_tail: Tail | ForeignLog) -> None:
     """The default, for a new database. A caller that opens existing data must report its tails."""
 
 

@@ -35,3 +35,15 @@ def test_a_directory_in_use_is_refused(tmp_path: Path, capsys: pytest.CaptureFix
     assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.FAILURE
     assert "in use" in capsys.readouterr().err
     store.close()
+
+
+def test_a_second_repair_keeps_the_files_of_the_first(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    fill(tmp_path)
+    assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.OK
+    assert capsys.readouterr().err == ""
+    first = {file.name: file.read_bytes() for file in (tmp_path / "DAMAGED").iterdir()}
+    assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.OK
+    assert {file.name: file.read_bytes() for file in (tmp_path / "DAMAGED.1").iterdir()} == first
+    assert "DAMAGED.1" in capsys.readouterr().err
