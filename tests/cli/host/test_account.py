@@ -1,7 +1,10 @@
 """``kvgossip account``: its edits to the accounts file, and its messages."""
 
 import json
+import os
 import stat
+import subprocess
+import sys
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from io import BytesIO, TextIOWrapper
@@ -374,3 +377,39 @@ def test_a_credential_is_revoked_by_the_id_that_was_printed(run: Run, path: Path
     assert run("revoke", "ci", created.upper())[0] == ExitCode.OK
     assert accounts(path)["ci"].tokens == (token_hash("kept"),)
     assert run("revoke", "ci", created)[0] == ExitCode.NOT_FOUND
+
+
+@pytest.mark.parametrize("redirection", ["", ">&-", ">/dev/full", "2>&1"])
+def test_a_token_that_cannot_be_printed_is_saved(path: Path, redirection: str) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+    script = f'"$0" -m kvgossip account add app --token --file "$1" {redirection}'
+    done = subprocess.run(
+        ["sh", "-c", script, sys.executable, path],
+        stdout=writer,
+        stderr=subprocess.PIPE,
+        text=True,
+        check=False,
+        env={**os.environ, "TMPDIR": str(path.parent)},
+    )
+    os.close(writer)
+    (saved,) = path.parent.glob("kvgossip-token-*")
+    assert done.returncode != ExitCode.OK
+    assert stat.S_IMODE(saved.stat().st_mode) == 0o600
+    assert token_hash(saved.read_text().strip()) in path.read_text()
+    assert (str(saved) in done.stderr) == (redirection != "2>&1")
+
+
+@pytest.mark.parametrize("piped", ["", "second password"])
+def test_add_reports_a_password_that_it_does_not_read(
+    run: Run, path: Path, piped: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run("add", "ada", "--token")
+    reader, writer = os.pipe()
+    os.write(writer, piped.encode())
+    os.close(writer)
+    with open(reader) as stdin:
+        monkeypatch.setattr("sys.stdin", stdin)
+        assert main(["account", "add", "ada", "--observe", "--file", str(path)]) == ExitCode.OK
+        assert stdin.read() == piped
+    assert ("already exists" in capsys.readouterr().err) == bool(piped)

@@ -187,3 +187,28 @@ def test_suggested_remedy_for_a_lost_key_works(tmp_path: Path, capfd: Captured) 
     (tmp_path / "n1.pem").unlink()
     assert main(["certs", str(tmp_path), "n1"]) == ExitCode.OK
     connect(tmp_path, "n1", "n1")
+
+
+def test_a_foreign_certificate_is_replaced_only_if_named(
+    cert_dir: Path, tmp_path: Path, capsys: Captured
+) -> None:
+    for suffix in ("pem", "key"):
+        (tmp_path / f"public.{suffix}").write_bytes((cert_dir / f"n2.{suffix}").read_bytes())
+    before = (tmp_path / "public.pem").read_bytes()
+    main(["certs", str(tmp_path), "n1"])
+    assert capsys.readouterr().err == ""
+    assert main(["certs", str(tmp_path), "--renew"]) == ExitCode.OK
+    assert (tmp_path / "public.pem").read_bytes() == before
+    assert "public.pem is from another CA" in capsys.readouterr().err
+    main(["certs", str(tmp_path), "public", "--renew"])
+    assert (tmp_path / "public.pem.old").read_bytes() == before != (tmp_path / "public.pem").read_bytes()
+
+
+def test_certificates_of_an_earlier_ca_are_reported_and_renewable(tmp_path: Path, capsys: Captured) -> None:
+    main(["certs", str(tmp_path), "n1"])
+    for name in ("ca.pem", "ca.key"):
+        (tmp_path / name).unlink()
+    assert main(["certs", str(tmp_path), "n2"]) == ExitCode.OK
+    assert "n1.pem is from another CA" in capsys.readouterr().err
+    main(["certs", str(tmp_path), "--renew"])
+    connect(tmp_path, "n2", "n2")
