@@ -127,3 +127,13 @@ def test_a_file_system_without_locks_is_named(tmp_path: Path, monkeypatch: pytes
     monkeypatch.setattr("kvgossip.cli.watch.file_sync.flock", flock)
     with pytest.raises(CommandError, match="cannot be locked: No locks available"):
         DirectoryMirror(tmp_path, "source")
+
+
+@pytest.mark.parametrize("mode", [0o400, 0o775])
+def test_a_replaced_file_keeps_its_mode(tmp_path: Path, mode: int) -> None:
+    files = DirectoryMirror(tmp_path, SOURCE)
+    files.put("a", b"old")
+    (tmp_path / "a").chmod(mode)
+    assert files.put("a", b"new")
+    files.close()
+    assert (tmp_path / "a").stat().st_mode & 0o777 == mode
