@@ -92,6 +92,12 @@ def test_a_lost_stderr_changes_neither_stdout_nor_the_exit_code(url: str, closed
     assert shell("kvgossip get absent 2>&1", url, stdout=closed_pipe) == (3, "")
 
 
+def test_a_write_is_reported_if_its_buffered_result_is_lost(url: str, closed_pipe: int) -> None:
+    code, message = shell("kvgossip incr buffered", url, stdout=closed_pipe)
+    assert (code, "accepted 1 write request" in message) == (1, True)
+    assert shell("kvgossip get buffered", url, stdout=closed_pipe) == (1, "")
+
+
 def test_a_batch_reports_a_closed_pipe_only_if_it_writes(url: str, closed_pipe: int) -> None:
     assert "had responded to 1 operation" in shell("kvgossip batch", url, stdout=closed_pipe)[1]
     assert shell("""echo '{"op": "get", "key": "new"}' | kvgossip batch""", url, stdout=closed_pipe) == (
