@@ -113,3 +113,8 @@ def test_run_warns_once_of_a_prefix_without_keys(capsys):
         builder.build({"ap/": [], "app/": [{"key": "app/a", "value": "1"}]})
     (warning,) = capsys.readouterr().err.splitlines()
     assert "no key starts with ap/" in warning
+
+
+def test_run_accepts_a_later_prefix_without_overrides(capsys):
+    EnvironmentBuilder(upcase=False).build({"app/": [{"key": "app/a", "value": "1"}], "hosts/a/": []})
+    assert capsys.readouterr().err == ""
