@@ -446,3 +446,17 @@ def test_lifetime_is_formatted_in_words(lifetime_ms: int, expected: str) -> None
 )
 def test_suggested_restart_command_omits_the_invitation(argv: list[str]) -> None:
     assert command_line_without_invitation(argv) == "kvgossip serve --data-dir 'a b'"
+
+
+def test_an_invitation_that_cannot_be_printed_is_saved(
+    nodes: list[NodeSpec], start: Start, tmp_path: Path
+) -> None:
+    start(nodes[0])
+    script = 'TMPDIR="$1" "$0" -m kvgossip invite --url "$2" >/dev/full'
+    argv = ["sh", "-c", script, sys.executable, str(tmp_path), f"http://{nodes[0].api}"]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    assert done.returncode == ExitCode.FAILURE, done.stderr
+    (saved,) = tmp_path.glob("kvgossip-invitation-*")
+    assert str(saved) in done.stderr
+    assert stat.S_IMODE(saved.stat().st_mode) == 0o600
+    start(nodes[1], "--invitation", saved.read_text().split()[-1])
