@@ -61,7 +61,9 @@ def test_a_node_takes_the_name_of_its_cluster_from_its_directory(tmp_path: Path)
 
 def test_there_is_nothing_to_rename_without_a_data_directory(tmp_path: Path) -> None:
     assert main(["rename", "prod", "--data-dir", str(tmp_path)]) == ExitCode.FAILURE
-    assert main(["rename", "", "--data-dir", str(tmp_path)]) == ExitCode.USAGE
+    with pytest.raises(SystemExit) as refusal:
+        main(["rename", "", "--data-dir", str(tmp_path)])
+    assert refusal.value.code == ExitCode.USAGE
 
 
 def test_a_name_with_a_space_is_quoted_in_the_command_that_is_proposed(tmp_path: Path) -> None:
