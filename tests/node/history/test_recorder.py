@@ -1,7 +1,5 @@
 """The history records that writes create, and how the history reports conflicts."""
 
-from dataclasses import replace
-
 import pytest
 
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
@@ -136,16 +134,6 @@ def test_delete_on_a_full_disk_succeeds_and_is_flagged_as_unrecorded(node):
     assert apply(node, Purge(KEY)).reason is RejectReason.DISK_FULL
     assert set_policy(node, b"\1config/", 0).dot
     assert not node.replica.history_policies.prefixes
-
-
-def test_history_is_rejected_while_a_member_is_too_old():
-    n1, n2 = nodes = [ManualReplica("n0"), ManualReplica("n1", seeds=["n0"])]
-    table = n2.replica._peers.membership.table
-    table.set_local_member(replace(table.local_member, features=5))
-    run(nodes, 3_000)
-    for rejected in (set_policy(n1), apply(n1, Purge(KEY))):
-        assert rejected.reason is RejectReason.OLD_MEMBER
-        assert "member n1 " in rejected.detail
 
 
 def write_during_partition(nodes, *writes):

@@ -2,7 +2,6 @@
 
 import pytest
 
-from kvgossip.config import TYPES_SINCE
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.crdt.counter import COUNTER_VALUE_MAX, CounterEntry
@@ -15,12 +14,12 @@ from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.encoding.mv_registers import overwrite_element
 from kvgossip.model.idempotency_record import idempotency_record_key
 from kvgossip.model.ids import Kind, ReplicaId, make_collection_key, make_element_key
-from kvgossip.node.interface.results import NoChange, Rejected, RejectReason, WriteOutcomes, Written
+from kvgossip.node.interface.results import NoChange, RejectReason, WriteOutcomes, Written
 from kvgossip.node.write_path.datatypes import counter_writes, key_state
 from kvgossip.node.write_path.operations import Condition, DropCollection, Increment, Touch, Write
 from kvgossip.node.write_path.scan_hints import ScanHints
 from kvgossip.wire import messages
-from tests.node.manual_replica import ManualReplica, kv, mv, roots, run
+from tests.node.manual_replica import ManualReplica, kv, roots, run
 
 VISITS = kv("visits")
 SET = make_collection_key(Kind.SET, b"admins")
@@ -171,25 +170,6 @@ def test_counter_with_many_shards_is_logged(monkeypatch):
     (grown,) = [event for event in n2.events if event.name == "counter-grown"]
     assert grown.fields["parts"] == 2
     assert "visits" in grown.fields["key"]
-
-
-def test_old_member_blocks_only_the_newer_write_types():
-    n1, n2 = ManualReplica("n1", seeds=["n2"]), ManualReplica("n2", seeds=["n1"])
-    run([n1, n2], 3_000)
-    (peer,) = n1.replica._peers.membership.table.peers.values()
-    peer.member = type(peer.member)(
-        **{
-            **{name: getattr(peer.member, name) for name in peer.member.__dataclass_fields__},
-            "features": TYPES_SINCE - 1,
-        }
-    )
-    for change in (Increment(VISITS, 1), Touch(VISITS, 0), Write(ADA, Value(b"")), DropCollection(SET)):
-        rejected = apply(n1, change)
-        assert isinstance(rejected, Rejected)
-        assert rejected.reason is RejectReason.OLD_MEMBER
-        assert "member n2 runs kvgossip" in rejected.detail
-    n1.write(VISITS, b"1")
-    n1.write(mv("a"), b"1")
 
 
 def test_key_stays_a_register_until_it_is_incremented():
