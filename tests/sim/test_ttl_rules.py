@@ -31,8 +31,10 @@ MUTANTS = (
     Mutant(
         "an-observed-expiry-is-final",
         "model/crdt/expiry.py",
-        "if not use_ttl_history and not old.ttl_history:",
-        "if True:",
+        "    if old.has_passed(wall_ms) or old.is_delete:\n",
+        "    if old.has_passed(wall_ms):\n"
+        "        return old.merge(Expiry(dot, stamp, at_ms, permanent_cutoff=emptied_at))\n"
+        "    if old.is_delete:\n",
         rules.RENEWALS_PROTECT_WRITES,
     ),
     Mutant(
@@ -44,9 +46,9 @@ MUTANTS = (
     ),
     Mutant(
         "an-expired-total-is-discarded",
-        "model/crdt/increment.py",
-        "keep_expired=write.use_ttl_history",
-        "keep_expired=False",
+        "model/crdt/counter_shards.py",
+        "own = _with_expired_snapshot(own)",
+        "own = own.after_reset()",
         rules.REPORTED_TTL_IS_TRUE,
     ),
     Mutant(

@@ -20,8 +20,7 @@ rewriting it, like Redis's EXPIRE. A counter or collection needs one TTL for the
 earlier timestamps, even those that arrive afterward. A shard is judged by its latest increment, so if its
 writer goes on past 12:00 without knowing of the TTL, its whole total still counts. The *TTL history* lists
 the periods that TTLs have covered, so that a new TTL does not revive expired data, while a renewal that
-another node made in time does. Release 0.4.0 cannot read a TTL history, so none is started until all nodes
-are upgraded (``use_ttl_history``).
+another node made in time does. Rows in the *old format* have no TTL history (see ``expiry``).
 
 In reading order, the types are in ``value``, ``lww_register``, ``mv_register``, ``expiry``,
 ``counter_shards`` and ``counter``. ``entry`` merges and reads any of them. ``mutations`` applies a local PUT,

@@ -24,9 +24,7 @@ def increment_counter(
     expiries = [expiry for expiry in (counter.expiry, write.collection_expiry) if expiry is not None]
     stamp = _increment_stamp(counter.shards, expiries, write)
     cutoff = _shard_cutoff(expiries, stamp, write)
-    shards = with_increment(
-        counter.shards, write.dot, stamp, amount, cutoff=cutoff, keep_expired=write.use_ttl_history
-    )
+    shards = with_increment(counter.shards, write.dot, stamp, amount, cutoff=cutoff)
     return CounterEntry(counter.register, shards, counter.expiry)
 
 
@@ -40,7 +38,7 @@ def _settle_ttl(entry: Register | CounterEntry | None, expires_ms: int, write: W
         new = _inherit_field_ttl(old, write)
     else:
         new = _inherit_key_ttl(old, value.expires_ms, write)
-    if old.expiry is None and new.expiry is not None and write.use_ttl_history:
+    if old.expiry is None and new.expiry is not None:
         # The counter's first expiry starts its history of TTLs.
         return CounterEntry(new.register, new.shards, new.expiry.with_ttl_history())
     return new
@@ -69,7 +67,7 @@ def _new_expiry(old: CounterEntry, expires_ms: int, write: WriteEvent) -> Expiry
     if leftover is None:
         # An old TTL may still arrive from another node. If the key was deleted at 11:30, record "no TTL since
         # 11:30", so that "until 12:00", set at 11:00, loses the merge and cannot end the new counter.
-        return explicit_no_ttl(old, write)
+        return explicit_no_ttl(old)
     # ``NO_TTL`` is 0, so only a TTL that is still running passes this test.
     if leftover.at_ms > write.wall_ms:
         # The old counter was deleted before its TTL ran out. The new one must not inherit that TTL.
@@ -108,7 +106,7 @@ def _inherit_key_ttl(counter: CounterEntry, visible_expires_ms: int, write: Writ
         return _replace_overruled_touch(counter, counter.expiry.stamp, visible_expires_ms, write)
     # ``effective_expiry`` does the merge. If neither side has a TTL, "no TTL" is recorded instead, so that it
     # wins over an older TTL that arrives late.
-    last_written_ttl = counter.effective_expiry() or explicit_no_ttl(counter, write)
+    last_written_ttl = counter.effective_expiry() or explicit_no_ttl(counter)
     return CounterEntry(counter.register, counter.shards, last_written_ttl)
 
 
@@ -175,10 +173,7 @@ def _shard_cutoff(expiries: list[Expiry], stamp: Stamp, write: WriteEvent) -> St
 
     After B's restart, this must be 12:00 although A's clock says 11:59, so ``stamp`` counts as the time too.
     """
-    if write.use_ttl_history:
-        return _cutoff_at(expiries, max(write.wall_ms, stamp_ms(stamp)))
-    # Some node may run release 0.4.0, which has no snapshots. A cutoff of 12:00 would discard the 5 early.
-    return _cutoff_at(expiries, write.wall_ms)
+    return _cutoff_at(expiries, max(write.wall_ms, stamp_ms(stamp)))
 
 
 def _has_restarted(shards: CounterShards, expiries: list[Expiry], since: Stamp, wall_ms: int) -> bool:

@@ -42,7 +42,6 @@ class WriteEvent(NamedTuple):
     wall_ms: int
     collection_expiry: Expiry | None = None
     """For a write to a set member or map field, the TTL of the whole set or map."""
-    use_ttl_history: bool = True
 
     @property
     def collection_cutoff(self) -> Stamp:
@@ -52,9 +51,7 @@ class WriteEvent(NamedTuple):
 
     def set_ttl(self, old: Expiry | None, at_ms: int) -> Expiry:
         """Return ``old`` after this write sets its time to ``at_ms``. What has expired stays expired."""
-        return next_expiry(
-            old, self.dot, self.stamp, at_ms, wall_ms=self.wall_ms, use_ttl_history=self.use_ttl_history
-        )
+        return next_expiry(old, self.dot, self.stamp, at_ms, wall_ms=self.wall_ms)
 
 
 # -- PUT and DELETE
@@ -65,7 +62,7 @@ def write_lww(
 ) -> LwwRegister | CounterEntry:
     """Apply a PUT to a last-write-wins (``kv``) key, or a DELETE if ``value`` is None."""
     written = LwwRegister(write.dot, write.stamp, value)
-    if write.use_ttl_history and isinstance(entry, LwwRegister) and is_integer_with_ttl(entry):
+    if isinstance(entry, LwwRegister) and is_integer_with_ttl(entry):
         # Another node may be incrementing this integer. If its TTL vanished with the value, those increments
         # could outlive it. Convert it to a counter, whose TTL history keeps a record of the old TTL.
         entry = with_shared_ttl(entry)
@@ -128,11 +125,11 @@ def touch_entry(
         if not is_counter and parse_integer(value) is None:
             return register  # the first row of the table
     # The new TTL continues from the current one: the register's or the shared expiry, whichever was set last.
-    old_expiry = counter.effective_expiry() or explicit_no_ttl(counter, write)
+    old_expiry = counter.effective_expiry() or explicit_no_ttl(counter)
     return CounterEntry(register, counter.shards, write.set_ttl(old_expiry, expires_ms))
 
 
-def explicit_no_ttl(counter: CounterEntry, write: WriteEvent) -> Expiry | None:
+def explicit_no_ttl(counter: CounterEntry) -> Expiry | None:
     """For a ``kv`` key without a TTL, return an expiry that says "no TTL since the last PUT or DELETE".
 
     This lets that write cancel an older TTL that has yet to arrive. For example, during a partition:
@@ -145,7 +142,7 @@ def explicit_no_ttl(counter: CounterEntry, write: WriteEvent) -> Expiry | None:
     Without it, the touch would cover only 12:30-13:00. The gap after 12:00 would drop A's 3.
     """
     register = counter.register
-    if not write.use_ttl_history or not isinstance(register, LwwRegister):
+    if not isinstance(register, LwwRegister):
         return None
     return Expiry(register.dot, register.stamp, at_ms=NO_TTL, permanent_cutoff=STAMP_ZERO)  # deletes nothing
 

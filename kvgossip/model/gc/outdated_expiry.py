@@ -61,7 +61,7 @@ def revocation_of(ttl: Expiry) -> Expiry:
     """
     stamp = Stamp(min(ttl.stamp + 1, STAMP_MAX))
     never = ttl._replace(stamp=stamp, at_ms=NO_TTL)
-    if not ttl.ttl_history:  # the format of release 0.4.0 has none
+    if not ttl.ttl_history:  # the old format has none
         return never
     # The history needs the same change. If its period still ended at 12:00, a new TTL that is set at 12:05
     # would leave a gap, and the set would count as expired at 12:00 after all.

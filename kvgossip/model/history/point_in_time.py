@@ -216,7 +216,7 @@ def _read_before_snapshot(
     The answer holds for any read time between ``recorded`` (the PUT, or empty if there is no earlier record)
     and the cumulative ``snapshot``. The caller has checked that the snapshot reports no increment after the
     read time. Normally the snapshot is the answer, because it has the same body, and a revert does not undo
-    renewals. But it can also hide a deliberate TTL change, made on a node that runs release 0.4.0 or had not
+    renewals. But it can also hide a deliberate TTL change, made on a node that ran release 0.4.0 or had not
     yet learned of the policy. Only a comparison with the PUT reveals that::
 
         the snapshot's TTL is          normal answer              answer if incremented or purged
@@ -231,7 +231,7 @@ def _read_before_snapshot(
     if old is None or new is None:
         return UnknownReason.RECORD_MISSING if is_put_unusable else UnknownReason.INCREMENTED
     if not is_put_unusable and new.body != old.body:
-        # The difference is attributed to increments at unknown times, because release 0.4.0 saves a counter's
+        # The difference is attributed to increments at unknown times, because release 0.4.0 saved a counter's
         # total without setting ``has_increments``.
         return UnknownReason.INCREMENTED
     is_covered = recorded[0].id.stamp >= complete_since  # by the history, from 10:00 to 12:00

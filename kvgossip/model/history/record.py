@@ -292,7 +292,7 @@ def record_count_of(body: bytes) -> int:
 
 
 def _optional_fields(record: Record) -> tuple[int, ...]:
-    """Return ``last_increment_stamp`` and ``repeat_of`` as trailing fields, which release 0.4.0 ignores."""
+    """Return ``last_increment_stamp`` and ``repeat_of`` as trailing fields, which records of 0.4.0 lack."""
     if record.repeat_of is not None:
         return (record.last_increment_stamp, record.repeat_of.stamp, *record.repeat_of.dot)
     return (record.last_increment_stamp,) if record.last_increment_stamp else ()

@@ -20,7 +20,6 @@ reuse an address of the other. So each Hello also says whether its sender has fo
 In reading order: ``peer_registry`` creates the components and keeps the member table on disk, ``handshake``
 exchanges the Hellos, ``seed_list`` tracks where the seeds lead, and ``seed_discovery`` decides when the node
 settles. ``cluster_check`` admits a peer, rejects it by the ``merge_rule`` or decides to adopt its identity,
-and ``local_cluster`` carries out an adoption. ``ttl_format`` and ``member_views`` derive answers from the
-member table, and ``member_events`` describes its changes. ``node/peer_events.py`` passes them on to the other
-components.
+and ``local_cluster`` carries out an adoption. ``member_views`` derives answers from the member table, and
+``member_events`` describes its changes. ``node/peer_events.py`` passes them on to the other components.
 """

@@ -29,13 +29,11 @@ cannot determine:
   * a run in which a disk lost rows, or that ends with a second cluster present;
   * a key if the last disk that held one of its changes was replaced;
   * a counter whose tombstone was garbage-collected only on disks that have all been replaced since.
-* ``TtlsHold`` does not judge the TTLs of single elements. It lets any TTL apply or not apply:
-  * once a disk lacks an operation below the GC horizon (a forgotten, restored or new node), or the last copy
-    of one is lost. From then on, it checks only the final state, with the first two exceptions of
-    ``ChangesAddUp``. ``kvgossip sim datatypes comebacks`` checks the TTLs of forgotten and restored nodes
-    against a single-server model;
-  * on a key that a node changed before it knew its peers and seeds, because such a node writes the TTL format
-    of 0.4.0.
+* ``TtlsHold`` does not judge the TTLs of single elements. It lets any TTL apply or not apply once a disk
+  lacks an operation below the GC horizon (a forgotten, restored or new node), or the last copy of one is
+  lost. From then on, it checks only the final state, with the first two exceptions of ``ChangesAddUp``.
+  ``kvgossip sim datatypes comebacks`` checks the TTLs of forgotten and restored nodes against a single-server
+  model.
 * ``LeavingHandsOver`` skips:
   * a shutdown that reports unreplicated writes, and whether the reported number is correct;
   * a shutdown during which all of the node's known peers leave too, and a node that knows no peers;

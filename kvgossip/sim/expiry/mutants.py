@@ -7,8 +7,10 @@ EXPIRY_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "an-observed-expiry-is-final",
         "model/crdt/expiry.py",
-        "if not use_ttl_history and not old.ttl_history:",
-        "if old.has_passed(wall_ms):",
+        "    if old.has_passed(wall_ms) or old.is_delete:\n",
+        "    if old.has_passed(wall_ms):\n"
+        "        return old.merge(Expiry(dot, stamp, at_ms, permanent_cutoff=emptied_at))\n"
+        "    if old.is_delete:\n",
         "TtlsHold",
         experiment="expiry",
     ),

@@ -48,15 +48,6 @@ class ReadContext:
         """The operations that gave the whole counter, set or map an expiry time."""
         return [ttl for ttl in self.operations if ttl.expires_ms != NO_TTL and not is_element(ttl.key)]
 
-    @cached_property
-    def are_ttls_reliable(self) -> bool:
-        """False if a timely renewal may have no effect, or an expiry may be revoked."""
-        # The PUTs of this workload write only set members and map fields, so they never set a shared TTL.
-        has_old_format = any(
-            operation.is_old_format and not operation.is_put for operation in self.operations
-        )
-        return not self.has_stale_node and not has_old_format
-
     def operations_through(self, write: Operation) -> Sequence[Operation]:
         return self.operations[: self.operations.index(write) + 1]
 
@@ -227,7 +218,7 @@ class RequiredWrites:
 
     def _is_replaced(self, ttl: Operation, applied: NodeClock) -> bool:
         """Return True if a node with the writes in ``applied`` knows that ``ttl`` was replaced in time."""
-        if not self._read.are_ttls_reliable:
+        if self._read.has_stale_node:
             return False
         return any(touch.is_in(applied) for touch in self._replacements[ttl])
 
@@ -283,7 +274,7 @@ class ForbiddenWrites:
     def _certain_expiries(self) -> list[Operation]:
         """The TTLs that have passed on the reading node, and that no operation can have replaced."""
         read = self._read
-        if not read.are_ttls_reliable:
+        if read.has_stale_node:
             return []
         passed = [ttl for ttl in read.ttls if ttl.is_in(read.applied) and ttl.expires_ms_max <= read.now_ms]
         return [ttl for ttl in passed if not any(_may_replace(other, ttl) for other in read.operations)]

@@ -2,7 +2,7 @@
 
 After each history, the partition heals, both immediately and after a later sweep, and the key is read at
 every expiry time. The search skips steps that change no data, and histories that only repeat another one at a
-later time. It does not cover tombstone GC, restarts, the TTLs of single elements, or nodes of 0.4.0.
+later time. It does not cover tombstone GC, restarts, the TTLs of single elements, or the old TTL format.
 """
 
 from collections.abc import Iterator

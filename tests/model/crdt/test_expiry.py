@@ -10,7 +10,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_at
 from kvgossip.model.crdt.counter import CounterEntry, merge_put_ttl
 from kvgossip.model.crdt.counter_shards import EXPIRED_SNAPSHOTS_MAX, CounterShard, Snapshot
-from kvgossip.model.crdt.entry import has_ttl_history, merge_entries, sweep_entry, visible_value
+from kvgossip.model.crdt.entry import merge_entries, sweep_entry, visible_value
 from kvgossip.model.crdt.expiry import NO_TTL, Expiry, TtlPeriod, maximal_periods, next_expiry
 from kvgossip.model.crdt.increment import increment_counter
 from kvgossip.model.crdt.mutations import WriteEvent, touch_entry, write_lww
@@ -35,13 +35,19 @@ def arbitrary_counter(rng):
     return CounterEntry(None, (shard.with_baseline(rng.randrange(5), rng.randrange(2)),), expiry)
 
 
-def reachable_states(rng, *, use_ttl_history):
+def old_format_counter(rng, writer):
+    """Return a counter without a TTL history, which ``writer`` incremented at time 1."""
+    expiry = Expiry(Dot(writer, 1), stamp_at(1), rng.choice([NO_TTL, 3, 8]), stamp_at(rng.randrange(2)))
+    return CounterEntry(None, (CounterShard(writer, 1, 5, stamp_at(1), 0, 0, ()),), expiry)
+
+
+def reachable_states(rng, *, starts_in_old_format):
     """Yield the time and the new entry after each random write or merge among three nodes."""
-    entries = dict.fromkeys((1, 2, 3))
-    for now_ms in range(1, 25):
+    entries = {node: old_format_counter(rng, node) if starts_in_old_format else None for node in (1, 2, 3)}
+    for now_ms in range(2, 26):
         writer = rng.randint(1, 3)
         entry, other = entries[writer], entries[rng.randint(1, 3)]
-        write = WriteEvent(Dot(writer, now_ms), stamp_at(now_ms), now_ms, use_ttl_history=use_ttl_history)
+        write = WriteEvent(Dot(writer, now_ms), stamp_at(now_ms), now_ms)
         expires_ms = rng.choice([0, now_ms + 2, now_ms + 6])
         action = rng.choice(["merge", "touch", "put", "increment"])
         if action == "merge" and other is not None:
@@ -88,15 +94,14 @@ def test_damaged_bytes_are_rejected_or_canonical():
         assert encode_entry(entry) == damaged
 
 
-@pytest.mark.parametrize("use_ttl_history", [True, False])
-def test_sweep_changes_no_read_and_old_members_get_only_the_old_format(use_ttl_history):
+@pytest.mark.parametrize("starts_in_old_format", [True, False])
+def test_sweep_changes_no_read(starts_in_old_format):
     for seed in range(100):
-        for now_ms, entry in reachable_states(Random(seed), use_ttl_history=use_ttl_history):
-            swept = sweep_entry(entry, now_ms) if use_ttl_history else entry.after_expiry(now_ms)
+        for now_ms, entry in reachable_states(Random(seed), starts_in_old_format=starts_in_old_format):
+            swept = sweep_entry(entry, now_ms)
             assert visible_value(swept, now_ms) == visible_value(entry, now_ms)
             assert merge_entries(entry, swept) == swept
             assert decode_entry(KEY, encode_entry(swept)) == swept
-            assert use_ttl_history or not has_ttl_history(swept)
 
 
 def test_rate_limiter_keeps_a_constant_size():
