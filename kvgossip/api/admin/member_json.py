@@ -7,13 +7,14 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from kvgossip.api.http.response import Json
-from kvgossip.errors import connect_failure_reason
+from kvgossip.errors import REJECTED_BY_PREFIX, connect_failure_reason
 from kvgossip.model.aggregate import METRICS
 from kvgossip.model.health import BLOCKED_BY_FAULT_RULES, Finding
 from kvgossip.model.ids import Address, format_id
 from kvgossip.model.member import Member
 from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.node.interface.status import MemberStatus
+from kvgossip.node.membership.outdated_peers import OUTDATED_RELEASE, UPGRADE_REMEDY, OutdatedPeer
 from kvgossip.runtime.addresses.seeds import SeedStatus
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.streams.member_feed import kind_of
@@ -30,9 +31,15 @@ def blocked_peers(node: Node) -> frozenset[Address]:
     return frozenset() if faults is None else faults.dropping_to | faults.dropping_from
 
 
+def outdated_peers(node: Node) -> list[OutdatedPeer]:
+    return node.replica.outdated_peers.report(node.now().monotonic_ms)
+
+
 def link_states(node: Node) -> dict[Address, LinkState]:
-    """Return ``node.links()``, but name a fault rule as the cause, which the transport sees as a timeout."""
+    """Return ``node.links()``, with the causes that the transport cannot see: releases and fault rules."""
     links = node.links()
+    refusal = LinkState(last_error=f"{REJECTED_BY_PREFIX}this node: {OUTDATED_RELEASE}")
+    links = links | {peer.address: refusal for peer in outdated_peers(node)}
     return links | {
         peer: replace(links.get(peer, NO_LINK), last_error=BLOCKED_BY_FAULT_RULES)
         for peer in blocked_peers(node)
@@ -149,6 +156,10 @@ def join_status_json(node: Node) -> dict[str, Json]:
         "refused_because": node.refused_because,
         "seeds": seeds,
         "unreached_seeds": list(node.unreached_seeds()),
+        "outdated_peers": [
+            {"peer": peer.address, "name": peer.name, "reason": f"{OUTDATED_RELEASE}: {UPGRADE_REMEDY}"}
+            for peer in outdated_peers(node)
+        ],
     }
 
 

@@ -8,7 +8,7 @@ Suppose that B and C are copying keys 1 to 9 from A. When A loses its disk, B ha
 3 to 6, so they accept keys 1 to 6 as all the data. If A were merely unreachable, that would be a mistake:
 they would tell clients that key 7 does not exist. So a node keeps waiting for any of four reasons:
 
-1. Its introducer may still supply the data.
+1. Its introducer, or a seed that must be upgraded first, may still supply the data.
 2. It has restarted during the copy, and may have forgotten who its introducer was. Or it has no introducer,
    because rows arrived by gossip, and a silent seed may have data. That ends after ``SOURCE_TIMEOUT_MS``.
 3. A node has announced data in its Hello, and gossip has not yet said whether its copy is complete.
@@ -201,7 +201,7 @@ class CopyProgress:
             return True
         if introducer is None and not self.has_timed_out and self._has_silent_seed():
             return True
-        if self._peers.has_non_member_with_data():
+        if self._peers.has_non_member_with_data() or self._peers.has_outdated_seed():
             return True
         live_addresses = self._peers.live_addresses()
         return any(self._may_have_all_data(peer, live_addresses) for peer in self._peers.other_members())

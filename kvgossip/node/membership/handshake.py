@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import kvgossip
 from kvgossip.model.ids import Address
-from kvgossip.model.member import AccountMode, Member, SuspensionCause
+from kvgossip.model.member import AccountMode, Member, MemberState, SuspensionCause
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.identity import Identity, NodeProfile
 from kvgossip.node.membership.cluster_check import ClusterCheck
@@ -187,6 +187,21 @@ class Handshake:
                 self._outbox.send(sender, message)
         return HelloOutcome(is_new, clone_reason)
 
+    def refuse_outdated(self, address: Address, hello: messages.Hello | None, now_ms: int) -> None:
+        """Refuse an outdated peer, and undo any handshake with an earlier process at its address.
+
+        No response is sent, because the peer would respond to that in turn.
+        """
+        name = "" if hello is None else hello.name
+        self._cluster_check.outdated_peers.record(address, name, now_ms, is_logged=hello is None)
+        self._cluster_check.foreign_nodes.remove(address)
+        self._address_book.forget(address)
+        self.discard_buffered(address)
+        table = self._membership.table
+        for peer in table.live():
+            if peer.address == address:
+                table.declare(peer.member.replica, MemberState.DOWN)
+
     def accepts(self, sender: Address, message: messages.Message) -> bool:
         """Return True if the handshake with ``sender`` is far enough along for this message."""
         if isinstance(message, PRE_HANDSHAKE_MESSAGES):
@@ -203,6 +218,8 @@ class Handshake:
             return []
         if isinstance(message, messages.Hello):
             return [self._with_cluster_info(to, message)]
+        if self._cluster_check.outdated_peers.is_refused(to):
+            return [self._new_hello(to)]  # the response shows whether it has been upgraded
         if isinstance(message, PRE_HANDSHAKE_MESSAGES):
             # A Hello normally precedes only the first message to an address (``is_unknown``). A seed may
             # respond under another address, so it is greeted for as long as no replica is known at ``to``.

@@ -1,11 +1,12 @@
 """Tracks whether a node has joined its cluster, from the DNS and dial results of its seeds."""
 
-from collections.abc import Callable
 from shlex import quote
 
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import MemberEvent
+from kvgossip.node.membership.outdated_peers import OUTDATED_RELEASE
 from kvgossip.node.membership.seed_list import missing_addresses
+from kvgossip.node.replica import Replica
 from kvgossip.runtime.addresses.seeds import DialResult, SeedResolver, SeedState, SeedStatus, seed_statuses
 from kvgossip.runtime.streams.member_feed import MemberEventKind, MemberFeed
 from kvgossip.runtime.transport.transport import Transport
@@ -24,10 +25,10 @@ class JoinTracker:
         self._has_seen_member = False
         member_feed.add_hook(MemberEventKind.ALIVE, self._on_member_alive)
 
-    def attach(self, transport: Transport, is_foreign: Callable[[Address], bool]) -> None:
-        """Set the transport, and a predicate that identifies nodes of other clusters."""
+    def attach(self, transport: Transport, replica: Replica) -> None:
+        """Set the transport, and the replica, which may refuse a node that the transport has reached."""
         self._transport = transport
-        self._is_foreign = is_foreign
+        self._replica = replica
 
     def statuses(self) -> list[SeedStatus]:
         lookups = self.seeds.lookups()
@@ -95,9 +96,11 @@ class JoinTracker:
 
     def _last_dial_result(self, address: Address) -> DialResult:
         result = self._transport.last_dial_result(address)
-        # The transport can connect to a node that this node then rejects for its cluster ID.
-        if result.state is SeedState.REACHED and self._is_foreign(address):
+        # The transport can connect to a node that this node then rejects for its cluster ID or release.
+        if result.state is SeedState.REACHED and self._replica.is_foreign_node(address):
             return DialResult(SeedState.REFUSED, f"{OTHER_CLUSTER} {quote(address)}")
+        if result.state is SeedState.REACHED and self._replica.outdated_peers.is_at(address):
+            return DialResult(SeedState.REFUSED, OUTDATED_RELEASE)
         return result
 
     def _on_member_alive(self, event: MemberEvent) -> None:
