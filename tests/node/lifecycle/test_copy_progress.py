@@ -27,6 +27,7 @@ class Copy:
             other_members=members.values,
         )
         self.peers.has_non_member_with_data.return_value = False
+        self.peers.has_outdated_seed.return_value = False
         self.scheduler = Mock(ExchangeScheduler)
         self.progress = CopyProgress(
             Mock(),
