@@ -50,7 +50,7 @@ _ACTIONS = frozenset(Action)
 class AccountChange(msgspec.Struct, frozen=True, omit_defaults=True):
     """The stored form of a change, as JSON. ``lines`` has the new length of each line that it affects.
 
-    Release 0.6.0 ignores unknown fields, so only ``length`` and ``lines`` may affect the merged accounts.
+    Every release ignores unknown fields, so only ``length`` and ``lines`` may affect the merged accounts.
     """
 
     name: str

@@ -13,7 +13,7 @@ from kvgossip.api.admin.account_warnings import account_warnings
 from kvgossip.cli.cluster import check
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.config import ACCOUNTS_SINCE, FEATURES
+from kvgossip.config import FEATURES_MIN
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.member import AccountMode
 from kvgossip.node.replica import Replica
@@ -45,7 +45,7 @@ def set_members(monkeypatch: pytest.MonkeyPatch, server: RunningServer, descript
             name=f"n{number}",
             account_mode=AccountMode.UNKNOWN if mode == "old" else AccountMode[mode.upper()],
             accounts_digest=int(digest or 0),
-            features=ACCOUNTS_SINCE - 1 if mode == "old" else FEATURES,
+            features=FEATURES_MIN - 1 if mode == "old" else FEATURES_MIN,
         )
         successor = ReplicaId(1) if state == "replaced" else None
         state = "down" if successor else state or "alive"

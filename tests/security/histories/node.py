@@ -7,7 +7,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, NamedTuple
 
-from kvgossip.config import ACCOUNTS_SINCE, FEATURES
+from kvgossip.config import FEATURES
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.encoding.entries import encode_entry
@@ -84,7 +84,7 @@ class Link(NamedTuple):
     view: View | None
     """The member, unless it is unreachable."""
     opens: str = "now"
-    """``now``, ``late``, or ``old`` for a member that has only the messages of release 0.6.0."""
+    """``now``, ``late``, or ``acks`` as if the account had too many changes for one request."""
 
 
 class Response(NamedTuple):
@@ -325,11 +325,10 @@ class Node:
 
     def _connect(self, links: tuple[Link, ...]) -> None:
         self._links, self._sent, self._synced, self._now_s, self._peers = list(links), [], set(), 0.0, []
-        for replica, (view, opens) in enumerate(links, 1):
+        self.ledger_sync.can_ask = lambda _: all(link.opens != "acks" for link in links)
+        for replica, (view, _) in enumerate(links, 1):
             record, state = (Record(view.mode, view.digest), "alive") if view else (Record(), "suspect")
-            self._peers.append(
-                _status(replica, record, state, ACCOUNTS_SINCE if opens == "old" else FEATURES)
-            )
+            self._peers.append(_status(replica, record, state))
 
     def _deliver(self) -> None:
         sent, self._sent = self._sent, []
@@ -418,9 +417,9 @@ def _dot_of(key: bytes) -> Dot:
     return Dot(1, 1 + int(key[-10:], 16))
 
 
-def _status(replica: int, record: Record, state: str, features: int = FEATURES) -> SimpleNamespace:
+def _status(replica: int, record: Record, state: str) -> SimpleNamespace:
     member = SimpleNamespace(replica=replica, peer=replica, name=f"n{replica}", zone="", tags=(), troubles=())
-    member.features, member.account_mode, member.accounts_digest = features, record.mode, record.digest
+    member.features, member.account_mode, member.accounts_digest = FEATURES, record.mode, record.digest
     return SimpleNamespace(member=member, state=state, replaced_by=None, heard_ms_ago=None)
 
 

@@ -24,7 +24,7 @@ ONLINE = " online"
 LINKS = {
     " reaching all": ("now", "now"),
     " reaching all late": ("late", "late"),
-    " reaching all of 0.6.0": ("old", "old"),
+    " reaching all by acks": ("acks", "acks"),
     " reaching one": ("now", ""),
 }
 FILE_EDITS = tuple(f"file {name}" for name in FILES)
@@ -277,8 +277,8 @@ def _run(
     for other, when in zip(others, opens, strict=True):
         peer = world.members[other]
         if peer.view.cluster == member.view.cluster:
-            if when == "old" and peer.view.known != keys_of(peer.view):
-                return None  # that release holds nothing in memory
+            if when == "acks" and peer.view.known != keys_of(peer.view):
+                return None  # acknowledgments and anti-entropy cover only stored changes
             if when:
                 peer = peers[other] = _greet(machine, member, peer, is_forced=False)
             links.append(Link(peer.view if when else None, when))
