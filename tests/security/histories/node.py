@@ -354,6 +354,7 @@ class Node:
     is_incomplete = property(lambda self: self._phase in ("copying", "restoring"))
     why_incomplete = property(lambda self: "is incomplete" if self.is_incomplete else None)
     bootstrap_remedy = None
+    outdated_peers = SimpleNamespace(report=lambda now_ms: [])
     disk_problem = property(lambda self: _DISK_PROBLEMS[self._disk])
 
     def now(self) -> SimpleNamespace:
