@@ -35,7 +35,7 @@ class Compression(StrEnum):
     NEVER = "never"
 
     def negotiate(self, offered: str) -> "Compression":
-        """Return a link's mode, given the mode that the peer ``offered``. Older releases offer none.
+        """Return a link's mode, given the mode that the peer ``offered``, if any.
 
         ``NEVER`` on either side wins, then ``ALWAYS``.
         """

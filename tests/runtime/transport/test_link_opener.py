@@ -7,7 +7,6 @@ import pytest
 
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import connector, link_opener, peer_state, websocket
-from kvgossip.runtime.transport.link_opener import LinkOpener
 from kvgossip.runtime.transport.websocket import AcceptedSocket, DialedSocket
 from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, run_with_two, wait_ticks
 from tests.waiting import until_async
@@ -61,8 +60,6 @@ def test_a_link_needs_the_same_certificate_on_both_sides(
     presented, seen = b"1" * 32, (b"2" if is_intercepted else b"1") * 32
     monkeypatch.setattr(AcceptedSocket, "certificate_hash", property(lambda sock: presented))
     monkeypatch.setattr(DialedSocket, "certificate_hash", property(lambda sock: seen))
-    make_hello = LinkOpener._make_hello
-    monkeypatch.setattr(LinkOpener, "_make_hello", lambda opener, is_encrypted: make_hello(opener, True))
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second, b"there")
