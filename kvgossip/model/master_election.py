@@ -8,8 +8,7 @@ comes first becomes a standby. No wall clock is used.
 * Nodes that see the same members choose the same master, even before it has taken over.
 * A node that has restarted returns as the first standby. Its term is an exception: it is the number of
   members that have started since. In a rolling restart, the successor has thus had its turn, unless the
-  master went first, so the role moves at most twice in any order. Release 0.7.0 compares terms in the same
-  way, and therefore agrees.
+  master went first, so the role moves at most twice in any order.
 * A node that was paused, was unfit or has yielded the role returns as the last standby.
 * A takeover is *provisional* until the node has heard from most of its zone. The minority of a partition
   therefore has a master too, but that one yields when the partition heals. A master that was cut off yields

@@ -127,7 +127,7 @@ class Broker:
         return self._received_bytes < self._limits.received_bytes
 
     def receive(self, origin: ProcessId, publication: Publication) -> None:
-        if publication.channel.name in SENTINEL_CHANNELS:  # release 0.6.0 lets its clients publish there
+        if publication.channel.name in SENTINEL_CHANNELS:  # only this node may announce a failover
             return
         if origin not in self._received:
             self._received[origin] = deque()

@@ -4,7 +4,7 @@ Peers name a master until they notice that it has failed. If it restarts or thaw
 clients as a standby, and their referrals are lost. So each node that has stopped naming a member sends it a
 *reminder* of the zone's Sentinel hosts, as soon as that member is live.
 
-A reminder is a referral for ``REMINDER_SERVICE``. Release 0.7.0 takes it for a discovery at another node.
+A reminder is a referral for ``REMINDER_SERVICE``.
 """
 
 from collections.abc import Container, Iterator, Mapping, Reversible

@@ -1,14 +1,11 @@
 """Anti-entropy fills a slow link without flooding it, and stays within ``repair_bytes_per_s``."""
 
-from dataclasses import replace
-
 import pytest
 
 from kvgossip.config import CHUNK_BYTES
 from kvgossip.model.crdt.value import Value
 from kvgossip.node.write_path.operations import Write
 from kvgossip.protocol.anti_entropy.request_window import INITIAL_BYTES_MAX
-from kvgossip.wire import messages
 from tests.node.manual_replica import ManualReplica, kv, run, with_tuning
 from tests.node.slow_links import SlowLinks
 
@@ -199,31 +196,3 @@ def test_the_limit_applies_everywhere_but_inside_a_named_zone(
     fill(n1, 500)
     SlowLinks([n1, n2], mbit=10).run(4_000)
     assert are_equal(n1, n2) != is_limited
-
-
-def test_a_limited_node_drives_the_exchange_with_an_earlier_release_and_ignores_its_backlog() -> None:
-    old, limited = pair("n2", 50_000)
-    fill(old, 1)
-    run([old, limited], 3_000)
-    old.replica.handle_connected(limited.address, old.now)
-    old.pump()
-    [hello] = [message for message in old.take_messages() if isinstance(message, messages.Hello)]
-    limited.receive(old, replace(hello, features=5))
-    limited.take_messages()
-    key = kv("000000")
-    limited.receive(
-        old,
-        messages.RumorPush(
-            1 << 63,
-            (messages.InlineEntry(key, old.store.get(key)),),
-            (),
-            (),
-            messages.DeliveryConfirmation(0, 1, 0),
-        ),
-    )
-    limited.commit()
-    assert limited.take_messages() == []
-    limited.receive(old, messages.ExchangeOpen(7, 0, 1, 1, 0, limited.replica.gc_horizon.id))
-    rejection, request = limited.take_messages()
-    assert rejection == messages.ExchangeOver(7, is_busy=True)
-    assert isinstance(request, messages.ExchangeOpen)

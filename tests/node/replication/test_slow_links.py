@@ -1,10 +1,8 @@
 """Large values, bursts and backlogs over slow links: the link is filled, and nothing is sent twice."""
 
-from dataclasses import replace
-
 import pytest
 
-from kvgossip.config import FEATURES, Tuning
+from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.node.write_path.operations import Write
 from kvgossip.wire.messages import RumorPush
@@ -71,17 +69,12 @@ def test_a_large_value_is_offered_once_however_long_its_transfer_takes() -> None
     assert n1.replica.status().counters["rumors_sent"] == 1
 
 
-@pytest.mark.parametrize(("features", "offer_count"), [(5, 1), (FEATURES, 3)])
-def test_an_earlier_release_is_offered_one_large_value_at_a_time(features: int, offer_count: int) -> None:
+def test_several_large_values_are_offered_at_once() -> None:
     n1, _ = cluster()
-    components = n1.replica._components
-    (peer,) = components.peers.membership.table.live()
-    peer.member = replace(peer.member, features=features)
-    components.disseminator.handle_members(n1.ms)
     write(n1, 3, bytes(1_000_000))
     n1.advance(50)
     pushes = [message for message in n1.take_messages() if isinstance(message, RumorPush)]
-    assert sum(len(push.offers) for push in pushes) == offer_count
+    assert sum(len(push.offers) for push in pushes) == 3
 
 
 @pytest.mark.long

@@ -9,7 +9,6 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Address
-from kvgossip.node.components import Components
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.status import ReadQuorumReport, WriteAckReport
 from kvgossip.node.replica import Replica
@@ -170,17 +169,6 @@ def test_a_read_cancels_a_snapshot_only_if_the_empty_clock_does_not_count(join: 
         replace(sent, is_vouched=False) if isinstance(sent, messages.HandoverTold) else sent
     )
     assert (join.read(), join.transfer_count) == (True, 0)
-
-
-@pytest.mark.long
-def test_the_retry_of_an_older_release_cancels_a_snapshot(
-    join: Join, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Components, "supports_snapshot_cancel", lambda self, address: False)
-    join.tamper = lambda sent: None if isinstance(sent, messages.SnapshotCancel) else sent
-    join.add()
-    assert (join.write(), join.transfer_count) == (True, 1)
-    assert (join.write(AckGoal(Quorum.ALL)), join.transfer_count) == (True, 0)
 
 
 @pytest.mark.sampled(1)

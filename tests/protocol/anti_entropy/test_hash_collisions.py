@@ -4,7 +4,6 @@ The tests force collisions, because real 64-bit hashes practically never collide
 """
 
 from collections.abc import Callable
-from dataclasses import replace
 from itertools import product
 from random import Random
 
@@ -200,7 +199,7 @@ def test_rejected_entry_does_not_hide_a_colliding_key() -> None:
     assert b.entry(kv("tied2")) is None
 
 
-# -- mutants and older releases
+# -- mutants
 
 
 def disable_responder_check(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -220,40 +219,3 @@ def test_disabling_either_collision_check_makes_a_clock_unsound(
     fault(monkeypatch)
     with pytest.raises(AssertionError, match="holds nothing at"):
         test_one_exchange_repairs_colliding_keys(("kv", "kv"), (1, 1), 0, newer_side_initiates)
-
-
-class LegacySide(ExchangePeer):
-    """A node of an older release, whose messages do not report collisions."""
-
-    def receive(self, sender: object, frame: bytes, now_ms: int) -> None:
-        super().receive(sender, codec.encode(without_collision_fields(codec.decode(frame))), now_ms)  # type: ignore[arg-type]
-
-
-def without_collision_fields(message: messages.Message) -> messages.Message:
-    match message:
-        case messages.Compared():
-            return replace(message, outdated_count=0)
-        case messages.Give():
-            return replace(message, newer_count=0)
-        case messages.Given():
-            return replace(message, collisions=b"")
-    return message
-
-
-@pytest.mark.parametrize("a_initiates", [True, False])
-def test_second_exchange_repairs_collisions_with_an_older_release(a_initiates: bool) -> None:
-    """Both sides drop the fields, because an older node neither sends nor reads them."""
-    a, b = LegacySide(1, hash_key=colliding_hash), LegacySide(2, hash_key=colliding_hash)
-    written: Written = {}
-    for i in range(40):
-        write((a, b)[i % 2], kv(f"beside{i}"), ms=1, written=written)
-    write(b, kv("tied1"), ms=1, written=written)
-    write(a, kv("tied2"), ms=2, written=written)
-    initiator, responder = (a, b) if a_initiates else (b, a)
-    for session in (1, 2):
-        assert (
-            Wire(initiator, responder).run(initiator.open(responder, session=session))
-            is ExchangePhase.COMPLETE
-        )
-    assert_converged(a, b)
-    assert a.clock == b.clock

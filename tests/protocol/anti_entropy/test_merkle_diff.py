@@ -11,14 +11,11 @@ from kvgossip.model.causality.hlc import stamp_at
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.protocol.anti_entropy.hash_ranges import (
-    LONG_LISTING_FACTOR,
     HashRange,
-    RangeView,
     pack_rows,
     unpack_rows,
 )
 from kvgossip.protocol.anti_entropy.initiator import ExchangePhase
-from kvgossip.protocol.anti_entropy.response_builder import ResponseBuilder
 from kvgossip.wire import messages
 from tests.protocol.anti_entropy.test_initiator import decoded
 from tests.protocol.stores import (
@@ -81,18 +78,6 @@ def test_each_entry_is_sent_once_if_much_differs() -> None:
     assert sum(len(getattr(message, "entries", ())) for message in decoded(wire)) == 400
 
 
-def test_long_listing_of_release_0_7_0_is_answered_with_entries() -> None:
-    a, b = pair(1_024, 400)
-    view = RangeView(a.store, 7, rows_listed_max=LONG_LISTING_FACTOR * ROWS_LISTED_MAX)
-    children, rows, listed = view.describe([HashRange(prefix, 8) for prefix in range(16)])
-    assert max(map(len, listed)) > ROWS_LISTED_MAX
-    responses = ResponseBuilder(b.store, b.load, b.tuning)
-    request = messages.Compare(1, 1, children, rows)
-    compared = responses.compare(RangeView(b.store, 7, rows_listed_max=ROWS_LISTED_MAX), request)
-    assert compared.entries
-    assert (compared.children, compared.rows, compared.undescribed) == ((), (), b"")
-
-
 def test_sparse_differences_are_compared_at_the_leaves() -> None:
     wire = repair(*pair(3_072, 250))
     assert {len(parent.fingerprints) // 4 for parent in compares(wire)[0].children} == {4}
@@ -102,7 +87,7 @@ def test_sparse_differences_are_compared_at_the_leaves() -> None:
 @pytest.mark.parametrize(("row_count", "differing_count"), [(1_024, 400), (3_072, 250)])
 def test_other_links_get_only_the_standard_descriptions(row_count: int, differing_count: int) -> None:
     a, b = pair(row_count, differing_count)
-    a.link = replace(a.link, supports_leaf_ranges=False)
+    a.link = replace(a.link, uses_leaf_ranges=False)
     wire = repair(a, b)
     assert fan_outs(wire) == {16}
     assert longest_listing(wire) <= ROWS_LISTED_MAX
