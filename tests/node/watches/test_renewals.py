@@ -10,6 +10,7 @@ from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.operations import Increment, Touch, Write
 from tests.node.manual_replica import SECRET, ManualReplica, kv
 from tests.node.watches.test_cursor import WatchClient
+from tests.node.write_path.test_old_ttl_format import stage_in_old_format
 from tests.node.write_path.test_ttl_conflicts import LONG_MS, SHORT_MS, Pair
 
 KEY = kv("a")
@@ -72,10 +73,14 @@ def test_a_touch_that_is_committed_in_time_causes_no_event(kind):
 @pytest.mark.parametrize("kind", [Kind.SET, Kind.MAP])
 def test_a_collection_that_expires_while_its_touch_is_being_committed_comes_back(kind, has_ttl_history):
     node, collection = ManualReplica(), make_key(kind, b"c")
-    node.replica._group_commit.can_use_ttl_history = lambda: has_ttl_history
     expires_ms = node.now.wall_ms + 1_000
     element = make_element_key(collection, b"x")
     commit_each(node, [Write(element, Value(b"", "")), Touch(collection, expires_ms)])
+    if not has_ttl_history:
+        stage_in_old_format(node.replica, collection)
+        node.pump()
+        node.commit()
+    assert bool(node.replica.get(collection).expiry.ttl_history) == has_ttl_history
     of_all = WatchClient(node, WatchTarget((Key(bytes([kind])),), spans_collections=True))
     of_one = WatchClient(node, WatchTarget((element_bounds(collection)[0],), collection=collection))
     of_all.read()
