@@ -510,7 +510,8 @@ def test_an_import_that_lost_its_connection_can_be_repeated(
     before("HSCAN", lambda: source.client_kill_filter(_type="normal", skipme=True), 3)
     code, out, err = run()
     assert (code, out) == (ExitCode.UNREACHABLE, "")
-    assert "run it again to continue\nkvgossip: lost the connection to redis://" in err
+    assert err.splitlines()[-1].startswith("kvgossip: lost the connection to redis://")
+    assert err.endswith("run it again to continue\n")
     assert (run()[0], count(server, "map", "large")) == (ExitCode.OK, 100)
 
 
