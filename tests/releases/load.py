@@ -111,11 +111,6 @@ class Load:
         self._clients = [LoadClient(f"client{number}") for number in range(CLIENTS)]
         self._typed = [TypedClient()]
 
-    def set_typed_kinds(self, kinds: Sequence[str]) -> None:
-        """Choose the counters, sets, maps and TTLs that the next phases write."""
-        for client in self._typed:
-            client.kinds = kinds
-
     @contextmanager
     def running(self, nodes: Sequence[NodeProcess]) -> Iterator[None]:
         """Let the clients work on these nodes until the end of the block."""

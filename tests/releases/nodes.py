@@ -2,7 +2,7 @@
 
 import subprocess
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -29,13 +29,18 @@ class Code:
         """A command that imports this version: ``-P`` keeps the working directory out of the search."""
         return ["env", f"PYTHONPATH={self.directory}", sys.executable, "-P", *arguments]
 
+    def run(self, *arguments: str | Path) -> str:
+        """Run Python with this version, assert that it succeeds, and return its output."""
+        command = self.python(*map(str, arguments))
+        result = subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+        )
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
+
     def imported(self) -> Path:
         """The folder that an interpreter really imports the package from."""
-        command = self.python("-c", "import kvgossip; print(kvgossip.__file__)")
-        printed = subprocess.run(
-            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=True
-        )
-        return Path(printed.stdout.strip()).parents[1]
+        return Path(self.run("-c", "import kvgossip; print(kvgossip.__file__)").strip()).parents[1]
 
 
 @dataclass(slots=True)
@@ -90,6 +95,15 @@ class MixedCluster:
         """Check a node for errors, and stop it gracefully."""
         check_no_errors([node])
         stop(node)
+
+    def restart_all(self, code: Code, flags: Callable[[], Sequence[str]] = tuple) -> None:
+        """Stop all nodes, start them with the version ``code``, and wait until they have converged."""
+        for node in self.nodes:
+            if node.process.poll() is None:
+                self.stop(node)
+        for node in self.nodes:
+            self.start(node, code, flags())
+        self.wait_converged()
 
     def wait_converged(self) -> None:
         """Wait until all nodes are ready, know each other's current generation, and report convergence."""

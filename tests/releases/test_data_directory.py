@@ -15,7 +15,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import Client, call, status
 from tests.releases.nodes import GC_INTERVAL_VARIABLE, MixedCluster, check_no_errors, stop
 from tests.releases.redis_values import check_redis_databases, check_redis_values, redis_flags
-from tests.releases.release import CURRENT, FIFTH, FIRST, RELEASES, SECOND, Release, cases_of, unpack
+from tests.releases.release import CURRENT, FIFTH, RELEASES, Release, cases_of, unpack
 from tests.releases.visible_state import (
     KINDS,
     Directory,
@@ -76,20 +76,6 @@ def test_directory_of_a_release_opens_with_all_its_data(
         assert status(node)["root"] == root
         check_rows(node, rows.values())
         check_readings(node, readings)
-
-
-@pytest.mark.usefixtures("keeps_expired")
-@pytest.mark.parametrize("old", [FIRST, SECOND], ids=lambda release: release.name)
-def test_an_old_cluster_that_was_stopped_starts_as_this_release(old: Release, tmp_path: Path) -> None:
-    """The member records on its disks still name the old release."""
-    unpack(old.data, tmp_path)
-    contents = old.read_contents()
-    with MixedCluster(contents.cluster, tmp_path, tmp_path / "secret") as cluster:
-        nodes = [cluster.add(name, CURRENT) for name in contents.directories]
-        cluster.wait_converged()
-        for node in nodes:
-            check_rows(node, contents.directories["killed"].rows, allow_gc=True)
-            assert call(node, "POST", "/v1/kv/upgraded?add=1").status < 300
 
 
 def check_rows(node: NodeProcess, rows: Iterable[VisibleRow], *, allow_gc: bool = False) -> None:

@@ -1,8 +1,7 @@
 """Enumerates the merge rule over both sides' ages, data, seeds and releases, with whole replicas.
 
 The first node of cluster A is given a link to the first node of cluster B. Swapping the two sides covers the
-other direction. The last release and 0.7.0, which has an older rule, run in this process too, from their own
-copies of the package.
+other direction. The last release runs in this process too, from its own copy of the package.
 """
 
 import importlib
@@ -14,7 +13,7 @@ from types import ModuleType
 import pytest
 
 from tests.releases.nodes import Code
-from tests.releases.release import CURRENT, LAST, SEVENTH
+from tests.releases.release import CURRENT, LAST
 
 WEEK_MS = 7 * 86_400_000
 LINKS = ("seed", "shared seed", "join")
@@ -34,44 +33,41 @@ class Side:
     kind: str
     is_young: bool
 
-    def is_looking(self, *, is_0_7_0: bool) -> bool:
-        if self.kind == "dual stack":
-            return is_0_7_0
-        return self.kind == "no seed reached" or (self.kind == "dead seed" and (self.is_young or is_0_7_0))
+    def is_looking(self) -> bool:
+        return self.kind == "no seed reached" or (self.kind == "dead seed" and self.is_young)
 
-    def is_settled(self, *, is_0_7_0: bool) -> bool:
-        return self.kind not in ("empty", "alone") and not self.is_looking(is_0_7_0=is_0_7_0)
+    def is_settled(self) -> bool:
+        return self.kind not in ("empty", "alone") and not self.is_looking()
 
 
 SIDES = [Side(kind, is_young) for kind in KINDS for is_young in (True, False)]
 
 
-def should_merge(a: Side, link: str, b: Side, *, is_b_0_7_0: bool) -> bool:
+def should_merge(a: Side, link: str, b: Side) -> bool:
     """The table in protocol.md."""
     if link == "join":
         return True
     if a.kind == "restored":
         return False
-    if not a.is_settled(is_0_7_0=False) or b.kind == "empty":
+    if not a.is_settled() or b.kind == "empty":
         return True
-    are_both_young = a.is_young and b.is_young and (b.kind != "restored" or is_b_0_7_0)
-    return are_both_young and (link == "shared seed" or b.is_looking(is_0_7_0=is_b_0_7_0))
+    are_both_young = a.is_young and b.is_young and b.kind != "restored"
+    return are_both_young and (link == "shared seed" or b.is_looking())
 
 
 class Version:
     """``manual_replica``, imported against one version of the package."""
 
     def __init__(self, code: Code) -> None:
-        self._names_by_address = not (code.directory / "kvgossip/node/membership/seed_list.py").exists()
         self.harness = self._import(code)
 
     def node(self, name: str, **options):
         return self.harness.ManualReplica(name, seeds=["unresolved"], **options)
 
     def set_seeds(self, node, names: dict[str, list[str]]) -> None:
-        by_address = {address: name for name, addresses in names.items() for address in addresses}
-        seeds = [address for address in by_address if address != node.address]
-        node.replica.handle_seeds(seeds, node.now, by_address if self._names_by_address else names)
+        addresses = dict.fromkeys(address for resolved in names.values() for address in resolved)
+        seeds = [address for address in addresses if address != node.address]
+        node.replica.handle_seeds(seeds, node.now, names)
         node.seeds = names
         for seed in seeds:
             node.replica.handle_connected(seed, node.now)
@@ -172,11 +168,6 @@ def last(shared) -> Version:
     return Version(LAST.build(shared))
 
 
-@pytest.fixture(scope="module")
-def seventh(shared) -> Version:
-    return Version(SEVENTH.build(shared))
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("link", LINKS)
 @pytest.mark.parametrize(
@@ -185,7 +176,6 @@ def seventh(shared) -> Version:
         ("current", "current"),
         ("current", "last"),
         pytest.param("last", "current", marks=pytest.mark.extended),
-        pytest.param("current", "seventh", marks=pytest.mark.extended),
     ],
 )
 @pytest.mark.every_case
@@ -194,21 +184,6 @@ def test_clusters_merge_exactly_as_the_table_says(request, link, name_a, name_b)
     wrong = [
         (a, b)
         for a, b in product(SIDES, SIDES)
-        if merges(version_a, a, link, version_b, b)
-        != should_merge(a, link, b, is_b_0_7_0=name_b == "seventh")
+        if merges(version_a, a, link, version_b, b) != should_merge(a, link, b)
     ]
-    assert not wrong, describe(wrong)
-
-
-@pytest.mark.long
-@pytest.mark.extended
-@pytest.mark.parametrize("link", LINKS)
-def test_release_0_7_0_merges_whenever_the_table_says_so(current, seventh, link) -> None:
-    """It also merges in cases that the table forbids, and the other side cannot prevent that.
-
-    Its node that waits for a seed is left out, because a settled member can take it back from that seed.
-    """
-    sides = [a for a in SIDES if link == "join" or a.kind not in ("no seed reached", "dead seed")]
-    cases = [(a, b) for a, b in product(sides, SIDES) if should_merge(a, link, b, is_b_0_7_0=False)]
-    wrong = [(a, b) for a, b in cases if not merges(seventh, a, link, current, b)]
     assert not wrong, describe(wrong)

@@ -4,13 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.security.tls.certificate import Certificate, CertificateFiles
 from tests.faults.calls import put, status
-from tests.middleboxes import Decrypter, running
-from tests.releases.nodes import Code, MixedCluster, know_each_other
-from tests.releases.release import CURRENT, THIRD, Release
+from tests.releases.nodes import Code, MixedCluster
+from tests.releases.release import CURRENT
 from tests.security.certificates import write_authority, write_certificate
-from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -44,44 +41,24 @@ def test_a_secret_alone_is_enough_beside_a_release_that_has_a_certificate(
 
 
 @pytest.mark.parametrize("is_old_first", [True, False])
-def test_a_link_with_a_release_is_encrypted_by_the_secret_alone_and_compressed_after_0_3_0(
-    compatible: Release, released: Code, tmp_path: Path, is_old_first: bool
+def test_a_link_with_a_release_is_encrypted_by_the_secret_alone_and_compressed(
+    released: Code, tmp_path: Path, is_old_first: bool
 ) -> None:
     (tmp_path / "secret").write_text("a secret for this test")
     always = ("--peer-compression", "always")
-    nodes = (("old", released, () if compatible is THIRD else always), ("new", CURRENT, always))
+    nodes = (("old", released), ("new", CURRENT))
     with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
         added = {
-            name: cluster.add(name, code, flags=flags)
-            for name, code, flags in (nodes if is_old_first else reversed(nodes))
+            name: cluster.add(name, code, flags=always)
+            for name, code in (nodes if is_old_first else reversed(nodes))
         }
         cluster.wait_converged()
         assert [status(node)["unencrypted_links"] for node in cluster.nodes] == [[], []]
         for name, node in added.items():
             assert put(node, name, "compressible " * 1_000).status < 300
         cluster.wait_converged()
-        assert (status(added["new"])["counters"]["frame_bytes_saved"] == 0) == (compatible is THIRD)
+        assert status(added["new"])["counters"]["frame_bytes_saved"] > 0
         assert status(added["old"])["counters"].get("frames_refused", 0) == 0
-
-
-@pytest.mark.parametrize("is_old_dialer", [True, False])
-def test_a_link_with_0_3_0_is_bound_to_the_certificate_alone(
-    shared: Path, tmp_path: Path, is_old_dialer: bool
-) -> None:
-    """So a proxy with that certificate keeps working during an upgrade, and can read, as documented."""
-    (tmp_path / "secret").write_text("a secret for this test")
-    cert = write_certificate(tmp_path / "node.pem")
-    codes = (THIRD.build(shared), CURRENT)
-    dialer, acceptor = codes if is_old_dialer else reversed(codes)
-    with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
-        first = cluster.add("a", acceptor, flags=("--peer-tls-cert", str(cert)))
-        first.wait_ready(DEADLINE_S)
-        relay = Decrypter(first.peer, Certificate.load(CertificateFiles(cert)))
-        with running([relay]), MixedCluster("tls", tmp_path, tmp_path / "secret") as other:
-            second = other.add("b", dialer, flags=("--seeds", relay.address))
-            second.wait_ready(DEADLINE_S)
-            until(lambda: know_each_other([first, second]), "they have met through the relay")
-            assert b"kvgossip" in relay.seen
 
 
 def with_certificate(directory: Path, flags: tuple[str, ...]) -> tuple[str, ...]:

@@ -78,8 +78,6 @@ SEQUENCES = {
 }
 """The writes of each kind of record, by the target that reads it."""
 ALL_KINDS = (*SHARED_COUNTERS, *SEQUENCES)
-KINDS_WITHOUT_SHARED_TTL = (*SHARED_COUNTERS, _MEMBER, _FIELD, _LEASE)
-"""These give no TTL to a counter or to a whole set or map."""
 
 
 @dataclass(slots=True)
@@ -99,7 +97,6 @@ class TypedClient:
     """Writes from one thread, and remembers what every node must show once the cluster has converged."""
 
     def __init__(self) -> None:
-        self.kinds: Sequence[str] = ALL_KINDS
         self._random = Random("typed")
         self._connections: dict[str, Client] = {}
         self._records: list[Record] = []
@@ -113,7 +110,7 @@ class TypedClient:
     def work(self, nodes: Sequence[NodeProcess], stopped: Event) -> None:
         """Write until ``stopped``."""
         while not stopped.wait(PAUSE_S):
-            node, kind = self._random.choice(nodes), self._random.choice(self.kinds)
+            node, kind = self._random.choice(nodes), self._random.choice(ALL_KINDS)
             if kind in SHARED_COUNTERS:
                 self._increment(node, kind)
             else:
@@ -123,7 +120,7 @@ class TypedClient:
 
     def acknowledged_by(self, node: NodeProcess) -> Counter[str]:
         """How many writes of each kind a node has acknowledged."""
-        return Counter({kind: self._acknowledged[node.name, kind] for kind in self.kinds})
+        return Counter({kind: self._acknowledged[node.name, kind] for kind in ALL_KINDS})
 
     def check_no_loss(self, node: NodeProcess) -> None:
         """Assert that a node shows every acknowledged write, and has counted nothing twice."""
