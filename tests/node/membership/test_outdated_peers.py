@@ -8,7 +8,7 @@ from kvgossip.config import FEATURES_MIN
 from kvgossip.node.lifecycle.bootstrap_peers import SOURCE_TIMEOUT_MS
 from kvgossip.node.membership.outdated_peers import SILENT_MS_MAX
 from kvgossip.wire.messages import Hello, MemberNews, Record
-from tests.node.manual_replica import ManualReplica, kv, run
+from tests.node.manual_replica import ManualReplica, kv, run, with_tuning
 
 
 def greet(node, sender, features=FEATURES_MIN - 1):
@@ -133,3 +133,44 @@ def test_member_known_from_gossip_is_expected_but_not_live(old, pair):
     assert len(table(node).expected_members()) == len(table(node).counted_members()) == 2
     assert [status.state for status in node.replica.members(node.now)] == ["alive", "alive", "down"]
     node.replica.check_invariants()
+
+
+@pytest.mark.parametrize("order", ["refusal first", "meeting first", "write first"])
+@pytest.mark.parametrize("remedy", ["upgrade", "declare-complete"])
+def test_nodes_behind_a_waiting_node_wait_with_it(old, order, remedy):
+    seeds = {"n1": "old", "n2": "n1", "n3": "n2"}
+    nodes = [ManualReplica(name, seeds=[seed]) for name, seed in seeds.items()]
+    first = nodes[0]
+    if order == "meeting first":
+        run(nodes, 500)
+    greet(first, old)
+    if order == "write first":
+        first.write(kv("b"), b"2")
+    run(nodes, 2 * SOURCE_TIMEOUT_MS)
+    assert [node.replica.is_incomplete for node in nodes] == [True] * 3
+    if remedy == "upgrade":
+        nodes[-1].write(kv("c"), b"3")
+        run(nodes, 5_000)
+        assert all(node.replica.is_incomplete for node in nodes)
+        nodes.append(old)
+    else:
+        first.replica.declare_complete(first.now)
+    run(nodes, 2 * SOURCE_TIMEOUT_MS)
+    assert not any(node.replica.is_incomplete for node in nodes)
+    if remedy == "upgrade":
+        assert all(node.bodies(kv("a")) and node.bodies(kv("c")) for node in nodes)
+
+
+def test_tombstone_gc_waits_for_an_outdated_member(old):
+    tuning = with_tuning(frontier_interval_ms=1_200)
+    node, peer = nodes = [ManualReplica(name, seeds=["n1"], tuning=tuning) for name in ("n1", "n2")]
+    run(nodes, 5_000)
+    member = replace(table(old).local_member, features=FEATURES_MIN - 1)
+    node.receive(peer, MemberNews(records=(Record(member, table(old).claim),), claims=()))
+    node.write(kv("a"), None)
+    run(nodes, 30_000)
+    assert all(each.replica.get(kv("a")) is not None for each in nodes)
+    assert [each.address for each in node.replica.gc_status().blocked_by] == [old.address]
+    assert node.replica._peers.membership.forget(member.replica)
+    run(nodes, 30_000)
+    assert node.replica.get(kv("a")) is None
