@@ -32,9 +32,21 @@ from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.long
 
+DIRECTORIES = [
+    pytest.param(
+        release,
+        name,
+        id=f"{release.name}-{name}",
+        marks=pytest.mark.extended if name == "stopped" and release in RELEASES[6:-1] else (),
+    )
+    for release in RELEASES
+    for name in ("stopped", "killed")
+]
+"""Releases after 0.6.0 add no kind of data, and ``test_stopped_upgrade.py`` opens every directory in CI."""
+
 
 @pytest.mark.usefixtures("keeps_expired")
-@pytest.mark.parametrize("name", ["stopped", "killed"])
+@pytest.mark.parametrize(("release", "name"), DIRECTORIES)
 @pytest.mark.every_case
 def test_directory_of_a_release_opens_with_all_its_data(
     release: Release, data: Path, name: str, monkeypatch: pytest.MonkeyPatch
