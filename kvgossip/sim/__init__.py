@@ -10,10 +10,10 @@ uses to minimize a failure. ``sweeps`` sums up many seeds, and ``recording`` rep
 Each question has its own ``kvgossip sim`` command::
 
     check      Do the guarantees hold under random faults?     run, with the checkers of expiry and history
-    mutants    Do the checkers catch deliberate bugs?          mutants, mutant_runner
-    datatypes  Are rare, scripted situations handled?          datatypes, counter_resets, *_scenarios
-    bootstrap  Does a new node copy all the data?              bootstrap
-    progress   Can hot keys or a fault stall replication?      progress, spread
+    mutants    Do the checkers catch deliberate bugs?          mutants
+    datatypes  Are rare, scripted situations handled?          datatypes, scenarios
+    bootstrap  Does a new node copy all the data?              scenarios.bootstrap_faults
+    progress   Can hot keys or a fault stall replication?      scenarios.progress, spread
     ttl        Does every short history obey the TTL rules?    ttl
     members    Does SWIM work with a thousand nodes?           swim, swim_report
     glomers    How does it score on Gossip Glomers?            glomers

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.sim.mutant_runner import mutated_package
+from kvgossip.sim.mutants.runner import mutated_package
 from kvgossip.sim.ttl import rules
 from kvgossip.sim.ttl.cluster import Cluster, Scenario
 from kvgossip.sim.ttl.node import merge, read

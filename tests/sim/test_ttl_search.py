@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.sim.mutant_runner import mutated_package
+from kvgossip.sim.mutants.runner import mutated_package
 from kvgossip.sim.ttl.cluster import START_MS, STEP_MS, WAIT, WAIT_MS, Cluster
 from kvgossip.sim.ttl.search import (
     SCENARIOS,

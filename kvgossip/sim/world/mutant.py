@@ -1,7 +1,7 @@
 """Defines a mutant: a deliberate one-line bug that should violate one invariant.
 
 Mutants test the simulator itself: if no checker notices the bug, the checkers or the faults are too weak.
-``sim/mutants.py`` lists them, and ``sim/mutant_runner.py`` runs them.
+``sim/mutants/`` lists them, and ``sim/mutants/runner.py`` runs them.
 """
 
 from dataclasses import dataclass

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
-from kvgossip.sim.mutant_runner import mutated_package
+from kvgossip.sim.mutants.runner import mutated_package
 from kvgossip.sim.world.mutant import Mutant
 from tests.faults.calls import WriteLoad
 from tests.faults.conftest import MakeCluster

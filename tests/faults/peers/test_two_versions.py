@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
-from kvgossip.sim.mutant_runner import mutated_package
+from kvgossip.sim.mutants.runner import mutated_package
 from kvgossip.sim.world.mutant import Mutant
 from tests.faults.calls import call, check_writes_survive, converged, get, members, put, status
 from tests.faults.conftest import MakeCluster

@@ -22,7 +22,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.sim.mutant_runner import mutated_package
+from kvgossip.sim.mutants.runner import mutated_package
 from kvgossip.sim.world.mutant import Mutant
 
 ROOT = Path(__file__).parents[3]

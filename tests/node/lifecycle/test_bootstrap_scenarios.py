@@ -3,8 +3,8 @@
 import pytest
 
 from kvgossip.sim.experiment_runner import BOOTSTRAP_EXPERIMENTS, run_experiment
-from kvgossip.sim.mutant_runner import try_mutant
 from kvgossip.sim.mutants import MUTANTS
+from kvgossip.sim.mutants.runner import try_mutant
 from kvgossip.sim.world.mutant import Mutant
 from tests.suites import long
 

@@ -17,7 +17,7 @@ from kvgossip.sim.history.completeness import HistoryIsComplete
 from kvgossip.sim.history.conflicts import ConflictsAreExact
 from kvgossip.sim.history.lineage import Lineage
 from kvgossip.sim.history.stored_records import records_on
-from kvgossip.sim.script import Script
+from kvgossip.sim.scenarios.script import Script
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.scheduler import MS
 

@@ -1,6 +1,6 @@
 """Mutants of the simulator's own checkers, clients and operator, and the test that catches each.
 
-These bugs make a rare seed fail although the nodes are correct. The bugs of nodes are in ``sim/mutants.py``.
+These bugs make a rare seed fail although the nodes are correct. The bugs of nodes are in ``sim/mutants/``.
 """
 
 import os
@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.sim.mutant_runner import mutated_package
+from kvgossip.sim.mutants.runner import mutated_package
 from kvgossip.sim.world.mutant import Mutant
 from tests.sim import test_false_alarms as false_alarms
 from tests.sim import test_watch_clients as watch_clients
@@ -19,7 +19,7 @@ from tests.sim.checkers import test_exemptions as exemptions
 from tests.sim.faults import test_split_clusters as split_clusters
 from tests.sim.world import test_connections as connections
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 CAUGHT_BY: dict[Mutant, Callable[[], None]] = {
     Mutant(
         "restored-directory-is-no-source",

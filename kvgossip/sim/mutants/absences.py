@@ -1,4 +1,4 @@
-"""Mutants of the GC rounds that leave out members. ``absence_scenarios.py`` has their experiments."""
+"""Mutants of the GC rounds that leave out members. ``scenarios/absences.py`` has their experiments."""
 
 from kvgossip.sim.world.mutant import Mutant
 

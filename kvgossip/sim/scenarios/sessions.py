@@ -10,7 +10,7 @@ from kvgossip.model.tokens.session_token import Session, decode_session
 from kvgossip.node.replication.write_acks import AckGoal, Quorum
 from kvgossip.sim.clients.quorum_clients import WAIT_MS, QuorumRequests
 from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.fault_scenarios import make_operator
+from kvgossip.sim.scenarios.faults import make_operator
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.node import SimNode
 from kvgossip.wire.codec import decode, encode

@@ -1,4 +1,4 @@
-"""Mutants of the convergence check, whose experiments are in ``check_scenarios.py``."""
+"""Mutants of the convergence check, whose experiments are in ``scenarios/convergence_checks.py``."""
 
 from kvgossip.sim.world.mutant import Mutant
 

@@ -1,4 +1,4 @@
-"""Mutants of the bootstrap of new nodes. ``bootstrap_scenarios.py`` has their experiments."""
+"""Mutants of the bootstrap of new nodes. ``scenarios/bootstrap.py`` has their experiments."""
 
 from kvgossip.sim.world.mutant import Mutant
 

@@ -17,8 +17,8 @@ from kvgossip.sim.checkers.sessions import WatchersSeeAll
 from kvgossip.sim.clients.counter_clients import COUNTER_KEYS, FIELDS, submit_recorded
 from kvgossip.sim.clients.watch_clients import WatchClients
 from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.fault_scenarios import make_operator
-from kvgossip.sim.script import Script
+from kvgossip.sim.scenarios.faults import make_operator
+from kvgossip.sim.scenarios.script import Script
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.history import Op
 from kvgossip.sim.world.node import SimNode

@@ -1,4 +1,4 @@
-"""Mutants of a node's return after tombstone GC. ``rejoin_scenarios.py`` has their experiments."""
+"""Mutants of a node's return after tombstone GC. ``scenarios/rejoins.py`` has their experiments."""
 
 from kvgossip.sim.world.mutant import Mutant
 

@@ -17,7 +17,7 @@ from kvgossip.sim.checkers.quorum_reads import ReadsReflectCopies
 from kvgossip.sim.clients.counter_clients import COUNTER_KEYS
 from kvgossip.sim.clients.quorum_clients import MAJORITY, WAIT_MS, QuorumRequests
 from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.fault_scenarios import make_operator
+from kvgossip.sim.scenarios.faults import make_operator
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.quorum_reads import QuorumRead

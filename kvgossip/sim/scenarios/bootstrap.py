@@ -13,7 +13,7 @@ from kvgossip.model.ids import Key
 from kvgossip.model.member import DATA_INCOMPLETE, STARTING
 from kvgossip.node.lifecycle.bootstrap_peers import DISCOVERY_MS, SOURCE_TIMEOUT_MS
 from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.script import WAIT_MS_MAX, Script
+from kvgossip.sim.scenarios.script import WAIT_MS_MAX, Script
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.node import SimNode
 from kvgossip.wire.codec import encode

@@ -5,7 +5,7 @@ from types import UnionType
 
 from kvgossip.model.ids import Address, Key
 from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.fault_scenarios import make_operator
+from kvgossip.sim.scenarios.faults import make_operator
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.node import SimNode
 from kvgossip.wire.codec import decode_frame, encode

@@ -1,4 +1,4 @@
-"""Mutants of reads with ``copies``, whose experiments are in ``read_scenarios.py``, and of sessions."""
+"""Mutants of reads with ``copies``, whose experiments are in ``scenarios/reads.py``, and of sessions."""
 
 from kvgossip.sim.world.mutant import Mutant
 
@@ -127,7 +127,7 @@ READ_MUTANTS = (
         _CHECKER,
         "retried_increment",
     ),
-    # -- sessions, with the experiments of ``session_scenarios.py``
+    # -- sessions, with the experiments of ``scenarios/sessions.py``
     # A node judges its own tokens by its node clock, which omits writes that it has.
     Mutant(
         "own-token-needs-the-node-clock",

@@ -12,8 +12,8 @@ from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
 from kvgossip.sim.checkers.identity import ClustersStayApart
 from kvgossip.sim.checkers.node_clock import NodeClockIsHonest
 from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.fault_scenarios import make_operator
-from kvgossip.sim.replication_scenarios import SLOW_LINK_US
+from kvgossip.sim.scenarios.faults import make_operator
+from kvgossip.sim.scenarios.replication import SLOW_LINK_US
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.node import SimNode
 

@@ -11,9 +11,9 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
 from kvgossip.sim.checkers.deletes import NoResurrection
 from kvgossip.sim.checkers.node_clock import NodeClockIsHonest
-from kvgossip.sim.delete_scenarios import REPLICATION_MS, TUNING
 from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.script import Script
+from kvgossip.sim.scenarios.deletes import REPLICATION_MS, TUNING
+from kvgossip.sim.scenarios.script import Script
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.node import SimNode
 from kvgossip.store.merkle_journal import JOURNAL_DEPTH

@@ -14,7 +14,7 @@ from kvgossip.node.write_path.operations import Write
 from kvgossip.sim.checkers.durability import CopiesAreReal
 from kvgossip.sim.clients.session_clients import check_copies
 from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.script import Script
+from kvgossip.sim.scenarios.script import Script
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.network import WanLink
 from kvgossip.sim.world.scheduler import MS

@@ -10,10 +10,10 @@ from kvgossip.node.gc.scanner import STEP_ROWS
 from kvgossip.node.interface.status import ConvergenceReport
 from kvgossip.sim.checkers.convergence_checks import ChecksPassTruly
 from kvgossip.sim.clients.convergence_checks import begin_check
-from kvgossip.sim.delete_scenarios import REPLICATION_MS, TUNING
 from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.fault_scenarios import make_operator
-from kvgossip.sim.script import Script
+from kvgossip.sim.scenarios.deletes import REPLICATION_MS, TUNING
+from kvgossip.sim.scenarios.faults import make_operator
+from kvgossip.sim.scenarios.script import Script
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.disk import SYNC_US
 from kvgossip.sim.world.node import SimNode

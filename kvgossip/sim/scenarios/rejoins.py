@@ -11,10 +11,10 @@ from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.node.health import Vitals
 from kvgossip.sim.checkers.deletes import NoResurrection
-from kvgossip.sim.delete_scenarios import REPLICATION_MS, TUNING
 from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.replication_scenarios import LARGE_BYTES, SLOW_LINK_US
-from kvgossip.sim.script import Script
+from kvgossip.sim.scenarios.deletes import REPLICATION_MS, TUNING
+from kvgossip.sim.scenarios.replication import LARGE_BYTES, SLOW_LINK_US
+from kvgossip.sim.scenarios.script import Script
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.node import SimNode

@@ -32,7 +32,7 @@ _PROGRAMMING_ERROR = re.compile(
 )
 # Modules are never garbage, and scanning them for cycles would take a quarter of a subprocess's start.
 _IMPORT_RUNNER = (
-    "import gc; gc.disable(); from kvgossip.sim.mutant_runner import search_seeds; gc.freeze(); gc.enable()"
+    "import gc; gc.disable(); from kvgossip.sim.mutants.runner import search_seeds; gc.freeze(); gc.enable()"
 )
 
 
@@ -134,7 +134,7 @@ def table(results: list[MutantResult]) -> str:
         "To reproduce a row, run `kvgossip sim check --mutant NAME --first SEED --seeds 1 --pinned`. If the",
         "row names an experiment in parentheses, pass it to `sim members`, `sim datatypes`,",
         "`sim bootstrap` or `sim progress` instead of `sim check --pinned`, and for `history` add",
-        "`--history`. `kvgossip/sim/mutants.py` and the modules that it imports show the exact change of",
+        "`--history`. `kvgossip.sim.mutants` and the modules that it imports show the exact change of",
         "each mutant.",
         "",
         "| mutant | file | caught by | seed | seconds |",

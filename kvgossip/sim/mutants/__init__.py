@@ -1,0 +1,43 @@
+"""Mutation testing: a *mutant* is a deliberate bug that a checker must catch.
+
+``MUTANTS`` lists them all, and ``runner`` tries each in a copy of the package. ``core`` has the general ones.
+Every other module here is named after the module of ``sim/scenarios`` that catches its mutants. Packages with
+their own experiments, such as ``sim/swim``, keep their mutants beside them.
+
+When you change a quoted line, update its mutant: a test checks that each text occurs exactly once.
+"""
+
+from kvgossip.sim.datatypes.mutants import DATATYPE_MUTANTS
+from kvgossip.sim.expiry.mutants import EXPIRY_MUTANTS
+from kvgossip.sim.history.mutants import HISTORY_MUTANTS
+from kvgossip.sim.mutants.absences import ABSENCE_MUTANTS
+from kvgossip.sim.mutants.bootstrap import BOOTSTRAP_MUTANTS
+from kvgossip.sim.mutants.convergence_checks import CHECK_MUTANTS
+from kvgossip.sim.mutants.core import CORE_MUTANTS
+from kvgossip.sim.mutants.reads import READ_MUTANTS
+from kvgossip.sim.mutants.rejoins import REJOIN_MUTANTS
+from kvgossip.sim.spread.mutants import SPREAD_MUTANTS
+from kvgossip.sim.swim.mutants import MEMBER_MUTANTS
+from kvgossip.sim.world.mutant import Mutant, MutantError
+
+MUTANTS: tuple[Mutant, ...] = (
+    *CORE_MUTANTS,
+    *DATATYPE_MUTANTS,
+    *EXPIRY_MUTANTS,
+    *HISTORY_MUTANTS,
+    *CHECK_MUTANTS,
+    *READ_MUTANTS,
+    *REJOIN_MUTANTS,
+    *ABSENCE_MUTANTS,
+    *BOOTSTRAP_MUTANTS,
+    *SPREAD_MUTANTS,
+    *MEMBER_MUTANTS,
+)
+
+
+def find_mutant(name: str) -> Mutant:
+    """Return the mutant with this name. Raises ``MutantError`` if there is none."""
+    for mutant in MUTANTS:
+        if mutant.name == name:
+            return mutant
+    raise MutantError(f"there is no mutant {name}: choose from {', '.join(m.name for m in MUTANTS)}")
