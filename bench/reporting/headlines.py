@@ -1,33 +1,43 @@
 """The README's figures, beside etcd and Serf. docs/reference/benchmarks.md shows the same medians."""
 
 from bench.harness.environment import Result, mechanism_note
-from bench.reporting.comparisons import Row, rate_and_ratio, three_nodes
+from bench.reporting.comparisons import Row, rate_and_ratio
 from bench.reporting.heal import format_time
 from bench.reporting.serf import serf_rows
 from bench.reporting.visibility import format_ms, render_table
 
 _LOADS = {"get": "cached reads", "put": "writes", "majority": "majority writes", "renew": "TTL renewals"}
-_SERF_ROWS = ("heading", "median_ms", "update_bytes", "update_cpu_ms", "resident_mib")
+_SERF_ROWS = ("median_ms", "update_cpu_ms", "resident_mib")
 
 
-def render_cluster_summary(cluster: Result) -> str:
-    """Render paired ratios. A reader who divided two median rates would get other ones."""
-    rows = [
-        [three_nodes(cluster), "requests/s", f"ratio to etcd {cluster['parameters']['versions']['etcd']}"]
-    ]
+def render_summary(*, cluster: Result, sites: Result, heal: Result, serf: Result) -> str:
+    beside_serf = serf_rows(serf)
+    return render_table(
+        [
+            ["measurement", "kvgossip", "comparison"],
+            *throughput_rows(cluster),
+            *network_rows(sites, heal),
+            *_compared_with("Serf", [beside_serf[name] for name in _SERF_ROWS]),
+        ]
+    )
+
+
+def throughput_rows(cluster: Result) -> list[list[str]]:
+    """Show paired ratios. A reader who divided two median rates would get other ones."""
+    rows = []
     for load, title in _LOADS.items():
         if f"{load}_to_etcd" in cluster["median"]:
-            rows.append([title, *rate_and_ratio(cluster, Row(title, load), "etcd")])
-    return render_table(rows)
+            rate, ratio = rate_and_ratio(cluster, Row(title, load), "etcd")
+            rows.append([f"{title} per second{mechanism_note(cluster)}", rate, f"{ratio} times etcd"])
+    return rows
 
 
-def render_network_summary(sites: Result, heal: Result) -> str:
-    return render_table([["three nodes", "kvgossip", "etcd"], *_sites_rows(sites), _heal_row(heal)])
+def network_rows(sites: Result, heal: Result) -> list[list[str]]:
+    return _compared_with("etcd", [*_sites_rows(sites), _heal_row(heal)])
 
 
-def render_serf_summary(result: Result) -> str:
-    rows = serf_rows(result)
-    return render_table([rows[name] for name in _SERF_ROWS])
+def _compared_with(store: str, rows: list[list[str]]) -> list[list[str]]:
+    return [[title, ours, f"{store}: {theirs}"] for title, ours, theirs in rows]
 
 
 def _sites_rows(sites: Result) -> list[list[str]]:
