@@ -28,7 +28,7 @@ def throughput_rows(cluster: Result) -> list[list[str]]:
     for load, title in _LOADS.items():
         if f"{load}_to_etcd" in cluster["median"]:
             rate, ratio = rate_and_ratio(cluster, Row(title, load), "etcd")
-            rows.append([f"{title} per second{mechanism_note(cluster)}", rate, f"{ratio} times etcd"])
+            rows.append([f"{title} per second{mechanism_note(cluster)}", rate, f"{ratio} times etcd's rate"])
     return rows
 
 
