@@ -24,7 +24,7 @@ def test_after_a_restart_a_merge_ends_only_if_no_member_can_hide_a_backup() -> N
         is_damaged=False,
     )
     member = MERGING._replace(digest=0)
-    assert not modes.poll({}, [member._replace(publishes_cause=False)])
+    assert not modes.poll({}, [member._replace(is_refused=True)])
     assert modes.poll({}, [member])
     assert not modes.poll({}, [member._replace(digest=CAUSE_DIGESTS[SuspensionCause.BACKUP])])
 
