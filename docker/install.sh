@@ -28,8 +28,10 @@ PYTHON
         find /opt/kvgossip -path '*/lupa/*.so' ! -name 'lua51.*' -delete
         # Only an import from Redis loads redis-py, and it can afford to compile it.
         find /opt/kvgossip -path '*/site-packages/redis/*.pyc' -delete
-        # A node never loads the simulator or the benchmark, whose commands run far longer than it takes to compile them.
-        find /opt/kvgossip \( -path '*/site-packages/kvgossip/sim/*.pyc' -o -path '*/site-packages/kvgossip/cli/bench/*.pyc' \) -delete
+        # A node never loads these packages, whose commands run far longer than it takes to compile them.
+        for package in sim adapters cli/simulator cli/bench cli/demo; do
+            find /opt/kvgossip -path "*/site-packages/kvgossip/$package/*.pyc" -delete
+        done
         # Remove Cython sources, type stubs and tests.
         find /opt/kvgossip \( -name '*.pyx' -o -name '*.pxd' -o -name '*.pxi' -o -name '*.c' -o -name '*.h' -o -name '*.pyi' \) -delete
         find /opt/kvgossip -type d -name tests -prune -exec rm -rf {} +
