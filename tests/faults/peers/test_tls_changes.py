@@ -98,6 +98,7 @@ class Load:
         self.failed: list[str] = []
         self._caller = caller
         self._nodes = nodes
+        self._workers_on_tls: set[int] = set()
         self._stopped = Event()
         self._lock = Lock()
         self._threads = [Thread(target=self._work, args=(number,), daemon=True) for number in range(3)]
@@ -113,9 +114,19 @@ class Load:
             thread.join(DEADLINE_S)
             assert not thread.is_alive(), "a client of the load hangs"
 
+    def switch_to_tls(self, context: ssl.SSLContext) -> None:
+        """Return once no plaintext request is pending.
+
+        A stopping node drops SYNs, and a retransmission may arrive several restarts later.
+        """
+        self._caller.context = context
+        until(lambda: len(self._workers_on_tls) == len(self._threads), "all clients use TLS")
+
     def _work(self, worker: int) -> None:
         number = worker
         while not self._stopped.wait(0.02):
+            if self._caller.context is not None:
+                self._workers_on_tls.add(worker)
             key, value = f"load-{worker}-{number}", token_hex(8).encode()
             self._request(number, "PUT", key, value)
             with self._lock:
@@ -170,7 +181,8 @@ def test_rolling_switch_to_tls_causes_no_failed_request_or_split(
                 node.start()
                 until(partial(caller.is_ready, node), f"{node.name} is ready")
                 until(lambda: caller.all_alive(nodes), "all know each other again")
-            caller.context = over_tls  # the clients change over between the two rounds
+            if mode == "allow":
+                load.switch_to_tls(over_tls)
         until(lambda: len(load.written) > 100, "the clients have written enough")
     assert not load.failed, f"{len(load.failed)} of {len(load.written)}: {load.failed[:5]}"
     until(lambda: len({caller.json(node, "/v1/status")["root"] for node in nodes}) == 1, "all hold the same")
