@@ -19,7 +19,7 @@ BOOTSTRAP_MUTANTS = (
         "return address not in self.awaited_records",
         "return True",
         "WholeBeforeServing",
-        "early_newcomer_is_no_source",
+        "older_newcomer_is_no_source",
     ),
     # A joining node does not expect that its peers have just joined too.
     Mutant(
@@ -28,7 +28,7 @@ BOOTSTRAP_MUTANTS = (
         "tuple(self._peers.hellos) if self._cluster.is_newcomer else ()",
         "()",
         "WholeBeforeServing",
-        "early_newcomer_is_no_source",
+        "older_newcomer_is_no_source",
     ),
     # A sync that came too early to count is left to the periodic exchanges.
     Mutant(

@@ -38,7 +38,7 @@ def newcomer_is_no_source(seed: int) -> None:
     _join_together(_Bootstrap(seed), alone_ms=5 * DISCOVERY_MS)
 
 
-def early_newcomer_is_no_source(seed: int) -> None:
+def older_newcomer_is_no_source(seed: int) -> None:
     """Two nodes join just after their start, with Hellos that do not reveal their copy yet."""
     script = _Bootstrap(seed)
     script.rewrite = lambda _, sent: replace(sent, incomplete_version=0) if isinstance(sent, Hello) else sent

@@ -68,7 +68,7 @@ SCENARIOS = [
     "brief_returns_do_not_block_gc",
     "failure_does_not_stall_round",
     "newcomer_is_no_source",
-    "early_newcomer_is_no_source",
+    "older_newcomer_is_no_source",
     "early_sync_is_repeated",
     "newcomer_follows_its_cluster",
     "new_zone_copies_from_older_horizon",
