@@ -8,7 +8,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.protocol.gossip import batch_link
 from kvgossip.protocol.gossip.batch import Batch
-from kvgossip.protocol.gossip.batch_link import BatchLink, LinkState
+from kvgossip.protocol.gossip.batch_link import BatchLink, BatchLinkState
 from kvgossip.protocol.gossip.deliveries import Deliveries, Delivery
 from kvgossip.protocol.gossip.pushes import BACKLOG_BYTES_MAX, TIMEOUTS_MAX
 from kvgossip.protocol.outbox import Outbox
@@ -45,7 +45,9 @@ def ids_in(deliveries):
 
 
 def test_the_table_lists_every_state():
-    assert re.findall(r"(?m)^\| ([A-Z]+) ", batch_link.__doc__ or "") == [state.name for state in LinkState]
+    assert re.findall(r"(?m)^\| ([A-Z]+) ", batch_link.__doc__ or "") == [
+        state.name for state in BatchLinkState
+    ]
 
 
 @pytest.mark.parametrize("round_trip_ms", [0, 30])
@@ -54,24 +56,24 @@ def test_a_silent_peer_is_late_and_stalls_only_after_an_announcement(round_trip_
     link.round_trip_ms = round_trip_ms
     late_ms = ROUND_MS + 2 * round_trip_ms
     stalled_ms = late_ms + 2 * (ROUND_MS + round_trip_ms) + 1
-    assert link.state(late_ms - 1) is LinkState.TIMELY
-    assert link.state(late_ms) is link.state(stalled_ms) is LinkState.LATE
+    assert link.state(late_ms - 1) is BatchLinkState.TIMELY
+    assert link.state(late_ms) is link.state(stalled_ms) is BatchLinkState.LATE
     link.announce([], late_ms)
-    assert link.state(stalled_ms - 1) is LinkState.LATE
-    assert link.state(stalled_ms) is LinkState.STALLED
+    assert link.state(stalled_ms - 1) is BatchLinkState.LATE
+    assert link.state(stalled_ms) is BatchLinkState.STALLED
     link.handle_delivered(1, stalled_ms, is_ack=False)
     link.handle_recovered(stalled_ms)
-    assert link.state(stalled_ms) is LinkState.TIMELY
+    assert link.state(stalled_ms) is BatchLinkState.TIMELY
 
 
 def test_an_unresponsive_peer_gets_no_pushes_until_its_next_frame():
     link, now_ms = link_with_push(), TIMEOUTS_MAX * TUNING.rumor_timeout_ms
     link.handle_timer(now_ms)
     link.push(batch(2), NO_ARC, now_ms)
-    assert link.state(now_ms) is LinkState.UNRESPONSIVE
+    assert link.state(now_ms) is BatchLinkState.UNRESPONSIVE
     assert ids_in(link.deliveries) == []
     assert link.handle_activity(now_ms)
-    assert link.state(now_ms) is LinkState.TIMELY
+    assert link.state(now_ms) is BatchLinkState.TIMELY
 
 
 def test_a_push_that_has_arrived_stays_in_flight_until_it_is_stored():
