@@ -1,8 +1,8 @@
 """Mutation testing: a *mutant* is a deliberate bug that a checker must catch.
 
 ``MUTANTS`` lists them all, and ``runner`` tries each in a copy of the package. ``core`` has the general ones.
-Every other module here is named after the module of ``sim/scenarios`` that catches its mutants. Packages with
-their own experiments, such as ``sim/swim``, keep their mutants beside them.
+Every other module here is named after the module of ``sim/scenarios`` that catches its mutants, and ``reads``
+also covers ``sessions``. Packages with their own experiments, such as ``sim/swim``, keep their own mutants.
 
 When you change a quoted line, update its mutant: a test checks that each text occurs exactly once.
 """
