@@ -174,3 +174,17 @@ def test_tombstone_gc_waits_for_an_outdated_member(old):
     assert node.replica._peers.membership.forget(member.replica)
     run(nodes, 30_000)
     assert node.replica.get(kv("a")) is None
+
+
+@pytest.mark.parametrize("has_data", [True, False])
+def test_join_with_an_outdated_node_interrupts_only_an_empty_node(old, has_data):
+    node = ManualReplica("n1")
+    if has_data:
+        node.write(kv("b"), b"2")
+    node.replica.join(old.address, node.now)
+    greet(node, old)
+    assert named(node) == [old.address]
+    assert node.replica.is_incomplete is not has_data
+    run([node, old], 2 * SOURCE_TIMEOUT_MS)  # it has been upgraded
+    assert node.bodies(kv("a")) == [b"1"]
+    assert not node.replica.is_incomplete
