@@ -35,11 +35,19 @@ def outdated_peers(node: Node) -> list[OutdatedPeer]:
     return node.replica.outdated_peers.report(node.now().monotonic_ms)
 
 
+def _outdated_reason(node: Node, peer: OutdatedPeer) -> str:
+    reason = f"{OUTDATED_RELEASE}: {UPGRADE_REMEDY}"
+    if node.replica.outdated_peers.is_refused(peer.address):
+        return reason
+    return f"{reason}; it has not responded, so if it is gone for good, remove it with `kvgossip forget`"
+
+
 def link_states(node: Node) -> dict[Address, LinkState]:
     """Return ``node.links()``, with the causes that the transport cannot see: releases and fault rules."""
     links = node.links()
     refusal = LinkState(last_error=f"{REJECTED_BY_PREFIX}this node: {OUTDATED_RELEASE}")
-    links = links | {peer.address: refusal for peer in outdated_peers(node)}
+    is_refused = node.replica.outdated_peers.is_refused
+    links = links | {peer.address: refusal for peer in outdated_peers(node) if is_refused(peer.address)}
     return links | {
         peer: replace(links.get(peer, NO_LINK), last_error=BLOCKED_BY_FAULT_RULES)
         for peer in blocked_peers(node)
@@ -157,7 +165,7 @@ def join_status_json(node: Node) -> dict[str, Json]:
         "seeds": seeds,
         "unreached_seeds": list(node.unreached_seeds()),
         "outdated_peers": [
-            {"peer": peer.address, "name": peer.name, "reason": f"{OUTDATED_RELEASE}: {UPGRADE_REMEDY}"}
+            {"peer": peer.address, "name": peer.name, "reason": _outdated_reason(node, peer)}
             for peer in outdated_peers(node)
         ],
     }
