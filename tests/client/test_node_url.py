@@ -103,6 +103,23 @@ def test_proxy_error_responses_are_explained(
     assert "secret" not in err
 
 
+@pytest.mark.parametrize(
+    ("location", "remedy"),
+    [
+        ("/v1/kv/app/db", "that is another key"),
+        ("https://b/v1/kv/app/db", "that is another key"),
+        ("https://b/v1/kv//app/db", "correct --url"),
+        ("https://b/login", "correct --url"),
+    ],
+)
+def test_a_redirect_that_merges_slashes_is_blamed_on_the_proxy(
+    capfd: Captured, location: str, remedy: str
+) -> None:
+    with stub_server(respond_with(301, Location=location)) as proxy:
+        assert main(["get", "/app/db", "--url", proxy.url]) == ExitCode.USAGE
+    assert remedy in capfd.readouterr().err
+
+
 def test_a_401_from_a_proxy_suggests_credentials_in_the_url(capfd: Captured) -> None:
     with stub_server(respond_with(401)) as proxy:
         assert main(["get", "a", "--url", proxy.url]) == ExitCode.USAGE
