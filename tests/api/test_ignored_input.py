@@ -78,11 +78,33 @@ def test_delete_that_its_body_limits_changes_nothing(server, is_chunked: bool) -
     assert [server.get(key).status for key in keys] == [204, 200, 200]
 
 
+@pytest.mark.parametrize(
+    ("target", "body"),
+    [
+        ("/v1/set/t", b"[42]"),
+        ("/v1/set/t", b'[{"member": "ada"}]'),
+        ("/v1/set/t", b'{"@type": "Removal", "member": "ada"}'),
+        ("/v1/set/t", b'{"Member": "ada"}'),
+        ("/v1/kv?prefix=t/", b'{"dryRun": true}'),
+        ("/v1/kv?prefix=t/", b"dry_run=1"),
+    ],
+)
+def test_a_limit_is_recognized_however_a_language_serializes_it(server, target: str, body: bytes) -> None:
+    keys = ("/v1/set/t?member=bob", "/v1/kv/t/bob")
+    for key in keys:
+        server.put(key, b"")
+    assert server.call("DELETE", target, body).problem == "bad-body"
+    assert [server.get(key).status for key in keys] == [204, 200]
+
+
 def test_harmless_body_keeps_its_result(server) -> None:
     for key, target, body, has_hint in (
         ("/v1/set/h?member=a", "/v1/set/h", b"{}\n", False),
         ("/v1/set/h?member=a", "/v1/set/h", b'{"audit": {"member": "a"}}', True),
         ("/v1/set/h?member=a", "/v1/set/h", b'{"member": null, "dry-run": false}', True),
+        ("/v1/set/h?member=a", "/v1/set/h", b'{"Member": null, "dryRun": false}', True),
+        ("/v1/set/h?member=a", "/v1/set/h", b"[ ]", True),
+        ("/v1/set/h?member=a", "/v1/set/h", b"[cron] nightly cleanup", True),
         ("/v1/set/h?member=a", "/v1/set/h?member=a", b"member=a", True),
         ("/v1/kv/h/a", "/v1/kv?prefix=h/", b"prefix=h%2F", True),
     ):
