@@ -29,7 +29,7 @@ def add_key_or_prefix(parser: argparse.ArgumentParser) -> None:
 
 def add_optional_prefix(parser: argparse.ArgumentParser, text: str) -> None:
     """Accept a prefix with or without ``--prefix``. Call ``merge_prefix_option`` before reading it."""
-    parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help=text)
+    parser.add_argument("prefix", metavar="PREFIX", nargs="?", help=text)
     parser.add_argument(
         "--prefix",
         dest="prefix_option",
@@ -42,12 +42,10 @@ def add_optional_prefix(parser: argparse.ArgumentParser, text: str) -> None:
 
 def merge_prefix_option(arguments: argparse.Namespace) -> str | None:
     """Store the value of ``--prefix`` in ``arguments.prefix``, and return it, or None if there is none."""
-    if "prefix_option" not in arguments:
-        return None
-    option: str | None = arguments.prefix_option
-    if (option is not None) == bool(arguments.prefix):
+    option: str | None = getattr(arguments, "prefix_option", None)
+    if "prefix_option" in arguments and (option is None) == (arguments.prefix is None):
         arguments.parser.error("specify exactly one prefix, as in --prefix app/")
-    arguments.prefix = option or arguments.prefix
+    arguments.prefix = option or arguments.prefix or ""
     return option
 
 

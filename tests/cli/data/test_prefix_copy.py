@@ -69,6 +69,14 @@ def test_the_prefix_flag_equals_the_argument_and_reads_no_variable(run):
         run(f"{command} --prefix", code=2)
 
 
+@pytest.mark.parametrize("command", ["list", "export"])
+def test_an_empty_prefix_may_precede_the_flag(run, server, command):
+    run("set p/1 v")
+    done = run_in_process(command, "", "--prefix", "--url", f"http://127.0.0.1:{server.port}")
+    everything = run(command)
+    assert (done.returncode, done.stdout, done.stderr) == (0, everything.stdout, everything.stderr)
+
+
 def test_ttl_never_overrides_the_expiry_of_a_copied_key(run, server, tmp_path):
     run("set never v --ttl 1h")
     (tmp_path / "key").write_text(run("get never -o json").stdout)
