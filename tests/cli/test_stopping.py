@@ -98,6 +98,22 @@ def test_a_write_is_reported_if_its_buffered_result_is_lost(url: str, closed_pip
     assert shell("kvgossip get buffered", url, stdout=closed_pipe) == (1, "")
 
 
+@pytest.mark.parametrize("command", ["delete --prefix done/ --yes", "load {directory} done"])
+def test_a_finished_command_says_that_only_its_summary_is_lost(
+    url: str, closed_pipe: int, tmp_path: Path, command: str
+) -> None:
+    (tmp_path / "a").write_text("1")
+    run_in_process("set", "done/a", "0", "--url", url)
+    code, message = shell(f"kvgossip {command.format(directory=tmp_path)}", url, stdout=closed_pipe)
+    assert (code, "sent all its writes" in message) == (1, True)
+
+
+def test_a_dry_run_reports_no_writes_if_its_output_is_lost(url: str, closed_pipe: int) -> None:
+    run_in_process("set", "dry/a", "0", "--url", url)
+    result = shell("kvgossip delete --prefix dry/ --dry-run", url, stdout=closed_pipe)
+    assert result == (1, "would delete 1 key\n")
+
+
 def test_a_batch_reports_a_closed_pipe_only_if_it_writes(url: str, closed_pipe: int) -> None:
     assert "had responded to 1 operation" in shell("kvgossip batch", url, stdout=closed_pipe)[1]
     assert shell("""echo '{"op": "get", "key": "new"}' | kvgossip batch""", url, stdout=closed_pipe) == (
