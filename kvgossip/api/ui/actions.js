@@ -19,6 +19,7 @@ let editCount = 0;
 const runningActions = new WeakMap();
 
 /** Wrap `action(event)` as the `onclick` or `onsubmit` handler of a control that writes. The action reports its own errors.
+ *  A control that opens an editor needs it too, or a repeated Enter would type a line break into the value.
  *
  *  Until the action ends, its button is shown as busy, and acts again only if the user has edited a field. Calls may then overlap,
  *  so an action must read its fields before it first awaits, and must not clear what was typed later. */

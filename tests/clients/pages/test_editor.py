@@ -172,6 +172,22 @@ def test_a_field_does_not_inherit_the_ttl_of_its_map(key: Subject) -> None:
     assert key.save()["expiries"]["element_ms"] == 0
 
 
+@only("kv", "map")
+def test_a_repeated_enter_on_edit_adds_no_line_break(key: Subject) -> None:
+    key.open()
+    key.tab.run("[...document.querySelectorAll('button')].find((one) => one.textContent === 'Edit').focus()")
+    key.tab.press_key("Enter", repeats=2)
+    assert key.typed() == "first"
+
+
+@only("kv")
+def test_a_repeated_enter_on_a_new_name_adds_no_line_break(key: Subject) -> None:
+    key.tab.click("New key")
+    key.tab.call("Input.insertText", text=f"{key.name}2")
+    key.tab.press_key("Enter", repeats=2)
+    assert key.typed() == ""
+
+
 @only("kv")
 def test_a_key_named_like_a_dot_segment_takes_a_ttl(key: Subject) -> None:
     key.name = ".."
