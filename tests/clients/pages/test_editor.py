@@ -297,6 +297,18 @@ def test_an_unseen_value_is_not_reverted(key: Subject) -> None:
     assert key.stored()["text"] == "theirs"
 
 
+@only("kv")
+def test_a_new_counter_shows_the_key_that_has_its_name(key: Subject) -> None:
+    key.put("8080")
+    key.tab.click("New key")
+    key.tab.type("Name", key.name)
+    key.tab.type("Type", "counter")
+    key.tab.click("Continue")
+    key.tab.shows("Increment")
+    assert "8080" in key.tab.text()
+    assert key.tab.run("questions") == 0
+
+
 @only("kv", "map")
 @pytest.mark.parametrize(
     ("fault", "amount", "total"),
