@@ -232,6 +232,33 @@ def test_a_colleagues_write_is_shown_before_it_is_replaced(key: Subject, moment:
     assert key.save("Overwrite")["text"] == "mine"
 
 
+def test_a_rewrite_of_the_shown_value_is_no_conflict(key: Subject) -> None:
+    key.edit("mine")
+    key.put("first", ttl=3600)
+    expires_ms = key.stored()["expires_ms"]
+    assert key.save()["expires_ms"] == pytest.approx(expires_ms, abs=600_000)
+
+
+def test_a_colleagues_undo_of_a_save_is_a_conflict(key: Subject) -> None:
+    key.edit("mine")
+    key.tab.run(f"nextWrite = {HELD}")
+    key.tab.click("Save")
+    key.tab.until("!!release")
+    key.type("mine and more")
+    key.tab.run("release()")
+    key.tab.shows("without what you have typed since")
+    key.put("first")
+    key.tab.click("Save")
+    key.tab.shows(CHANGED)
+
+
+def test_a_new_content_type_is_a_conflict(key: Subject) -> None:
+    key.edit("mine")
+    key.put("first", type="text/html")
+    key.tab.click("Save")
+    key.tab.shows(CHANGED)
+
+
 def test_a_deleted_value_returns_only_on_request(key: Subject) -> None:
     key.edit("mine")
     key.batch("delete")
