@@ -25,7 +25,8 @@ async function showHistory(pane, kind, name, requested, onChange, outcome = null
   const isCurrent = beginRender(pane);
   const key = { kind, name };
   const { versions, policy } = await readHistory(key);
-  if (!isCurrent() || !mayDiscard(pane)) return;
+  if (!isCurrent() || (!outcome && !mayDiscard(pane))) return;
+  const [unusedTtl] = unsavedFields(pane); // a refused restore passes it on to the new form
   const [body, detail] = [el("tbody"), el("section", { class: "version" })];
   const more = el("button", { type: "button", class: "small", onclick: () => addRows(PAGE_VERSIONS) }, "Show older versions");
 
@@ -75,6 +76,7 @@ async function showHistory(pane, kind, name, requested, onChange, outcome = null
   if (!first) return;
   addRows(Math.max(PAGE_VERSIONS, versions.indexOf(first) + 1));
   choose(first);
+  if (unusedTtl && linked && $("ttl")) $("ttl").value = unusedTtl.value;
   const frame = body.closest(".versions");
   frame.scrollTop = body.children[versions.indexOf(first)].offsetTop - frame.clientHeight / 2;
 }

@@ -324,6 +324,23 @@ def test_an_unseen_value_is_not_reverted(key: Subject) -> None:
     assert key.stored()["text"] == "theirs"
 
 
+@only("kv", "mv")
+def test_a_refused_restore_is_explained_and_keeps_the_typed_ttl(key: Subject) -> None:
+    key.server.put(f"/v1/history/{key.kind}?prefix={key.name}&keep=1d", b"")
+    key.put("second", ttl=3600)
+    key.put("third")
+    key.open()
+    key.tab.click("History")
+    key.tab.type("New TTL", "2h")
+    key.tab.click("Restore…")
+    key.put("theirs")
+    key.tab.click("Restore")
+    key.tab.shows(CHANGED)
+    key.tab.shows("theirs")
+    assert key.tab.run("[questions, $('ttl').value]") == [0, "2h"]
+    assert key.tab.run(BLOCKS_UNLOAD)
+
+
 @only("kv")
 def test_a_new_counter_shows_the_key_that_has_its_name(key: Subject) -> None:
     key.put("8080")
