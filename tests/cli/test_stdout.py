@@ -48,11 +48,23 @@ def test_a_full_disk_is_reported_when_the_buffer_is_flushed(url: str, argv: str)
     "argv",
     [
         *("get large", "get small absent", "list", "status", "check", "members", "watch small", "backup -"),
-        *("import -", "--version", "completion bash", "serve --print-config"),
+        *("--version", "completion bash", "serve --print-config"),
     ],
 )
 def test_every_kind_of_output_reports_a_full_disk(url: str, argv: str, unbuffered: str) -> None:
     assert shell(f"kvgossip {argv} >/dev/full", url, unbuffered=unbuffered) == DISK_FULL
+
+
+@pytest.mark.long
+@pytest.mark.linux
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+def test_an_import_also_reports_its_writes_unless_it_made_none(url: str, unbuffered: str) -> None:
+    line = f"kvgossip import - --prefix imported{unbuffered}/ >/dev/full"
+    code, message = shell(line, url, unbuffered=unbuffered)
+    report, error = message.splitlines(keepends=True)
+    assert (code, error) == DISK_FULL
+    assert "sent all its writes" in report
+    assert shell(line, url, unbuffered=unbuffered) == DISK_FULL
 
 
 @pytest.mark.long
