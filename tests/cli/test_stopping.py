@@ -108,6 +108,15 @@ def test_a_finished_command_says_that_only_its_summary_is_lost(
     assert (code, "sent all its writes" in message) == (1, True)
 
 
+def test_a_saved_backup_is_reported_if_its_summary_is_lost(
+    url: str, closed_pipe: int, tmp_path: Path
+) -> None:
+    code, message = shell(f"kvgossip backup {tmp_path}/saved", url, stdout=closed_pipe)
+    assert (code, f"the backup was saved to {tmp_path}/saved" in message) == (1, True)
+    assert run_in_process("backup", "--verify", tmp_path / "saved").returncode == 0
+    assert "saved" not in shell("kvgossip backup -", url, stdout=closed_pipe)[1]
+
+
 def test_a_dry_run_reports_no_writes_if_its_output_is_lost(url: str, closed_pipe: int) -> None:
     run_in_process("set", "dry/a", "0", "--url", url)
     result = shell("kvgossip delete --prefix dry/ --dry-run", url, stdout=closed_pipe)
