@@ -7,7 +7,8 @@ import pytest
 
 from kvgossip.api.batches.operation import Get, KindName, WriteOperation
 from kvgossip.api.routes.openapi import operation_id
-from kvgossip.api.routes.openapi_components import PARAMETERS, SCHEMAS
+from kvgossip.api.routes.openapi_components import PARAMETERS
+from kvgossip.api.routes.schemas import SCHEMAS
 from kvgossip.api.routes.table import BY_EXACT_PATH, BY_PREFIX, ROUTES, find_resource
 from tests.api.server import RunningServer, memory_node, serving
 

@@ -1,0 +1,159 @@
+"""The JSON schemas of keys, collections, batches, history and errors."""
+
+from collections.abc import Mapping
+
+from kvgossip.api.http.response import Json
+from kvgossip.api.keys.key_browser import KINDS
+from kvgossip.api.routes.schemas.builders import (
+    FLAG,
+    INTEGER,
+    OPTIONAL_STRING,
+    STRING,
+    STRINGS,
+    described,
+    record,
+    ref,
+)
+from kvgossip.config import VALUE_BYTES_MAX
+from kvgossip.model.history.record import Source
+from kvgossip.node.history.reader import VersionState
+from kvgossip.service.history.revert_plan import RevertAction
+from kvgossip.service.key_browser import FOLDER
+
+_POLICY: Json = {"anyOf": [ref("Policy"), {"type": "null"}]}
+_VALUE_FIELDS: dict[str, Json] = {"value": STRING, "value_base64": STRING, "expires_ms": INTEGER}
+"""A value has either ``value`` or ``value_base64``, and ``expires_ms`` if it has a TTL."""
+DATA_SCHEMAS: Mapping[str, Json] = {
+    "Bytes": {
+        "type": "string",
+        "format": "binary",
+        "description": f"The value, at most {VALUE_BYTES_MAX} bytes",
+    },
+    "Problem": record(
+        {"type": STRING, "title": STRING, "status": INTEGER, "detail": STRING},
+        limit=STRING,
+        limit_value=INTEGER,
+        warnings=described(STRINGS, "With `catching-up`, the lines that follow `ok` once the node is ready"),
+    ),
+    "Siblings": {
+        "type": "array",
+        "items": record(
+            {"value": STRING, "type": STRING, "dot": STRING, "stamp": STRING},
+            text=STRING,
+            expires_ms=INTEGER,
+        ),
+    },
+    "Page": record(
+        {"cursor": {"type": ["string", "null"]}},
+        items={"type": "array", "items": ref("Item")},
+        keys={"type": "array", "items": STRING},
+    ),
+    "Item": record(
+        {"key": STRING, "etag": STRING, "size": INTEGER, "type": STRING},
+        siblings=INTEGER,
+        **_VALUE_FIELDS,
+        values={"type": "array", "items": record({"type": STRING, "dot": STRING}, **_VALUE_FIELDS)},
+        context=STRING,
+        problem=ref("Problem"),
+    ),
+    "KeyPage": record(
+        {
+            "items": {"type": "array", "items": ref("KeySummary")},
+            "scanned": described(INTEGER, "The number of keys examined, including deleted ones"),
+            "next_key": described({"type": ["string", "null"]}, "The name at which the cursor continues"),
+            "cursor": OPTIONAL_STRING,
+        }
+    ),
+    "KeySummary": record(
+        {"key": STRING, "kind": {"enum": [*KINDS, FOLDER]}},
+        size=described(INTEGER, "The total size of the values in bytes"),
+        siblings=INTEGER,
+        count=described(INTEGER, "The number of elements of a set or map"),
+        is_count_exact=described(FLAG, "False if counting stopped after 1,000 rows or 4 MiB"),
+        expires_ms=described(INTEGER, "When the key, or its last sibling, expires"),
+    ),
+    "PageOrCount": {"anyOf": [ref("Page"), ref("Count")]},
+    "Count": record({"count": INTEGER}),
+    "Changed": record({"added": INTEGER, "removed": INTEGER}),
+    "SetMembers": record({}, members=STRINGS, cursor=OPTIONAL_STRING, count=INTEGER),
+    "Fields": record({}, fields={"type": "object"}, cursor=OPTIONAL_STRING, count=INTEGER, sum=INTEGER),
+    "Deleted": record({"deleted": INTEGER, "kept": INTEGER}, unrecorded=INTEGER),
+    "Policy": record(
+        {
+            "kind": {"enum": ["kv", "mv"]},
+            "prefix": STRING,
+            **dict.fromkeys(("keep_ms", "versions", "since_ms"), INTEGER),
+        }
+    ),
+    "Policies": record({"policies": {"type": "array", "items": ref("Policy")}}),
+    "PolicySet": record({"policy": _POLICY}),
+    "Purged": record({"key": STRING, "purged_until_ms": INTEGER, "unreachable": STRINGS}),
+    "Purges": record(
+        {
+            "purges": {"type": "array", "items": record({"key": STRING, "purged_until_ms": INTEGER})},
+            "cursor": OPTIONAL_STRING,
+        }
+    ),
+    "Versions": record(
+        {
+            "versions": {"type": "array", "items": ref("Version")},
+            "policy": _POLICY,
+            "since": OPTIONAL_STRING,
+            "cursor": OPTIONAL_STRING,
+        }
+    ),
+    "Version": record(
+        {
+            **dict.fromkeys(("key", "version", "stamp"), STRING),
+            "time_ms": INTEGER,
+            "state": {"enum": [state.value for state in VersionState]},
+            "source": {"enum": [source.name.lower() for source in Source]},
+            "node": OPTIONAL_STRING,
+            "account": OPTIONAL_STRING,
+            "parents": STRINGS,
+            "deleted": FLAG,
+        },
+        lost_to=STRING,
+        type=STRING,
+        size=INTEGER,
+        purged=FLAG,
+        **_VALUE_FIELDS,
+    ),
+    "Reverted": record(
+        {
+            "to": OPTIONAL_STRING,
+            "keys": {
+                "type": "array",
+                "items": record(
+                    {
+                        "key": STRING,
+                        "action": {"enum": [action.value for action in RevertAction]},
+                        "versions": STRINGS,
+                    },
+                    unrecorded=FLAG,
+                ),
+            },
+            "unsynchronized": STRINGS,
+            "not_covered": {"type": "array", "items": record({"kind": STRING, "key": STRING})},
+            "not_reverted": {"type": "array", "items": record({"kind": STRING, "key": STRING})},
+            "is_complete": FLAG,
+            "is_beyond_retention": FLAG,
+            "is_partly_covered": FLAG,
+            "cursor": OPTIONAL_STRING,
+        }
+    ),
+    "Lines": {"type": "array", "items": ref("Line")},
+    "Line": record(
+        {"op": {"enum": ["put", "get", "delete", "add", "touch"]}, "key": STRING},
+        kind={"enum": ["kv", "mv", "set", "map"]},
+        member=STRING,
+        field=STRING,
+        add=INTEGER,
+        value=STRING,
+        value_base64=STRING,
+        type=STRING,
+        context=STRING,
+        ttl={"anyOf": [{"type": "number"}, {"enum": ["never"]}]},
+        expires_ms=INTEGER,
+    ),
+}
