@@ -48,7 +48,7 @@ _ACCOUNT_PROBLEMS = (Problem.ACCOUNT_CONFLICT, Problem.NOT_READY, Problem.INCOMP
 _ADMINISTER = (Action.OPERATE, Action.WRITE)
 
 
-def _json_spec(status_code: int, description: str, schema: str = "Object") -> ResponseSpec:
+def _json_spec(status_code: int, description: str, schema: str) -> ResponseSpec:
     return ResponseSpec(status_code, description, schema=schema)
 
 
@@ -60,9 +60,15 @@ def _event_stream_routes(path: str, handler: Handler, summary: str) -> tuple[Rou
 
 def _account_route(method: str, adapter: AdminAdapter, summary: str, schema: str | None = None) -> Route:
     responses = (
-        _json_spec(200, "All members enforce the change. `token` is a new token, which is shown only once"),
         _json_spec(
-            202, "The change is in effect here, but the members in `unconfirmed` have not confirmed it"
+            200,
+            "All members enforce the change. `token` is a new token, which is shown only once",
+            "AccountChange",
+        ),
+        _json_spec(
+            202,
+            "The change is in effect here, but the members in `unconfirmed` have not confirmed it",
+            "AccountChange",
         ),
     )
     problems: tuple[Problem, ...] = (*_ACCOUNT_PROBLEMS, *WRITE_PROBLEMS, Problem.NO_SUCH_ACCOUNT)
@@ -119,14 +125,14 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint(account.get),
         ANY_ACCOUNT,
         "Get the caller's account name and permissions",
-        _json_spec(200, "The account name and permissions"),
+        _json_spec(200, "The account name and permissions", "CurrentAccount"),
     ),
     *get_and_head(
         "/v1/accounts",
         admin_endpoint(accounts.get),
         OPERATE,
         "List the accounts, without their secrets",
-        _json_spec(200, "The accounts, and whether they are replicated"),
+        _json_spec(200, "The accounts, and whether they are replicated", "Accounts"),
     ),
     _account_route(
         "PUT",
@@ -147,7 +153,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint(accounts.confirm),
         _ADMINISTER,
         "Accept the replicated accounts of a restored node as current",
-        (_json_spec(200, "The node accepts the replicated accounts"),),
+        (_json_spec(200, "The node accepts the replicated accounts", "AccountsStatus"),),
         _ACCOUNT_PROBLEMS,
     ),
     *get_and_head(
@@ -155,7 +161,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         DataAdapter(mirrors.get),
         ANY_ACCOUNT,
         "List the sources of the mirrored prefixes that the account may read",
-        _json_spec(200, "The ID of this cluster, and a marker for each prefix and source"),
+        _json_spec(200, "The ID of this cluster, and a marker for each prefix and source", "Mirrors"),
         problems=(
             Problem.BAD_PARAMETER,
             Problem.NOT_READY,
@@ -175,7 +181,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         (ResponseSpec(204, "The marker was stored"),),
         (*WRITE_PROBLEMS, *_BODY_PROBLEMS, Problem.OLD_MEMBER),
         query=mirrors.PARAMETERS,
-        body=("application/json", "Object"),
+        body=("application/json", "MirrorMarker"),
     ),
     Route(
         "DELETE",
@@ -223,14 +229,18 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint(cluster.check),
         OBSERVE,
         "Check whether every node has all writes made so far",
-        _json_spec(200, "Whether the cluster has converged, each root hash, and which nodes are behind"),
+        _json_spec(
+            200,
+            "Whether the cluster has converged, each root hash, and which nodes are behind",
+            "ClusterCheck",
+        ),
     ),
     *get_and_head(
         "/v1/cluster/retirement",
         admin_endpoint(gc.get),
         OBSERVE,
         "Get the status of tombstone garbage collection",
-        _json_spec(200, "The remaining tombstones, and the nodes that block their removal"),
+        _json_spec(200, "The remaining tombstones, and the nodes that block their removal", "Retirement"),
     ),
     Route(
         "POST",
@@ -238,7 +248,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint(gc.get),
         OPERATE,
         "Get the status of tombstone garbage collection (same as GET; collection is automatic)",
-        (_json_spec(200, "The remaining tombstones, and the nodes that block their removal"),),
+        (_json_spec(200, "The remaining tombstones, and the nodes that block their removal", "Retirement"),),
     ),
     *_event_stream_routes("/v1/cluster/events", member_events.all_events, "Stream membership events"),
     Route(
@@ -247,7 +257,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint_with_name(cluster.forget),
         OPERATE,
         "Remove a node that is down or has left from the cluster",
-        (_json_spec(200, "The nodes that were removed"),),
+        (_json_spec(200, "The nodes that were removed", "Forgotten"),),
         (Problem.UNKNOWN_MEMBER, Problem.MEMBER_PRESENT, Problem.NOT_READY),
     ),
     Route(
@@ -256,7 +266,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint_with_name(cluster.join),
         OPERATE,
         "Merge this cluster with the cluster of another node",
-        (_json_spec(202, "This node will contact the other node"),),
+        (_json_spec(202, "This node will contact the other node", "Joining"),),
         (Problem.BAD_PARAMETER, Problem.NOT_READY),
     ),
     Route(
@@ -265,7 +275,13 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint(cluster.declare_complete),
         OPERATE,
         "Accept this node's incomplete copy of the data as complete",
-        (_json_spec(200, "The copy counts as complete. `was_incomplete` tells whether that is a change"),),
+        (
+            _json_spec(
+                200,
+                "The copy counts as complete. `was_incomplete` tells whether that is a change",
+                "DeclaredComplete",
+            ),
+        ),
         (
             Problem.NOT_READY,
             Problem.INCOMPLETE,
@@ -286,6 +302,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
             _json_spec(
                 202,
                 "The node has left and will exit. `unreplicated` counts the writes that no peer acknowledged",
+                "Leaving",
             ),
         ),
         (Problem.BAD_PARAMETER, Problem.NOT_DRAINED),
@@ -296,7 +313,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint(compact.get),
         OBSERVE,
         "Get the compaction status and an estimate of the reclaimable space",
-        _json_spec(200, "The compaction status"),
+        _json_spec(200, "The compaction status", "Compaction"),
         problems=(Problem.NOT_READY,),
     ),
     Route(
@@ -305,7 +322,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint(compact.post),
         OPERATE,
         "Start a compaction to reclaim the disk space of deleted and overwritten values",
-        (_json_spec(202, "The sequence number of the scheduled compaction"),),
+        (_json_spec(202, "The sequence number of the scheduled compaction", "ScheduledCompaction"),),
         (Problem.NOT_READY, Problem.DISK_STALLED),
     ),
     Route(
@@ -314,7 +331,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint(cluster.tags),
         OPERATE,
         "Replace the tags of this node",
-        (_json_spec(200, "The new tags"),),
+        (_json_spec(200, "The new tags", "NodeTags"),),
         (Problem.BAD_TAGS, *_BODY_PROBLEMS, Problem.NOT_READY),
         body=("application/json", "Tags"),
     ),
@@ -349,7 +366,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint_with_query(faults.get),
         OBSERVE,
         "Get the fault injection rules and recent updates (requires --allow-faults)",
-        _json_spec(200, "The current fault injection rules"),
+        _json_spec(200, "The current fault injection rules", "Faults"),
         problems=(Problem.BAD_PARAMETER,),
         query=faults.PARAMETERS,
     ),
@@ -359,7 +376,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint(faults.post),
         OPERATE,
         "Replace the fault injection rules (requires --allow-faults)",
-        (_json_spec(200, "The current fault injection rules"),),
+        (_json_spec(200, "The current fault injection rules", "Faults"),),
         (Problem.BAD_FAULTS, *_BODY_PROBLEMS),
         body=("application/json", "Rules"),
     ),
@@ -369,6 +386,6 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint(faults.delete),
         OPERATE,
         "Remove all fault injection rules (requires --allow-faults)",
-        (_json_spec(200, "The current fault injection rules"),),
+        (_json_spec(200, "The current fault injection rules", "Faults"),),
     ),
 )

@@ -72,7 +72,7 @@ ROUTES: tuple[Route, ...] = (
         admin_endpoint(_get_openapi),
         ANY_ACCOUNT,
         "Get this OpenAPI document",
-        ResponseSpec(200, "The OpenAPI document", schema="Object"),
+        ResponseSpec(200, "The OpenAPI document", schema="OpenApiDocument"),
     ),
 )
 

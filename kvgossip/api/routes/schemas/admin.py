@@ -1,26 +1,34 @@
-"""The JSON schemas of the admin API."""
+"""The JSON schemas of the admin API: those of its sibling modules, and of the smaller endpoints."""
 
 from collections.abc import Mapping
 
 from kvgossip.api.admin.faults import FOR_S_MAX
 from kvgossip.api.http.response import Json
+from kvgossip.api.routes.schemas.accounts import ACCOUNT_SCHEMAS
 from kvgossip.api.routes.schemas.builders import (
     FLAG,
     INTEGER,
     NUMBER,
-    OPTIONAL_INTEGER,
     OPTIONAL_NUMBER,
+    OPTIONAL_STRING,
     STRING,
     STRINGS,
+    array,
     described,
+    mapping,
+    optional_ref,
     record,
     ref,
 )
-from kvgossip.model.member import TAG_VALUE_CHARS_MAX, TAGS_MAX
-from kvgossip.node.interface.status import LagReason, StallCause
+from kvgossip.api.routes.schemas.members import MEMBER_SCHEMAS
+from kvgossip.api.routes.schemas.status import STATUS_SCHEMAS
 
+_PEERS = array({"type": "string", "minLength": 1})
 ADMIN_SCHEMAS: Mapping[str, Json] = {
-    "Object": {"type": "object"},
+    **ACCOUNT_SCHEMAS,
+    **MEMBER_SCHEMAS,
+    **STATUS_SCHEMAS,
+    "Object": {"type": "object"},  # unused, but released
     "Aggregate": record(
         {
             "metric": STRING,
@@ -28,173 +36,77 @@ ADMIN_SCHEMAS: Mapping[str, Json] = {
             **dict.fromkeys(("minimum", "maximum", "epoch", "age_ms"), INTEGER),
         }
     ),
-    "Status": record(
+    "Compaction": record(
         {
-            "node": STRING,
-            "cluster": STRING,
-            "software": STRING,
-            "is_ready": FLAG,
-            "has_joined": FLAG,
-            "troubles": STRINGS,
-            "health": {
-                "description": "Every reason why the node's answers may not be current",
-                "type": "array",
-                "items": record(
-                    {
-                        "problem": described(STRING, "A stable name, such as `catching-up`"),
-                        "detail": described(STRING, 'An explanation that follows the words "the node"'),
-                        "reactions": described(STRINGS, "Such as `fails-readiness`. Empty for a warning"),
-                    }
-                ),
-            },
-            "root": {"type": "string", "pattern": "^[0-9a-f]{32}$"},
-            "entries": INTEGER,
-            "staleness_ms": OPTIONAL_NUMBER,
-            "lag": {"anyOf": [ref("Lag"), {"type": "null"}]},
-            "received": {
-                "type": "object",
-                "description": "What `rumors`, `anti-entropy` and the `log` of older peers have delivered"
-                " since the start",
-                "additionalProperties": record(
-                    dict.fromkeys(("entries", "superseded", "duplicates", "bytes"), INTEGER)
-                ),
-            },
-            "stalled_peers": {
-                "description": "The reachable peers from which replication makes no progress",
-                "type": "array",
-                "items": record(
-                    {
-                        "name": STRING,
-                        "replica": STRING,
-                        "cause": {"enum": [cause.value for cause in StallCause]},
-                        "stalled_ms": INTEGER,
-                    }
-                ),
-            },
+            "running": FLAG,
+            "garbage_bytes": described(INTEGER, "An estimate of what a compaction would free"),
+            "last": optional_ref("FinishedCompaction"),
         }
     ),
-    "Lag": record(
+    "FinishedCompaction": record(
         {
-            "reason": described(
-                {"enum": [reason.value for reason in LagReason]},
-                "`bootstrap` for a new node, `restore` after a backup, and otherwise `replication`",
-            ),
-            "missing_entries": described(OPTIONAL_INTEGER, "An estimate of what has yet to arrive"),
-            "missing_bytes": OPTIONAL_INTEGER,
-            "received_entries": described(INTEGER, "What has arrived since the node began to catch up"),
-            "received_bytes": INTEGER,
-            "entries_per_s": described(NUMBER, "The rate over the last 15 seconds"),
-            "bytes_per_s": described(INTEGER, "The same rate in bytes, before compression"),
-            "remaining_ms": described(OPTIONAL_INTEGER, "The time needed at this rate, if known"),
-            "stalled_ms": described(INTEGER, "How long nothing has arrived, or 0 below 15 seconds"),
+            **dict.fromkeys(("number", "freed_bytes", "disk_bytes"), INTEGER),
+            "duration_s": NUMBER,
+            "error": OPTIONAL_STRING,
         }
     ),
-    "Members": record({"members": {"type": "array", "items": ref("Member")}}),
-    "Sample": record({"peer": ref("Member")}),
-    "Member": record(
-        {
-            "name": STRING,
-            "replica": described(
-                {"type": "string", "pattern": "^[0-9a-f]{16}$"}, "Identifies the node's data directory"
-            ),
-            "generation": described(INTEGER, "The number of starts on that directory"),
-            "incarnation": described(INTEGER, "Increases when the node refutes a suspicion or is stopped"),
-            "state": {"enum": ["alive", "suspect", "down", "left"]},
-            "is_stopped": described(FLAG, "True if it has left, but still counts toward `copies`"),
-            "is_self": FLAG,
-            "replaced_by": described({"type": ["string", "null"]}, "The replica ID of its live replacement"),
-            "is_fit": described(FLAG, "True if the node has no health problems (`troubles`)"),
-            "troubles": {"type": "array", "items": STRING},
-            "phi": described(
-                {"type": "number"}, "A live node is silent for this long with probability 10^-phi"
-            ),
-            "round_trip_ms": described(OPTIONAL_NUMBER, "Measured by the last answered probe"),
-            "link_round_trip_ms": described(OPTIONAL_NUMBER, "Measured by the kernel"),
-            "heard_ms_ago": OPTIONAL_NUMBER,
-            "is_linked": {"type": ["boolean", "null"]},
-            "link_trouble": described(STRING, "Why the last attempt to connect failed"),
-            "link_compression": described(
-                {"enum": ["deflate", "none", None]},
-                "Applies to what this node sends. Null without a connection",
-            ),
-            "link_congestion_control": {"type": ["string", "null"]},
-            "link_bbr_refused": described(STRING, "Why the kernel refused BBR on a slow link, or empty"),
-            "zone": STRING,
-            "tags": ref("Tags"),
-            "entries": described(INTEGER, "Includes history records and tombstones"),
-            "staleness_ms": described(
-                INTEGER, "How old its data may be: 0 below a minute, then 1, 2, 4 minutes and so on"
-            ),
-            "load": record(
-                {
-                    "keys": described(INTEGER, "May be minutes old; the other figures are seconds old"),
-                    "writes_per_s": INTEGER,
-                    "cpu_permille": INTEGER,
-                    "memory_bytes": INTEGER,
-                    "disk_free_bytes": INTEGER,
-                }
-            ),
-            "root": described(
-                {"type": "string", "pattern": "^[0-9a-f]{32}$"}, "The root hash of its data a few seconds ago"
-            ),
-            "peer": STRING,
-            "api": STRING,
-            "software": STRING,
-            "wire_version": described(INTEGER, "Increases with the features that the node supports"),
-            "redis_role": described(
-                {"enum": ["master", "provisional-master", "standby", "unfit", None]},
-                "Its role for Sentinel clients in its zone; null without a Redis port",
-            ),
-            "redis_master": described({"enum": ["self", "shared", None]}, "Its value of --redis-master"),
-        },
-        warnings=described(
-            {"type": "array", "items": record({"problem": STRING, "detail": STRING})},
-            "The queried node's own health problems that are not gossiped, if it has any",
-        ),
+    "ScheduledCompaction": record(
+        {"number": described(INTEGER, "The compaction is over once `last.number` has reached this")}
     ),
-    "Copies": record(
-        {
-            "dot": STRING,
-            "copies": INTEGER,
-            "members": {
-                "type": "array",
-                "items": record(
-                    {
-                        "name": STRING,
-                        "replica": STRING,
-                        "zone": STRING,
-                        "state": STRING,
-                        "is_stopped": FLAG,
-                        "has_it": {"type": ["boolean", "null"]},
-                    }
-                ),
-            },
-        }
+    "Mirrors": record({"cluster_id": STRING, "mirrors": array(ref("MirrorMarker"))}),
+    "MirrorMarker": record(
+        {"link": ref("MirrorLink")},
+        source_url=STRING,
+        upstream=described(array(ref("MirrorLink")), "The mirrors that feed this prefix at the source"),
+        replaced=described(array(ref("MirrorLink")), "The mirrors that were overridden in favor of this one"),
     ),
-    "NewAccount": record({}, grant=STRINGS, token=FLAG, password=STRING),
-    "AccountPatch": record(
+    "MirrorLink": record(
+        {"prefix": STRING, "source": described(STRING, "The ID of the source cluster"), "id": STRING}
+    ),
+    "Rules": record(
         {},
-        grant=STRINGS,
-        revoke=STRINGS,
-        token=FLAG,
-        password=STRING,
-        keep_old=FLAG,
-        drop_old=STRING,
-        revoke_credentials=STRINGS,
-        wait=FLAG,
+        block=described(_PEERS, "Node names or peer addresses, to add to both `drop_to` and `drop_from`"),
+        drop_to=_PEERS,
+        drop_from=_PEERS,
+        for_s={"type": "number", "format": "double", "exclusiveMinimum": 0, "maximum": FOR_S_MAX},
     ),
-    "Tags": {
-        "type": "object",
-        "maxProperties": TAGS_MAX,
-        "additionalProperties": {"type": "string", "maxLength": TAG_VALUE_CHARS_MAX},
-    },
-    "Rules": {
-        "type": "object",
-        "additionalProperties": False,
-        "properties": {
-            rule: {"type": "array", "items": {"type": "string", "minLength": 1}}
-            for rule in ("block", "drop_to", "drop_from")
-        }
-        | {"for_s": {"type": "number", "exclusiveMinimum": 0, "maximum": FOR_S_MAX}},
-    },
+    "Faults": described(
+        record(
+            {
+                "drop_to": STRINGS,
+                "drop_from": STRINGS,
+                "heals_in_s": OPTIONAL_NUMBER,
+                "changed_at_ms": OPTIONAL_NUMBER,
+                "frames_dropped_to": INTEGER,
+                "frames_dropped_from": INTEGER,
+            },
+            hint=described(STRING, "A warning about rules that name no known node"),
+            node=STRING,
+            peer=STRING,
+            root=STRING,
+            entries=INTEGER,
+            rumors_sent=INTEGER,
+            log_entries_sent=INTEGER,
+            fanout=INTEGER,
+            own_fanout=INTEGER,
+            arrivals=array(ref("Arrival")),
+        ),
+        "The optional fields other than `hint` are sent if the request has `after`",
+    ),
+    "Arrival": record(
+        {
+            "number": INTEGER,
+            "at_ms": NUMBER,
+            "kind": STRING,
+            "key": STRING,
+            "by": described(STRING, "How the write arrived, such as `client`, `rumor` or `exchange`"),
+            "from": OPTIONAL_STRING,
+        },
+        member=STRING,
+        field=STRING,
+    ),
+    "OpenApiDocument": record(
+        {"openapi": STRING, **dict.fromkeys(("info", "paths", "components"), mapping({}))},
+        servers=array(mapping({})),
+    ),
 }

@@ -1,5 +1,7 @@
 """The types and constructors from which the JSON schemas are built."""
 
+from collections.abc import Iterable
+
 from kvgossip.api.http.response import Json
 
 STRING: Json = {"type": "string"}
@@ -32,8 +34,20 @@ def mapping(values: Json) -> Json:
     return {"type": "object", "additionalProperties": values}
 
 
+def open_enum(values: Iterable[str], *, is_nullable: bool = False) -> Json:
+    """Describe a string to whose values later releases may add.
+
+    With ``enum``, generated clients would reject a whole response for one new value.
+    """
+    return {"type": ["string", "null"] if is_nullable else "string", "x-extensible-enum": [*values]}
+
+
 def ref(name: str) -> Json:
     return {"$ref": f"#/components/schemas/{name}"}
+
+
+def optional_ref(name: str) -> Json:
+    return {"anyOf": [ref(name), {"type": "null"}]}
 
 
 def described(schema: Json, description: str) -> Json:
