@@ -18,9 +18,9 @@ import pytest
 from rich.console import Console
 
 from kvgossip.cli.demo import lab, scenario
-from kvgossip.cli.demo.client import DemoClient
+from kvgossip.cli.demo.client import DemoClient, DemoError
 from kvgossip.cli.demo.verification import ExpectedState, VerificationResult, compare_all, find_corpus
-from kvgossip.cli.demo.view import LiveView, StatusRow
+from kvgossip.cli.demo.view import DemoView, LiveView, StatusRow
 from kvgossip.cli.local_cluster import ClusterError, LocalCluster
 from kvgossip.client.http.request import HttpResponse
 from tests.api.server import RunningServer
@@ -64,7 +64,7 @@ def test_demo_verifies_all_keys_and_cleans_up(tmp_path: Path) -> None:
     steps = re.split(r"^\d\. ", out, flags=re.MULTILINE)[1:]
     roots = [re.findall(r"^ +n\d +[\d,]+  (\w+)", step, re.MULTILINE) for step in steps]
     assert [len(column) for column in roots] == [5] * 7, "each step has one table"
-    assert len(set(roots[2])) == 2, "the table shows the end of its step"
+    assert [len(set(column)) for column in roots] == [1, 1, 2, 1, 1, 1, 1], "a table shows its step's end"
     loaded, healed, repaired = (
         [int(count.replace(",", "")) for count in counts]
         for counts in re.findall(r"New entries: rumors ([\d,]+), anti-entropy ([\d,]+)\.", out)
@@ -75,6 +75,11 @@ def test_demo_verifies_all_keys_and_cleans_up(tmp_path: Path) -> None:
     repair = out.partition("6. Repair")[2]
     (key_count,) = re.findall(r" 10 of its ([\d,]+) keys differ", repair)
     assert f"Read {key_count} keys from each" in repair
+    (deleted_count,) = re.findall(r"The (\d+) keys whose delete won", repair)
+    (entry_count,) = set(re.findall(r"^ +n\d +([\d,]+)", steps[-1], re.MULTILINE))
+    written_count = int(key_count.replace(",", "")) + int(deleted_count) + 1  # with the cart
+    explained = f" of the {written_count:,} entries, leaving {entry_count}."
+    assert (explained in steps[-1]) == (entry_count != f"{written_count:,}")
     assert re.search(r"node +entries +Merkle root", repair), "the column includes tombstones"
     total_kb, values_kb = (int(size.replace(",", "")) for size in re.findall(r"([\d,]+) kB", repair))
     assert total_kb > values_kb > 0
@@ -187,6 +192,83 @@ def test_convergence_is_recognized_after_the_tombstones_have_been_collected(
     asyncio.run(asyncio.wait_for(demo._heal(), DEADLINE_S))
     view.close()
     assert [row.root for row in demo._rows] == ["c"] * 5
+
+
+class ScriptedNode:
+    """Has the key ``kept``, and reports the given entry counts in turn. Its root depends on the count."""
+
+    def __init__(self, name: str, entry_counts: list[int | None], cart: list[bytes]) -> None:
+        self.name = name
+        self._entry_counts = chain(entry_counts, repeat(entry_counts[-1]))
+        self._cart = cart
+
+    async def status_row(self) -> StatusRow:
+        count = next(self._entry_counts)
+        return StatusRow(self.name) if count is None else StatusRow(self.name, count, f"root{count}")
+
+    async def get(self, key: str) -> HttpResponse:
+        return HttpResponse(200, {}, b"value") if key == "kept" else HttpResponse(404, {}, b"")
+
+    async def get_siblings(self, key: str) -> SimpleNamespace:
+        return SimpleNamespace(entries=[SimpleNamespace(body=body) for body in self._cart], context="")
+
+    async def put(self, key: str, body: bytes, **_: str) -> None:
+        self._cart[:] = [body]
+
+
+@pytest.fixture(params=["piped", "terminal"])
+def play_step(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, capsys):
+    """Return a function that plays a step after five entries were written: a key, the cart and three deletes.
+
+    It returns the output, and the entries and roots of the last table.
+    """
+    monkeypatch.setattr(scenario, "POLL_INTERVAL_S", 0)
+    monkeypatch.setattr(scenario, "find_corpus", lambda: ({}, []))
+
+    def play(step: str, *entry_counts: list[int | None]) -> tuple[str, list[tuple[str, str]]]:
+        cart = [b"eggs, milk", b"eggs, bread"]
+        nodes = [ScriptedNode(f"n{index + 1}", counts, cart) for index, counts in enumerate(entry_counts)]
+        console = Console(force_terminal=True, color_system=None, width=80)
+        view = DemoView() if request.param == "piped" else LiveView(console)
+        demo = scenario._Scenario(view, nodes)
+        for key, body in {"kept": b"value", "a": None, "b": None, "c": None}.items():
+            demo._expected_state.record(key, "n1", write_response(1, "01"), body)
+        try:
+            asyncio.run(asyncio.wait_for(getattr(demo, step)(), DEADLINE_S))
+        finally:
+            view.close()
+        out = capsys.readouterr().out
+        return out, re.findall(r"n\d\W+(\d+|-)\W+(root\d|no response)", out)[-len(nodes) :]
+
+    return play
+
+
+@pytest.mark.parametrize("step", ["_resolve", "_verify"])
+@pytest.mark.parametrize("slow_node", [[5, 4, 2], [None, 2]], ids=["collecting", "no response"])
+def test_a_step_in_which_all_nodes_agree_ends_with_equal_roots(play_step, step, slow_node) -> None:
+    _, table = play_step(step, [2], [2], [2], [2], slow_node)
+    assert table == [("2", "root2")] * 5
+
+
+@pytest.mark.parametrize(
+    ("entry_counts", "lines"),
+    [
+        ([5], []),
+        ([4, 3], ["Tombstone collection removed 1 of the 5 entries, leaving 4."]),
+        ([2], ["Tombstone collection removed 3 of the 5 entries, leaving 2."]),
+    ],
+    ids=["none", "some", "all"],
+)
+def test_the_last_step_explains_the_entries_that_its_table_lacks(play_step, entry_counts, lines) -> None:
+    out, table = play_step("_verify", *[entry_counts] * 5)
+    assert re.findall(r"Tombstone .*\.", out) == lines
+    assert {entries for entries, _ in table} == {str(entry_counts[0])}
+
+
+def test_nodes_whose_roots_stay_different_get_no_verdict(play_step, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scenario, "WAIT_TIMEOUT_S", 0)
+    with pytest.raises(DemoError, match="until all nodes hold the same data"):
+        play_step("_verify", [2], [2], [2], [2], [5])
 
 
 def write_response(milliseconds: int, replica: str) -> HttpResponse:

@@ -224,7 +224,7 @@ class _Scenario:
 
         await _wait_until(f"{CART} is resolved on every node", is_resolved_everywhere)
         self._view.log(f'One write replaced both with "{resolved.decode()}" on every node.')
-        await self._refresh_table()
+        await self._refresh_until_converged()
 
     async def _miss_writes(self) -> int:
         """Leave the last node without some writes whose rumors have ended. Return the values' size."""
@@ -275,7 +275,7 @@ class _Scenario:
                 f"verification failed for {len(result.differences):,} of {result.read_count:,} reads,"
                 f" starting with {result.differences[0]}"
             )
-        await self._refresh_table()
+        await self._refresh_until_converged()
         nodes = len(self._clients)
         keys = (result.read_count - result.deleted_count) // nodes
         self._view.log(
@@ -284,9 +284,24 @@ class _Scenario:
         self._view.log(
             f"The {result.deleted_count // nodes:,} keys whose delete won returned 404 on every node."
         )
+        self._log_collected_tombstones()
         return (
             f"Verified: all {result.read_count:,} reads match the original file or the last write (SHA-256)."
         )
+
+    def _log_collected_tombstones(self) -> None:
+        """Explain the entries that the table lacks, once all keys are verified and its roots are equal.
+
+        Every written key has had one entry, a value or a tombstone. The figures come from the table itself,
+        because the nodes may have collected more tombstones since.
+        """
+        written = len({*self._expected_state.all_keys(), CART})
+        left = self._rows[0].entries
+        if left < written:
+            self._view.log(
+                f"Tombstone collection removed {written - left:,} of the {written:,} entries,"
+                f" leaving {left:,}."
+            )
 
     # -- polling the nodes
 
@@ -319,15 +334,20 @@ class _Scenario:
 
         await _wait_until(description, refresh_and_check)
 
-    async def _wait_for_convergence(self, *, since_s: float) -> float:
-        """Seconds from ``since_s`` until all nodes have the same Merkle root.
+    async def _refresh_until_converged(self) -> None:
+        """Refresh the table until it shows the same Merkle root for all nodes, and leave it at that.
 
-        The number of rows cannot be predicted, because GC may remove the tombstones right after the heal.
+        Each node collects its tombstones by itself, at any time after the heal. Roots can therefore differ
+        for a moment even without writes, and the number of entries cannot be predicted.
         """
         await self._refresh_until(
             "all nodes hold the same data",
             lambda: all(row.root is not None and row.root == self._rows[0].root for row in self._rows),
         )
+
+    async def _wait_for_convergence(self, *, since_s: float) -> float:
+        """Seconds from ``since_s`` until all nodes have the same Merkle root."""
+        await self._refresh_until_converged()
         return time.monotonic() - since_s
 
     def _have_sides_diverged(self) -> bool:
