@@ -5,6 +5,8 @@ instead of being taken for a minute.
 """
 
 import re
+from fractions import Fraction
+from math import ceil
 from typing import NamedTuple
 
 
@@ -29,6 +31,8 @@ _UNIT_BY_SPELLING = {
 }
 _INTEGER = re.compile(r"[0-9]{1,20}")
 _NUMBER = re.compile(rf"{_INTEGER.pattern}(?:\.{_INTEGER.pattern})?")
+_FLOAT = re.compile(rf"({_INTEGER.pattern})(?:\.([0-9]{{1,30}}))?(?:[eE](?:[+ ]|(-))?([0-9]{{1,3}}))?")
+"""A space stands for a '+' that was not escaped in a URL."""
 _PART = re.compile(rf"({_NUMBER.pattern}) ?({'|'.join(_UNIT_BY_SPELLING)})(?![a-z])")
 _PARTS = re.compile(rf"{_PART.pattern}(?:(?: |, | and )?{_PART.pattern})*")
 
@@ -42,6 +46,15 @@ def parse_duration_ms(text: str) -> int | None:
     if not _PARTS.fullmatch(text):
         return None
     return sum(_to_ms(number, _UNIT_BY_SPELLING[spelling]) for number, spelling in _PART.findall(text))
+
+
+def parse_parameter_ms(text: str) -> int | None:
+    """Like ``parse_duration_ms``, but also accept a printed float of seconds, such as ``2.592e+06``."""
+    duration_ms = parse_duration_ms(text)
+    if duration_ms is not None or (match := _FLOAT.fullmatch(text)) is None:
+        return duration_ms
+    integer, fraction, sign, exponent = match.groups("")
+    return ceil(Fraction(f"{integer}.{fraction}e{sign}{exponent or 0}") * SECOND.ms)
 
 
 def lacks_unit(text: str) -> bool:

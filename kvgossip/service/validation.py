@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from hashlib import blake2b, sha256
 
 from kvgossip.config import CONTENT_TYPE_BYTES_MAX, STAMP_MS_MAX, VALUE_BYTES_MAX
-from kvgossip.duration import parse_duration_ms
+from kvgossip.duration import parse_parameter_ms
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.mv_register import MvRegister
@@ -108,7 +108,7 @@ def checked_content_type(text: str) -> str:
 
 def parse_ttl_ms(text: str) -> int:
     """Return a TTL in milliseconds, rounded up."""
-    ttl_ms = parse_duration_ms(text)
+    ttl_ms = parse_parameter_ms(text)
     if ttl_ms is not None and 0 < ttl_ms <= TTL_S_MAX * 1_000:
         return ttl_ms
     raise OperationError(
