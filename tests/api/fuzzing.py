@@ -33,7 +33,7 @@ from kvgossip.api.keys.watch import WAIT_S_MAX
 from kvgossip.api.keys.writes import COPIES_PARAMETERS
 from kvgossip.api.streaming_response import EVENT_STREAM_TYPE
 from kvgossip.cli.local_cluster import LocalCluster
-from tests.api.server import TRANSPORT_HEADERS
+from tests.api.server import TRANSPORT_HEADERS, resolved
 from tests.faults.memory import MemoryWatch
 from tests.hypothesis_inputs import seeded_examples
 
@@ -150,7 +150,8 @@ def fill_shared_key(session: requests.Session, base_url: str, *, siblings: int) 
 def check_headers(case: Case[Any], response: Response) -> None:
     """Check that the document names all headers for this status."""
     responses = case.operation.definition.raw["responses"]
-    documented = {name.lower() for name in responses[str(response.status_code)]["headers"]}
+    headers = resolved(case.operation.schema.raw_schema, responses[str(response.status_code)])["headers"]
+    documented = {name.lower() for name in headers}
     unknown = {name.lower() for name in response.headers} - documented - TRANSPORT_HEADERS
     assert not unknown, f"{case.method} {case.path} {response.status_code} has undocumented headers {unknown}"
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from http.client import HTTPConnection
 from io import StringIO
 from pathlib import Path
-from typing import TextIO, TypeVar, cast
+from typing import Any, TextIO, TypeVar, cast
 from unittest.mock import patch
 
 from kvgossip.api.server import ApiServer, start_api
@@ -28,6 +28,14 @@ T = TypeVar("T")
 
 TRANSPORT_HEADERS = {"connection", "content-length", "content-type", "keep-alive", "transfer-encoding"}
 """Headers that an OpenAPI document need not name."""
+
+
+def resolved(document: Any, item: Any) -> Any:
+    """Return a part of an OpenAPI document, or the component to which it refers."""
+    if "$ref" not in item:
+        return item
+    section, name = item["$ref"].split("/")[2:]
+    return document["components"][section][name]
 
 
 @dataclass

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from kvgossip.api.batches.operation import Get, KindName, WriteOperation
-from kvgossip.api.routes.openapi import operation_id
+from kvgossip.api.routes.openapi import encode, operation_id
 from kvgossip.api.routes.openapi_components import PARAMETERS
 from kvgossip.api.routes.schemas import SCHEMAS
 from kvgossip.api.routes.table import BY_EXACT_PATH, BY_PREFIX, ROUTES, find_resource
@@ -93,3 +93,7 @@ def test_the_batch_line_schema_has_every_operation_kind_and_field() -> None:
     assert set(properties) == {"op", *fields}
     assert set(properties["op"]["enum"]) == {operation.__struct_config__.tag for operation in operations}
     assert set(properties["kind"]["enum"]) == set(get_args(KindName))
+
+
+def test_the_document_is_at_most_600_kb() -> None:
+    assert len(encode(ROUTES)) <= 600_000

@@ -14,7 +14,7 @@ from kvgossip.security.auth.accounts_file import Account
 from kvgossip.security.auth.authenticator import AuthenticationError
 from tests.api.fake_authenticator import TrustingAuthenticator, request_as, trusting_node
 from tests.api.permission_table import APPLICATIONS, OPERATORS, endpoint_rows
-from tests.api.server import TRANSPORT_HEADERS, HttpResult, RunningServer, memory_node, serving
+from tests.api.server import TRANSPORT_HEADERS, HttpResult, RunningServer, memory_node, resolved, serving
 from tests.docs.markdown import read, rows, section
 
 EVERYTHING = "write,operate"
@@ -26,7 +26,8 @@ ALL_BUT = {
 }
 """For each action, all permissions that do not imply it."""
 Operations = dict[str, dict[str, dict[str, list[dict[str, list[str]]]]]]
-PATHS = document(ROUTES)["paths"]
+DOCUMENT = document(ROUTES)
+PATHS = DOCUMENT["paths"]
 OPERATIONS = [
     (method.upper(), path, operation["security"])
     for path, methods in cast(Operations, PATHS).items()
@@ -102,7 +103,7 @@ def check_documented(method: str, path: str, response: HttpResult, status: int) 
     """Check the status, and that the document has it with its headers."""
     assert response.status == status
     paths = cast(dict[str, dict[str, dict[str, dict[str, dict[str, dict[str, str]]]]]], PATHS)
-    documented = paths[path][method.lower()]["responses"][str(status)]["headers"]
+    documented = resolved(DOCUMENT, paths[path][method.lower()]["responses"][str(status)])["headers"]
     assert {*response.headers} <= {name.lower() for name in documented} | TRANSPORT_HEADERS
 
 

@@ -7,6 +7,7 @@ from kvgossip.api.keys.key_browser import KINDS
 from kvgossip.api.routes.schemas.builders import (
     FLAG,
     INTEGER,
+    NUMBER,
     OPTIONAL_STRING,
     STRING,
     STRINGS,
@@ -74,6 +75,7 @@ DATA_SCHEMAS: Mapping[str, Json] = {
     ),
     "PageOrCount": {"anyOf": [ref("Page"), ref("Count")]},
     "Count": record({"count": INTEGER}),
+    "SetChange": {"type": "object", "properties": {"add": STRINGS, "remove": STRINGS}, "minProperties": 1},
     "Changed": record({"added": INTEGER, "removed": INTEGER}),
     "SetMembers": record({}, members=STRINGS, cursor=OPTIONAL_STRING, count=INTEGER),
     "Fields": record({}, fields={"type": "object"}, cursor=OPTIONAL_STRING, count=INTEGER, sum=INTEGER),
@@ -153,7 +155,7 @@ DATA_SCHEMAS: Mapping[str, Json] = {
         value_base64=STRING,
         type=STRING,
         context=STRING,
-        ttl={"anyOf": [{"type": "number"}, {"enum": ["never"]}]},
+        ttl={"anyOf": [NUMBER, {"enum": ["never"]}]},
         expires_ms=INTEGER,
     ),
 }
