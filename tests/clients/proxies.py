@@ -95,6 +95,8 @@ def _nginx(name: str, directory: Path, address: str, node: str, other: str) -> l
         upstream = f"http://{node}/" if name.startswith("nginx-uri") else f"http://{node}"
         location = f"gzip off; proxy_http_version 1.1; proxy_pass {upstream};"
         rules = "merge_slashes off;" if other or name == "nginx-uri-no-merging" else ""
+        if name.startswith("nginx-redirect"):
+            rules += f' if ($request_uri ~ "^[^?]*//") {{ return {name[-3:]} $uri$is_args$args; }}'
         if other:
             rules += f" location {DENIED} {{ deny all; }}"
             rules += f" location {ROUTED} {{ {location.replace(node, other)} }}"

@@ -26,7 +26,7 @@ from math import inf
 from typing import NamedTuple
 
 from kvgossip.client.errors import OutcomeUnknown, RequestError, UnreachableError
-from kvgossip.client.http.connection_errors import ForeignResponse, TimedOut
+from kvgossip.client.http.connection_errors import ForeignResponse, RedirectedWrite, TimedOut
 from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.nodes.node_url import NodeUrl
 from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX
@@ -213,6 +213,8 @@ def send_in_order(
         outcome = yield attempt
         if isinstance(outcome, RequestError):
             _record_failure(node_order, url, outcome)
+            if isinstance(outcome, RedirectedWrite) and not request.is_retryable:
+                raise outcome
             if isinstance(outcome, UnreachableError) and outcome.maybe_applied and not request.is_retryable:
                 return (yield from _resolve_lost_write(node_order, attempt, outcome))
             if isinstance(outcome, TimedOut) and attempt.connect_timeout_s < timeout_s:
