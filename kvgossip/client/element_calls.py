@@ -27,7 +27,7 @@ from kvgossip.client.arguments import (
 from kvgossip.client.batch import BatchLine, batch_call, encode_line
 from kvgossip.client.calls import build_write_request, etag_of, read_written
 from kvgossip.client.entry import Entry, WriteResult
-from kvgossip.client.errors import Conflict, warn_caller
+from kvgossip.client.errors import Conflict
 from kvgossip.client.http.request import (
     Call,
     ClientOperation,
@@ -60,7 +60,6 @@ def add(
 
     token = None if idempotency_key is None else idempotency_key_text(idempotency_key)
     field = _validate_field(key, element["field"]) if element else None
-    _warn_if_empty(field)
     return Call(
         build_write_request(
             ClientOperation("add", kind, key, field, duration=ttl_text(ttl), number=int(amount), token=token)
@@ -150,7 +149,6 @@ def storable_members(name: str, members: Iterable[object]) -> list[str]:
 def add_members(name: str, members: Iterable[object], ttl: Duration | None = None) -> list[Call[int]]:
     """Add members. The result of each call is how many were new."""
     ttl_s, texts = ttl_text(ttl), validate_members(name, members)
-    _warn_if_empty(*texts)
     if ttl_s is None:
         return change_members(name, texts, "add", "added")
     # The bulk endpoint has no TTL per member, so send a batch of single puts.
@@ -276,14 +274,8 @@ def _validate_member(name: str, member: object) -> str:
     return check_element(name, member_text(member))
 
 
-def _warn_if_empty(*elements: str | None) -> None:
-    if "" in elements:
-        warn_caller("the name of a member or field is empty; check the variable that holds it")
-
-
 def _put_field(name: str, field: str, value: object, ttl: Duration | None = None) -> ClientOperation:
     text, duration = _validate_field(name, field), ttl_text(ttl)
-    _warn_if_empty(text)
     return ClientOperation("put", "map", name, text, *encode_value(field, value), duration)
 
 

@@ -116,7 +116,6 @@ def test_a_batch_rejects_an_ill_typed_argument_when_it_is_queued(kv):
     assert batch.run() == []
 
 
-@pytest.mark.filterwarnings("ignore:the name of a member or field is empty")
 def test_non_string_fields_do_not_collide(kv, name):
     _, fields = collections(kv, name)
     identifier = uuid.uuid4()
@@ -226,7 +225,6 @@ def test_a_timedelta_is_accepted_wherever_seconds_are(kv, server, name):
     assert fields.touch(day)
 
 
-@pytest.mark.filterwarnings("ignore:the name of a member or field is empty")
 def test_numbers_bytes_and_enums_are_members_as_in_redis(kv, name):
     members, _ = collections(kv, name)
     assert members.update([7, "7", 1.5, b"tea", Color.RED, ""]) == 5

@@ -7,7 +7,6 @@ from dataclasses import replace
 
 from kvgossip.client.arguments import Duration
 from kvgossip.client.entry import Entry
-from kvgossip.client.errors import warn_caller
 from kvgossip.client.handles import Execute
 from kvgossip.client.history import calls
 from kvgossip.client.history.calls import Moment
@@ -105,10 +104,8 @@ class History:
         """Revert the keys that start with ``prefix`` to their state at a time, deleting those created since.
 
         This is not atomic, but it is safe to repeat with the same absolute time. An empty prefix stands for
-        all keys, and gets a warning. Raises ``Conflict`` if history was switched on after that time.
+        all keys. Raises ``Conflict`` if history was switched on after that time.
         """
-        if prefix == "" and not dry_run:
-            warn_caller("the prefix is empty, so all keys are reverted; check the variable that holds it")
         pages = calls.revert_pages(self._kind, prefix, to, dry_run=dry_run)
         return calls.join([self._execute(call) for call in pages])
 
