@@ -23,7 +23,7 @@ const shortVersion = (version) => version.replace(/^(.{4}).+-/, "$1…-");
 /** Show the history of a key in `pane`, with the version `requested` selected. `onChange` is called after a restore. */
 async function showHistory(pane, kind, name, requested, onChange, outcome = null) {
   const isCurrent = beginRender(pane);
-  const key = { kind, name };
+  const key = { kind, name, refusedVersion: outcome?.classList.contains("bad") ? requested : null };
   const { versions, policy } = await readHistory(key);
   if (!isCurrent() || (!outcome && !mayDiscard(pane))) return;
   const [unusedTtl] = unsavedFields(pane); // a refused restore passes it on to the new form
@@ -165,14 +165,14 @@ async function compareVersions(key, before, after) {
 }
 
 /** Create the button that restores a version after confirmation. `onRestored` receives a description of the result. */
-function restoreForm({ kind, name }, version, versions, onRestored) {
+function restoreForm({ kind, name, refusedVersion }, version, versions, onRestored) {
   const ttl = version.expires_ms && guarded(el("input", { id: "ttl", placeholder: hasExpired(version) ? "required" : "unchanged" }));
   const restore = async () => {
     const newTtl = ttl ? ttl.value.trim() : "";
-    // A revert has no precondition, so compare the current versions first.
+    // A revert has no precondition, so compare the current versions first. Do it only once, since a key may keep changing.
     const liveOf = (all) => JSON.stringify(all.filter(isLive).map((live) => [live.version, live.value]));
-    if (liveOf((await readHistory({ kind, name })).versions) !== liveOf(versions)) {
-      await onRestored("The key has changed since you opened its history, so nothing was written.", "bad");
+    if (version.version !== refusedVersion && liveOf((await readHistory({ kind, name })).versions) !== liveOf(versions)) {
+      await onRestored("The key has changed since you opened its history, so nothing was written. Restoring it again also replaces any further changes.", "bad");
       return;
     }
     const result = await requestDataJson(`/v1/revert/${kind}/${encodeURIComponent(name)}?to=${version.version}${newTtl && `&ttl=${encodeURIComponent(newTtl)}`}`, { method: "POST", timeoutMs: REVERT_MS });

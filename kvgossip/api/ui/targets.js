@@ -3,7 +3,8 @@
 //
 // A *target* has a `type`, a display `name`, the `key` whose permission applies, and the methods `read` and `write`.
 // `read()` returns a *state*: the `values` (none, one, or the siblings of an `mv` key) and their `etag`.
-// `write(state, value)` replaces that state, or deletes it if `value` is null. It fails with 412 if the state is outdated.
+// `write(state, value)` replaces that state, or deletes it if `value` is null. It fails with 412 if the state is outdated,
+// unless the state has `isForced`: a user who was told of a change must be able to replace a value that keeps changing.
 /* exported keyTarget, fieldTarget, mvTarget, remainingTtl, isSameBytes, isSameState, isRefusal */
 
 const UTF8_DECODER = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
@@ -75,8 +76,8 @@ async function readWithGet({ url }) {
 
 const withParameter = (url, name, text) => (text ? `${url}${url.includes("?") ? "&" : "?"}${name}=${encodeURIComponent(text)}` : url);
 
-function writeIfUnchanged(url, { etag, context }, value) {
-  const headers = { ...(etag ? { "If-Match": etag } : { "If-None-Match": "*" }), ...(context && { "Kv-Context": context }) };
+function writeIfUnchanged(url, { etag, context, isForced }, value) {
+  const headers = { ...(!isForced && (etag ? { "If-Match": etag } : { "If-None-Match": "*" })), ...(context && { "Kv-Context": context }) };
   if (!value) return requestData(url, { method: "DELETE", headers });
   return requestData(withParameter(url, "ttl", value.ttl), { method: "PUT", body: value.body, headers: { ...headers, "Content-Type": value.type } });
 }
@@ -93,7 +94,7 @@ const DOT_SEGMENT = {
   url: null,
   increment: null,
   async write(state, value) {
-    if ((await this.read()).etag !== state.etag) throw new HttpError(412, {});
+    if (!state.isForced && (await this.read()).etag !== state.etag) throw new HttpError(412, {});
     const put = value && { op: "put", value: UTF8_DECODER.decode(value.body), type: value.type, ...(value.ttl && { ttl: secondsOf(value.ttl) }) };
     return runBatch([{ ...(put || { op: "delete" }), ...this.address }]);
   },

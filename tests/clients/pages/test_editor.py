@@ -300,6 +300,49 @@ def test_an_unseen_value_is_not_deleted(key: Subject, label: str) -> None:
             key.tab.shows(text)
 
 
+@pytest.mark.parametrize(
+    ("key", "label"),
+    [("kv", "Delete"), ("mv", "Delete"), ("map", "Delete"), ("map", "Remove")],
+    indirect=["key"],
+)
+def test_a_value_that_keeps_changing_is_deleted_after_one_warning(key: Subject, label: str) -> None:
+    key.open()
+    for text, outcome in (("second", "any further changes"), ("third", "does not exist")):
+        key.tab.click(f"{label}…")
+        key.put(text)
+        key.tab.click(label)
+        key.tab.shows(outcome)
+        if text == "second":
+            key.tab.until(
+                "[...document.querySelectorAll('.pane pre')].some((e) => e.innerText.includes('second'))"
+            )
+    assert key.batch("get")["status"] == 404
+
+
+def test_a_value_that_keeps_changing_is_overwritten_after_one_warning(key: Subject) -> None:
+    key.edit("mine")
+    key.put("second")
+    key.tab.click("Save")
+    key.tab.shows(CHANGED)
+    key.put("third")
+    assert key.save("Overwrite")["text"] == "mine"
+
+
+@only("kv", "mv")
+def test_a_key_that_keeps_changing_is_restored_after_one_warning(key: Subject) -> None:
+    key.server.put(f"/v1/history/{key.kind}?prefix={key.name}&keep=1d", b"")
+    key.put("second")
+    key.put("third")
+    key.open()
+    key.tab.click("History")
+    for text, outcome in (("fourth", "any further changes"), ("fifth", "Restored version")):
+        key.tab.click("Restore…")
+        key.put(text)
+        key.tab.click("Restore")
+        key.tab.shows(outcome)
+    assert key.stored()["text"] == "second"
+
+
 @pytest.mark.parametrize(("key", "label"), [("kv", "Delete"), ("map", "Remove")], indirect=["key"])
 def test_a_double_click_leaves_the_confirmation_open(key: Subject, label: str) -> None:
     key.open()
