@@ -45,8 +45,8 @@ ACCOUNT_SCHEMAS: Mapping[str, Json] = {
     ),
     "AccountsStatus": record(_STATUS_FIELDS),
     "AccountWarning": record({"kind": open_enum(KINDS), "members": STRINGS, "text": STRING}),
-    "Accounts": record({**_STATUS_FIELDS, "accounts": array(ref("Account"))}),
-    "Account": record(
+    "Accounts": record({**_STATUS_FIELDS, "accounts": array(ref("AccountDetails"))}),
+    "AccountDetails": record(
         {
             "name": STRING,
             "passwords": INTEGER,
@@ -76,7 +76,7 @@ ACCOUNT_SCHEMAS: Mapping[str, Json] = {
     ),
     "AccountChange": record(
         {
-            "account": described(optional_ref("Account"), "Null if the account was removed"),
+            "account": described(optional_ref("AccountDetails"), "Null if the account was removed"),
             "token": described(OPTIONAL_STRING, "The new token, which is shown only once"),
             "created": ref("CreatedCredentials"),
             "possible_holders": described(STRINGS, "The nodes that may have a local account of this name"),
