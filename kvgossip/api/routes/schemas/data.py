@@ -11,7 +11,9 @@ from kvgossip.api.routes.schemas.builders import (
     OPTIONAL_STRING,
     STRING,
     STRINGS,
+    array,
     described,
+    mapping,
     record,
     ref,
 )
@@ -24,12 +26,21 @@ from kvgossip.service.key_browser import FOLDER
 _POLICY: Json = {"anyOf": [ref("Policy"), {"type": "null"}]}
 _VALUE_FIELDS: dict[str, Json] = {"value": STRING, "value_base64": STRING, "expires_ms": INTEGER}
 """A value has either ``value`` or ``value_base64``, and ``expires_ms`` if it has a TTL."""
+_LONG_POLL_FIELDS: dict[str, Json] = {
+    "events": described(array(ref("WatchEvent")), "Only in the response to a long poll (`watch` and `wait`)"),
+    "token": described(STRING, "The `token` for the next long poll"),
+    "present": described(FLAG, "True if the long poll has caught up with the node"),
+}
+"""Optional fields rather than an alternative schema, which would change the type that a listing returns."""
+_SIBLING_VALUE = record({"type": STRING, "dot": STRING}, **_VALUE_FIELDS)
 DATA_SCHEMAS: Mapping[str, Json] = {
     "Bytes": {
         "type": "string",
         "format": "binary",
         "description": f"The value, at most {VALUE_BYTES_MAX} bytes",
     },
+    "Counter": {"type": "string", "description": "A decimal integer"},
+    "EncodedLines": {"type": "string", "format": "binary", "description": "JSON Lines in UTF-8"},
     "Problem": record(
         {"type": STRING, "title": STRING, "status": INTEGER, "detail": STRING},
         limit=STRING,
@@ -45,15 +56,30 @@ DATA_SCHEMAS: Mapping[str, Json] = {
         ),
     },
     "Page": record(
-        {"cursor": {"type": ["string", "null"]}},
+        {},
+        cursor=described(OPTIONAL_STRING, "Null on the last page, and absent from a long poll"),
         items={"type": "array", "items": ref("Item")},
         keys={"type": "array", "items": STRING},
+        **_LONG_POLL_FIELDS,
+    ),
+    "WatchEvent": record(
+        {"event": described(STRING, "Such as `put`, `delete`, `expire`, `conflict` or `reset`")},
+        **dict.fromkeys(("token", "key", "kind", "member", "field", "etag", "stamp", "type"), STRING),
+        size=INTEGER,
+        siblings=INTEGER,
+        **_VALUE_FIELDS,
+        values=array(_SIBLING_VALUE),
+        context=STRING,
+        problem=ref("Problem"),
+        reason=STRING,
+        health=STRINGS,
+        cut_off=STRINGS,
     ),
     "Item": record(
         {"key": STRING, "etag": STRING, "size": INTEGER, "type": STRING},
         siblings=INTEGER,
         **_VALUE_FIELDS,
-        values={"type": "array", "items": record({"type": STRING, "dot": STRING}, **_VALUE_FIELDS)},
+        values=array(_SIBLING_VALUE),
         context=STRING,
         problem=ref("Problem"),
     ),
@@ -73,12 +99,23 @@ DATA_SCHEMAS: Mapping[str, Json] = {
         is_count_exact=described(FLAG, "False if counting stopped after 1,000 rows or 4 MiB"),
         expires_ms=described(INTEGER, "When the key, or its last sibling, expires"),
     ),
-    "PageOrCount": {"anyOf": [ref("Page"), ref("Count")]},
+    # Count comes first, because openapi-generator's Python client would take it for an empty page.
+    "PageOrCount": {"anyOf": [ref("Count"), ref("Page")]},
     "Count": record({"count": INTEGER}),
-    "SetChange": {"type": "object", "properties": {"add": STRINGS, "remove": STRINGS}, "minProperties": 1},
+    "SetChange": {
+        "type": "object",
+        "properties": {"add": STRINGS, "remove": STRINGS},
+        "minProperties": 1,
+        "additionalProperties": True,
+    },
+    "MapPatch": described(
+        mapping({}), 'The new value of each field, or null to remove it. Binary data is `{"base64": "AAE="}`'
+    ),
     "Changed": record({"added": INTEGER, "removed": INTEGER}),
-    "SetMembers": record({}, members=STRINGS, cursor=OPTIONAL_STRING, count=INTEGER),
-    "Fields": record({}, fields={"type": "object"}, cursor=OPTIONAL_STRING, count=INTEGER, sum=INTEGER),
+    "SetMembers": record({}, members=STRINGS, cursor=OPTIONAL_STRING, count=INTEGER, **_LONG_POLL_FIELDS),
+    "Fields": record(
+        {}, fields={"type": "object"}, cursor=OPTIONAL_STRING, count=INTEGER, sum=INTEGER, **_LONG_POLL_FIELDS
+    ),
     "Deleted": record({"deleted": INTEGER, "kept": INTEGER}, unrecorded=INTEGER),
     "Policy": record(
         {
