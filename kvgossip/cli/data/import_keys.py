@@ -5,6 +5,7 @@ import os
 from importlib.util import find_spec
 
 from kvgossip.cli.flags.arguments import Commands, add_format, add_url
+from kvgossip.cli.flags.key_selection import warn_of_missing_separator
 from kvgossip.cli.flags.read_options import add_read_options, read_options
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.extras import install_advice
@@ -111,6 +112,7 @@ def _run_for_redis(arguments: argparse.Namespace, preview: Listing | None) -> Ex
         raise CommandError(f"importing from Redis requires redis-py; {install_advice('redis')}")
     from kvgossip.cli.data.redis_import.importer import import_redis
 
+    warn_of_missing_separator(arguments.prefix, "KEY")
     return import_redis(
         url, arguments.url, prefix=prefix, target_database=arguments.target_db, preview=preview
     )

@@ -74,6 +74,19 @@ def warn_of_patterns(prefixes: str | list[str] | None) -> None:
             explain_pattern(prefix)
 
 
+def warn_of_missing_separator(prefix: str, name: str) -> bool:
+    """Warn if prepending ``prefix`` to ``name`` joins two words. Return whether it does."""
+    is_joined = prefix[-1:].isalnum() and name[:1].isalnum()
+    if is_joined:
+        from shlex import quote
+
+        print_note(
+            f"--prefix adds no separator, so {quote(name)} becomes {quote(prefix + name)}; if you want one,"
+            f" use --prefix {quote(prefix + '/')}"
+        )
+    return is_joined
+
+
 def explain_pattern(prefix: str) -> bool:
     """Warn that wildcards match literally, if ``prefix`` contains one. Return whether it does."""
     start = re.split(r"[*?\[]", prefix)[0]

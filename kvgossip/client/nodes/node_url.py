@@ -10,7 +10,7 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 
 from kvgossip.address import HOST_AND_PORT, decode_zone, is_host_and_port
-from kvgossip.client.errors import SettingError
+from kvgossip.client.errors import SettingError, warn_caller
 
 _SECRET = re.compile(r"(?<=://)(?:(?!,\s*\w+://).)*@")
 """Matches from a scheme to the last @ before the next URL, since a password may have an unescaped @ or /."""
@@ -20,6 +20,8 @@ _INVITATION_KEY = re.compile(r"(?<=\b[0-9a-fA-F]{8})[0-9a-fA-F]{32}(?=@)")
 """Matches the secret in a code from ``kvgossip invite``: the last 32 of 40 hex digits before the @."""
 _URL_SEPARATOR = re.compile(rf",(?=\s*(?:\w+://|{HOST_AND_PORT}\s*(?:,|$)))|,\s*$")
 """Matches a comma at the end, or before a URL or ``host:port``. Any other may be part of a password."""
+_KEY_PATH = re.compile(r"/v1/(?:kv|mv|set|map)(?:/.*|$)")
+"""Matches the path of a key, as in a URL that was copied from a curl command."""
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _SAFE_PATH_CHARACTERS = "/%:!$&'()*+,;=~"
 
@@ -70,6 +72,11 @@ def _parse(url: str, scheme: str, setting: str) -> NodeUrl:
     if parts.username is not None:
         credentials = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
     path = quote(parts.path.rstrip("/"), safe=_SAFE_PATH_CHARACTERS)
+    if key_path := _KEY_PATH.search(path):
+        warn_caller(
+            f"{setting} {redacted}: the client appends the API path itself, so requests reach other keys"
+            f" than the ones you name; remove {key_path[0]} from the URL, unless a proxy requires it"
+        )
     return NodeUrl(
         parts.scheme == "https",
         decode_zone(host),

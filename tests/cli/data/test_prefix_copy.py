@@ -89,8 +89,10 @@ def test_ttl_never_overrides_the_expiry_of_a_copied_key(run, server, tmp_path):
 @pytest.mark.parametrize(
     ("document", "flags", "warning", "count"),
     [
-        ({"host": "a", "port": "b"}, "--prefix app", "--prefix app/", 0),
-        ({"op": "put", "key": "host", "value": "a"}, "--prefix app", "--prefix app/", 0),
+        ({"host": "a", "port": "b"}, "--prefix app", "--prefix app/", 1),
+        ({"op": "put", "key": "host", "value": "a"}, "--prefix app", "--prefix app/", 1),
+        ({"/host": "a"}, "--prefix app", "separator", 0),
+        ({"host": "a"}, "--prefix app:", "separator", 0),
         ([{"key": "k", "value": "NTQzMg=="}], "", "Base64", 1),
         ([{"key": "k", "value": "test"}, {"key": "l", "value": "postgres"}], "", "Base64", 0),
     ],
