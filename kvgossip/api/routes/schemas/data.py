@@ -55,6 +55,15 @@ DATA_SCHEMAS: Mapping[str, Json] = {
             expires_ms=INTEGER,
         ),
     },
+    "VectorClock": record(
+        {
+            "clock": array(
+                record({"writer": STRING, "node": OPTIONAL_STRING, "counter": STRING, "ranges": STRINGS})
+            )
+        }
+    ),
+    "LongPoll": record(_LONG_POLL_FIELDS),
+    "MvResult": {"anyOf": [ref("Siblings"), ref("VectorClock"), ref("LongPoll")]},
     "Page": record(
         {},
         cursor=described(OPTIONAL_STRING, "Null on the last page, and absent from a long poll"),
@@ -108,8 +117,8 @@ DATA_SCHEMAS: Mapping[str, Json] = {
         "minProperties": 1,
         "additionalProperties": True,
     },
-    "MapPatch": described(
-        mapping({}), 'The new value of each field, or null to remove it. Binary data is `{"base64": "AAE="}`'
+    "MapPatch": mapping(
+        described({}, 'The new value of the field, or null to remove it. Binary data is `{"base64": "AAE="}`')
     ),
     "Changed": record({"added": INTEGER, "removed": INTEGER}),
     "SetMembers": record({}, members=STRINGS, cursor=OPTIONAL_STRING, count=INTEGER, **_LONG_POLL_FIELDS),
