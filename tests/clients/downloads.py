@@ -49,6 +49,14 @@ def debian_files(package: str) -> Path:
     return cached("debian", [package], install)
 
 
+def install_from_conda_forge(directory: Path, *packages: str) -> None:
+    need("micromamba")
+    channel = ("--override-channels", "--channel", "conda-forge")
+    with (CACHE / "micromamba.lock").open("w") as lock:  # concurrent runs would share a package cache
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        run_installer("micromamba", "create", "--yes", "--quiet", "--prefix", directory, *channel, *packages)
+
+
 def run_installer(*command: str | Path, cwd: Path | None = None) -> str:
     """Run a command that the test cannot do without, and return its stdout."""
     result = subprocess.run(

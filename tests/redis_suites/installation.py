@@ -4,14 +4,13 @@ Packages come from wherever pip, npm, apt and micromamba are configured to get t
 overrides apt's mirror. ``tests.clients.downloads`` describes the cache.
 """
 
-import fcntl
 import os
 import shutil
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.clients.downloads import CACHE, cached, run_installer
+from tests.clients.downloads import cached, install_from_conda_forge, run_installer
 from tests.clients.environments import Environment, build_environment
 from tests.faults.conftest import cannot_run, need
 
@@ -57,7 +56,7 @@ def python_environment() -> Environment:
     requirements = HERE / "lists" / "requirements.txt"
 
     def install(directory: Path) -> None:
-        _install_from_conda_forge(directory, PYTHON, "pip")
+        install_from_conda_forge(directory, PYTHON, "pip")
         run_installer(
             directory / "bin/python", "-m", "pip", "install", "--no-compile", "--requirement", requirements
         )
@@ -107,7 +106,7 @@ def node_modules(packages: Sequence[str] = NODE_PACKAGES) -> Path:
 
 def traefik() -> Path:
     """The Traefik executable."""
-    directory = cached("traefik", [TRAEFIK], lambda directory: _install_from_conda_forge(directory, TRAEFIK))
+    directory = cached("traefik", [TRAEFIK], lambda directory: install_from_conda_forge(directory, TRAEFIK))
     return directory / "bin/traefik"
 
 
@@ -121,14 +120,6 @@ def valkey_tests() -> Path:
         shutil.rmtree(downloads)
 
     return cached("valkey", [VALKEY_ARCHIVE], install) / "tests"
-
-
-def _install_from_conda_forge(directory: Path, *packages: str) -> None:
-    need("micromamba")
-    channel = ("--override-channels", "--channel", "conda-forge")
-    with (CACHE / "micromamba.lock").open("w") as lock:  # concurrent runs would share a package cache
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        run_installer("micromamba", "create", "--yes", "--quiet", "--prefix", directory, *channel, *packages)
 
 
 def _download_debian_source(directory: Path, package: str) -> None:
