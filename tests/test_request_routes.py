@@ -27,6 +27,8 @@ TARGET_REUSERS = {
     "client/http/timeouts.py",
 }
 """These GET the target of a watch or of a prefix delete, which is checked where it is built."""
+PROXY_PROBE = ("client/http/redirects.py", "HEAD", UNKNOWN)
+"""This asks a proxy about the path of a write that it has redirected. That path is checked with the write."""
 
 
 def has_route(method, pattern):
@@ -170,6 +172,7 @@ def wrong_requests(requests):
         f"{file}:{line}: {method} {path}"
         for file, line, method, path in requests
         if not has_route(method, path)
+        and (file, method, path) != PROXY_PROBE
         and not (file in TARGET_REUSERS and method == "GET" and path.partition("&")[0] == UNKNOWN)
     ]
 
