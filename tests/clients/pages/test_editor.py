@@ -328,6 +328,15 @@ def test_a_value_that_keeps_changing_is_overwritten_after_one_warning(key: Subje
     assert key.save("Overwrite")["text"] == "mine"
 
 
+def test_overwriting_keeps_the_shown_ttl_of_a_value_that_vanished_after_the_warning(key: Subject) -> None:
+    key.edit("mine")
+    key.put("second", ttl=600)
+    key.tab.click("Save")
+    key.tab.shows(CHANGED)
+    key.batch("delete")
+    assert "expires_ms" in key.save("Overwrite")
+
+
 @only("kv", "mv")
 def test_a_key_that_keeps_changing_is_restored_after_one_warning(key: Subject) -> None:
     key.server.put(f"/v1/history/{key.kind}?prefix={key.name}&keep=1d", b"")
