@@ -71,6 +71,15 @@ DATA_SCHEMAS: Mapping[str, Json] = {
         keys={"type": "array", "items": STRING},
         **_LONG_POLL_FIELDS,
     ),
+    # Item comes first, because generators name the type of ``values`` after its first use.
+    "Item": record(
+        {"key": STRING, "etag": STRING, "size": INTEGER, "type": STRING},
+        siblings=INTEGER,
+        **_VALUE_FIELDS,
+        values=array(_SIBLING_VALUE),
+        context=STRING,
+        problem=ref("Problem"),
+    ),
     "WatchEvent": record(
         {"event": described(STRING, "Such as `put`, `delete`, `expire`, `conflict` or `reset`")},
         **dict.fromkeys(("token", "key", "kind", "member", "field", "etag", "stamp", "type"), STRING),
@@ -83,14 +92,6 @@ DATA_SCHEMAS: Mapping[str, Json] = {
         reason=STRING,
         health=STRINGS,
         cut_off=STRINGS,
-    ),
-    "Item": record(
-        {"key": STRING, "etag": STRING, "size": INTEGER, "type": STRING},
-        siblings=INTEGER,
-        **_VALUE_FIELDS,
-        values=array(_SIBLING_VALUE),
-        context=STRING,
-        problem=ref("Problem"),
     ),
     "KeyPage": record(
         {
