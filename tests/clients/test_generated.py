@@ -85,8 +85,9 @@ class Project:
 
 def manual_command(language: str) -> str:
     (script,) = scripts(MANUAL)
-    (command,) = [line for line in script.splitlines() if line.endswith(f"# {language}")]
-    return command
+    lines = [line for line in script.splitlines() if line.endswith(f"# {language}")]
+    assert lines, f"the manual has no command for {language}"
+    return "\n".join(["set -e", *lines])
 
 
 def python_tools(*requirements: str) -> Path:
@@ -127,10 +128,10 @@ def go(tmp_path_factory: pytest.TempPathFactory) -> Project:
 def typescript(tmp_path_factory: pytest.TempPathFactory) -> Project:
     need("node", "npm")
     directory = tmp_path_factory.mktemp("typescript")
+    project = Project(directory, {}, ("npx", "tsx"))
+    project.generate(manual_command("TypeScript"))  # in an empty directory, as a reader would
     shutil.copy(PROGRAMS / "typescript/package.json", directory)
     run_installer("npm", "install", "--no-fund", "--no-audit", cwd=directory)
-    project = Project(directory, {}, ("npx", "tsx"))
-    project.generate(manual_command("TypeScript"))
     return project
 
 
@@ -179,7 +180,7 @@ def test_a_generated_client_uses_every_data_type(
     assert json.loads(project.run_program(PROGRAMS / program, *url_and_token)) == EXPECTED
 
 
-@pytest.mark.parametrize(("language", "name"), [("go", "example.go"), ("typescript", "example.ts")])
+@pytest.mark.parametrize(("language", "name"), [("go", "example.go"), ("typescript", "example.mts")])
 def test_the_example_of_the_manual_writes_and_reads_a_value(
     language: str, name: str, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
