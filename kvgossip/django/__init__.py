@@ -1,4 +1,4 @@
-"""Session and cache back ends for Django.
+"""Session and cache back ends for Django, and a session middleware.
 
 The setting ``KVGOSSIP`` holds the arguments of ``Client``, such as ``{"url": "http://n1:7700"}``. Without it,
 the variables ``KVGOSSIP_URL``, ``KVGOSSIP_TOKEN`` and ``KVGOSSIP_CA_FILE`` apply.
@@ -8,8 +8,11 @@ then write only what those can read: session keys that are not hashed, and pickl
 """
 
 from functools import cache
+from inspect import signature
+from typing import Any
 
 from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 
 from kvgossip.client.client import Client
@@ -17,8 +20,28 @@ from kvgossip.client.client import Client
 
 @cache
 def client(url: str | None = None) -> Client:
-    """Return this process's client. ``url`` overrides the configured nodes. Raises ``SettingError``."""
-    return Client(**{**getattr(settings, "KVGOSSIP", {}), **({"url": url} if url else {})})
+    """Return this process's client. ``url`` overrides the configured nodes.
+
+    Raises ``ImproperlyConfigured`` or ``SettingError``.
+    """
+    return Client(**{**client_arguments(), **({"url": url} if url else {})})
+
+
+def client_arguments() -> dict[str, Any]:
+    """Return the setting ``KVGOSSIP``. Raises ``ImproperlyConfigured`` unless ``Client`` takes its keys."""
+    setting: Any = getattr(settings, "KVGOSSIP", {})
+    if not hasattr(setting, "keys"):
+        raise ImproperlyConfigured(
+            f"the setting KVGOSSIP must be a dictionary, not {type(setting).__name__}; "
+            'write KVGOSSIP = {"url": "http://n1:7700"}, or omit it to use the variable KVGOSSIP_URL'
+        )
+    arguments, known = dict(setting), signature(Client).parameters
+    for name in arguments:
+        if name not in known:
+            raise ImproperlyConfigured(
+                f"the setting KVGOSSIP has the unknown key {name!r}; its keys are {', '.join(known)}"
+            )
+    return arguments
 
 
 def writes_legacy_format() -> bool:

@@ -235,7 +235,14 @@ class Cache(BaseCache):
 
 def _parse_location(location: str | Sequence[str]) -> tuple[str | None, str]:
     """Return the URLs of the nodes, if ``LOCATION`` has any, and the prefix of the keys."""
-    text = location if isinstance(location, str) else ",".join(location)
+    try:
+        text = location if isinstance(location, str) else ",".join(location)
+    except TypeError:
+        fault = "is None" if location is None else "is neither a string nor a list of strings"
+        raise ImproperlyConfigured(
+            f"the LOCATION of a kvgossip cache {fault}; "
+            f"give a key prefix or the URLs of nodes, or omit it to use the prefix {PREFIX!r}"
+        ) from None
     if isinstance(location, str) and "://" not in text:
         if _HOST_AND_PORT.fullmatch(text):
             warnings.warn(

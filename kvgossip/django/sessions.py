@@ -5,6 +5,10 @@ consistency on any node. A logout *revokes* the session: besides deleting it, it
 the session from loading even if a concurrent save on another node wins over the delete.
 ``kvgossip.client.web_session`` has the details.
 
+Django's middleware copies ``session_key`` into the cookie, so there it has to include the token. With
+``kvgossip.django.middleware.SessionMiddleware`` it is only the ID. That holds for every ``SessionStore``
+of the project, because packages and Django's test client also create their own, and store their keys.
+
 A session is stored as ``django-sessions/sha256.HASH``. Release 0.3.0 used ``django-sessions/ID``, and such a
 session stays there, so that old and new workers share it. An ID ends at the cookie's first dot, in both
 releases. Hashed keys contain a dot, so someone who can list the keys cannot use ``sha256.HASH`` as a cookie,
@@ -14,11 +18,16 @@ not even at a worker that still runs 0.3.0.
 import re
 import time
 from contextlib import suppress
+from contextvars import ContextVar
+from functools import cache
 from typing import Any
 
 from asgiref.sync import sync_to_async
+from django.conf import settings
 from django.contrib.sessions.backends.base import VALID_KEY_CHARS, CreateError, SessionBase, UpdateError
+from django.core.exceptions import AppRegistryNotReady
 from django.utils.crypto import get_random_string
+from django.utils.module_loading import import_string
 
 from kvgossip.client.errors import Conflict
 from kvgossip.client.retry import clamp_ttl, put_if_absent, version_of
@@ -29,15 +38,19 @@ from kvgossip.django import client, writes_legacy_format
 PREFIX = "django-sessions/"
 _LEGACY_ID = re.compile(r"[\w-]{1,128}", re.ASCII)
 
+current_request: ContextVar[object] = ContextVar("kvgossip.django.current_request", default=None)
+"""The request that kvgossip's middleware is handling."""
+
 
 class SessionStore(SessionBase):
     """A Django session that is stored in kvgossip.
 
-    ``session_key`` changes with each save, because it ends with a read-your-writes token. The part before the
-    first dot is stable.
+    With kvgossip's middleware, ``session_key`` is the session's ID. With Django's, a dot and a token follow
+    the ID, so it changes with each save. Both forms open the session with either middleware.
     """
 
     _session_key: str | None
+    """The value of the cookie: the ID, and the token if there is one."""
     # These defaults belong to the class, because a session that 0.3.0 pickled lacks the attributes.
     _opened: tuple[str, WebSession] | None = None
     """The session ID and the handle that ``_attach`` has cached for it."""
@@ -48,6 +61,21 @@ class SessionStore(SessionBase):
 
     Either this object saved it as expired, or it is so new that its node may fail before replicating it.
     """
+    _hides_token = False
+    """True if kvgossip's middleware handles this object, even if ``MIDDLEWARE`` does not list it."""
+
+    def __init__(self, session_key: str | None = None) -> None:
+        super().__init__(session_key)
+        if (original := _session_of_request(self._session_key)) is not None:
+            self._session_key = f"{session_key}.{original._attach().client.session}"
+            self._hides_token = True
+
+    @property
+    def session_key(self) -> str | None:
+        if self._session_key is None:
+            return None
+        hides_token = self._hides_token or _has_own_middleware(tuple(settings.MIDDLEWARE or ()))
+        return self._id() if hides_token else self._session_key
 
     def __getstate__(self) -> dict[str, Any]:
         """Leave out the connections, so that a session can be copied and pickled."""
@@ -101,7 +129,7 @@ class SessionStore(SessionBase):
         return bool(session_key and self._handle_for(session_key).load())
 
     def delete(self, session_key: str | None = None) -> None:
-        cookie = self.session_key if session_key is None else session_key
+        cookie = self._session_key if session_key is None else session_key
         if cookie:
             self._handle_for(cookie).revoke(self.get_session_cookie_age())
 
@@ -185,11 +213,11 @@ class SessionStore(SessionBase):
         return key
 
     def _id(self) -> str:
-        return split_cookie(self.session_key)[0]
+        return split_cookie(self._session_key or "")[0]
 
     def _attach(self) -> WebSession:
         """Return the handle of this object's session. If its ID has changed, forget the previous session."""
-        id_, token = split_cookie(self.session_key)
+        id_, token = split_cookie(self._session_key or "")
         if self._opened is None or self._opened[0] != id_:
             self._opened = (id_, _open(id_, token))
             self._stored = None
@@ -201,7 +229,30 @@ class SessionStore(SessionBase):
         id_, token = split_cookie(cookie)
         if self._opened is not None and self._opened[0] == id_:
             return self._opened[1]
+        if (original := _session_of_request(cookie)) is not None:
+            token = original._attach().client.session
         return _open(id_, token)
+
+
+def _session_of_request(session_key: str | None) -> SessionStore | None:
+    """Return the current request's session if ``session_key`` is its ID without a token.
+
+    Packages such as allauth open that session again by its key. They need the request's token, or a node that
+    lags behind would report the session as missing.
+    """
+    session = getattr(current_request.get(), "session", None)
+    return session if isinstance(session, SessionStore) and session._id() == session_key else None
+
+
+@cache
+def _has_own_middleware(paths: tuple[str, ...]) -> bool:
+    """Return whether one of ``paths`` names kvgossip's middleware or a subclass of it."""
+    for path in paths:
+        # A process that serves no requests may be unable to import some of the project's middleware.
+        with suppress(ImportError, AppRegistryNotReady):
+            if getattr(import_string(path), "adds_token_to_cookie", False):
+                return True
+    return False
 
 
 def _open(id_: str, token: str) -> WebSession:

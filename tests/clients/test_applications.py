@@ -26,7 +26,7 @@ from django.urls import path
 
 settings.configure(
     DEBUG=True, SECRET_KEY="x" * 50, ROOT_URLCONF="app", ALLOWED_HOSTS=["*"],
-    MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"],
+    MIDDLEWARE=["kvgossip.django.middleware.SessionMiddleware"],
     SESSION_ENGINE="kvgossip.django.sessions",
     CACHES={"default": {"BACKEND": "kvgossip.django.cache.Cache", "LOCATION": "cache/"}},
 )

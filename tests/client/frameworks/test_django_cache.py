@@ -228,3 +228,9 @@ def test_the_async_methods_work(cache):
         assert [await cache.ahas_key(key) for key in "ab"] == [False, True]
 
     asyncio.run(use())
+
+
+@pytest.mark.parametrize("location", [None, [None], 7_700])
+def test_a_location_that_is_not_text_is_named_with_its_remedy(location):
+    with pytest.raises(ImproperlyConfigured, match=r"LOCATION .* omit it to use the prefix 'cache/'"):
+        Cache(location, {})

@@ -16,8 +16,10 @@ import django
 from django.conf import settings
 from django.test import TestCase, override_settings
 from django.test.runner import DiscoverRunner
+from django.utils.module_loading import import_string
 
 ENGINE = "kvgossip.django.sessions"
+MIDDLEWARE = "kvgossip.django.middleware.SessionMiddleware"
 NO_CULLING = "MAX_ENTRIES is ignored, as by Django's Redis and Memcached back ends"
 
 
@@ -39,12 +41,23 @@ def build_suite() -> unittest.TestSuite:
             model = SimpleNamespace(objects=SimpleNamespace(get=stored_session))
             self.enterContext(mock.patch.multiple(sessions, DatabaseSession=store, Session=model))
 
+    @override_settings(MIDDLEWARE=[MIDDLEWARE])
+    class StableSessions(Sessions):
+        pass
+
+    @override_settings(MIDDLEWARE=[MIDDLEWARE])
+    class OwnMiddleware(Middleware):
+        def setUp(self) -> None:
+            super().setUp()
+            self.enterContext(mock.patch.object(sessions, "SessionMiddleware", import_string(MIDDLEWARE)))
+
     @override_settings(CACHES=caches.caches_setting_for_tests(BACKEND="kvgossip.django.cache.Cache"))
     class Cache(caches.BaseCacheTests, TestCase):
         test_cull = unittest.skip(NO_CULLING)(lambda self: None)
         test_zero_cull = unittest.skip(NO_CULLING)(lambda self: None)
 
-    return unittest.TestSuite(map(unittest.TestLoader().loadTestsFromTestCase, (Sessions, Middleware, Cache)))
+    cases = (Sessions, StableSessions, Middleware, OwnMiddleware, Cache)
+    return unittest.TestSuite(map(unittest.TestLoader().loadTestsFromTestCase, cases))
 
 
 def main() -> int:

@@ -33,6 +33,7 @@ def test_djangos_own_suites_pass(requirement: str, make_cluster: MakeCluster, tm
     assert result["skipped"] == ["test_cull", "test_zero_cull"]
     counts = result["counts"]
     assert (counts["Sessions"] >= 30, counts["Middleware"] >= 10, counts["Cache"] >= 50) == (True,) * 3
+    assert (counts["StableSessions"], counts["OwnMiddleware"]) == (counts["Sessions"], counts["Middleware"])
 
 
 def test_sessions_work_with_the_oldest_flask(tmp_path: Path) -> None:
