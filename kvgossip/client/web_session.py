@@ -9,11 +9,18 @@ partition, and last-write-wins would then restore the session. So a logout also 
 that no update overwrites, and a session with a marker never loads. The marker has the same name as the
 session's key, but is in the separate namespace of multi-value (``mv``) keys. Permissions go by name, so it
 needs no further permission, and it does not appear in a listing of the sessions.
+
+A Flask request that removes the last item may be a logout, or may only have shown a flashed message. It
+writes a *removal marker*, which names the removed items, and leaves the session's key to overlapping
+requests. No write on any node can restore those items, and no delete can win over the other items. Releases
+up to 0.14.0 read a removal marker as a revocation.
 """
 
+import json
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import astuple, dataclass
 from hashlib import sha256
 
 from kvgossip.client.client import Client
@@ -27,6 +34,19 @@ TOKEN_LENGTH_MAX = 8_192
 """A longer token cannot have come from a cookie that we set, and a node might refuse the header."""
 STALLED_READ_S = 0.75
 """A read that took this long probably waited for a write that was lost with its node."""
+_REMOVAL = b"removed "
+"""The start of a removal marker. Any other marker is a revocation."""
+
+
+@dataclass(frozen=True, slots=True)
+class Removal:
+    """The content of a removal marker."""
+
+    names: list[str]
+    message_hashes: list[str]
+    """The flashed messages, which are removed one by one because other requests append to their list."""
+    token_hash: str
+    """Identifies the cookie of the request that removed the items. Its response replaced that cookie."""
 
 
 def split_cookie(cookie: str) -> tuple[str, str]:
@@ -68,8 +88,14 @@ class WebSession:
 
         The caller should then set the cookie with the new token, or the next request could wait again.
         """
+        self.removals: list[Removal] = []
+        """The removal markers that ``load`` has found. The caller must hide the items that they name."""
         self._legacy_key = legacy_key
         self._expires_ms = 0
+
+    @property
+    def removed_names(self) -> set[str]:
+        return {name for removal in self.removals for name in removal.names}
 
     def load(self) -> Entry | None:
         """Return the session, or None if it never existed, has expired or was revoked."""
@@ -82,10 +108,12 @@ class WebSession:
             self.has_stalled = True
         if entry is None:
             return None
-        if self.is_revoked():
+        markers = self._read_markers()
+        if _has_revocation(markers):
             with suppress(Unavailable):  # the marker is enough if the node takes no writes
                 self.client.delete(entry.key, retry=True)
             return None
+        self.removals = [Removal(*json.loads(marker.removeprefix(_REMOVAL))) for marker in markers]
         self._expires_ms = entry.expires_ms or 0
         return entry
 
@@ -117,10 +145,11 @@ class WebSession:
         """
         for key in dict.fromkeys(self._keys()):
             self.client.delete(key, retry=True)
-        remaining_s = self._expires_ms / 1_000 - time.time()
-        ttl = clamp_ttl(max(lifetime_s, remaining_s, 0) + MARKER_MARGIN_S)
-        with suppress(TooFewReplicasError):
-            self.client.mv.set(self.key, "revoked", ttl=ttl, replicas=2, retry=True)
+        self._write_marker("revoked", lifetime_s)
+
+    def mark_removed(self, removal: Removal, lifetime_s: float) -> None:
+        """Remove items for good. ``lifetime_s`` and the wait are those of ``revoke``."""
+        self._write_marker(_REMOVAL.decode() + json.dumps(astuple(removal)), lifetime_s)
 
     def is_revoked(self) -> bool:
         """Return whether a logout has left a revocation marker.
@@ -128,7 +157,17 @@ class WebSession:
         ``load`` checks this itself. Call it directly before recreating a missing session, to tell a logout
         from a session that was lost with its node.
         """
-        return bool(self.client.mv.get(self.key).entries)
+        return _has_revocation(self._read_markers())
+
+    def _read_markers(self) -> list[bytes]:
+        return [entry.body for entry in self.client.mv.get(self.key).entries]
+
+    def _write_marker(self, marker: str, lifetime_s: float) -> None:
+        """Add a marker. The write has no causal context, so it replaces no other marker."""
+        remaining_s = self._expires_ms / 1_000 - time.time()
+        ttl = clamp_ttl(max(lifetime_s, remaining_s, 0) + MARKER_MARGIN_S)
+        with suppress(TooFewReplicasError):
+            self.client.mv.set(self.key, marker, ttl=ttl, replicas=2, retry=True)
 
     def _keys(self) -> Sequence[str]:
         """Return the keys to try.
@@ -137,3 +176,7 @@ class WebSession:
         between the first two attempts.
         """
         return (self.key,) if self._legacy_key is None else (self.key, self._legacy_key, self.key)
+
+
+def _has_revocation(markers: list[bytes]) -> bool:
+    return not all(marker.startswith(_REMOVAL) for marker in markers)

@@ -11,7 +11,7 @@ import flask
 import pytest
 from flask.sessions import SecureCookieSessionInterface
 
-from kvgossip import Client
+from kvgossip import AsyncClient, Client
 from kvgossip.flask import Sessions
 
 
@@ -138,6 +138,103 @@ def test_overlapping_requests_keep_each_others_changes(site):
     assert site.read() == {"user": "ada", "cart": ["tea"], "theme": "dark"}
 
 
+def pop_user(session):
+    session.pop("user")
+
+
+def add_cart(session):
+    session["cart"] = ["tea"]
+
+
+@pytest.mark.parametrize("views", [(pop_user, add_cart), (add_cart, pop_user)], ids=["pop last", "pop first"])
+@pytest.mark.parametrize("last_response", ["slow", "fast"])
+def test_removing_the_last_item_keeps_what_an_overlapping_request_stored(site, views, last_response):
+    site.login()
+    stolen = site.other_tab()
+    tab, _ = site.overlap(*views)
+    browser, other = (tab, site.browser) if last_response == "slow" else (site.browser, tab)
+    assert (site.read(stolen), site.read(browser)) == ({}, {"cart": ["tea"]})
+    site.request(lambda session: session.update(user="eve"), browser)
+    assert site.read(browser) == {"cart": ["tea"], "user": "eve"}
+    assert (site.read(stolen), site.read(other)) == ({}, {})
+
+
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize("other", [lambda session: session.update(user="ada2"), LOGOUTS["clear"]])
+def test_an_overlapping_request_does_not_restore_the_last_item(site, other, order):
+    site.login()
+    stolen = site.other_tab()
+    tab, _ = site.overlap(*(pop_user, other)[::order])
+    assert [site.read(browser) for browser in (site.browser, tab, stolen)] == [{}] * 3
+
+
+def test_removing_the_last_item_does_not_replace_a_revocation(site, store):
+    site.login()
+    entry, stolen = only_entry(store), site.other_tab()
+    site.overlap(pop_user, LOGOUTS["clear"])
+    store.set(entry.key, {"cart": ["tea"]})
+    stolen.set_cookie("session", stolen.get_cookie("session").value.partition(".")[0])
+    assert site.read(stolen) == {}
+
+
+def test_the_request_after_the_last_removal_deletes_the_cookie(site):
+    site.login()
+    site.request(pop_user)
+    assert site.read() == {}
+    assert site.browser.get_cookie("session") is None
+
+
+def test_showing_the_last_message_keeps_the_cookie_of_an_overlapping_login(site):
+    site.request(lambda session: flask.flash("hello"))
+
+    def slow(session):
+        session.pop("_flashes")
+        site.request(lambda session: (session.clear(), session.update(user="ada")))
+
+    assert "Set-Cookie" not in site.request(slow, site.other_tab()).headers
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_showing_the_last_message_keeps_one_that_an_overlapping_request_flashed(site, order):
+    site.request(lambda session: flask.flash("old"))
+    slow, fast = [lambda session: session.pop("_flashes"), lambda session: flask.flash("new")][::order]
+    site.request(lambda session: (len(session), site.request(fast), slow(session)), site.other_tab())
+    site.request(lambda session: flask.get_flashed_messages())
+    assert site.result == ["new"]
+    assert site.read() == {}
+
+
+@pytest.mark.parametrize("logout", ["clear", "pop all"])
+def test_a_slow_request_does_not_undo_the_logout_of_a_session_that_was_once_emptied(site, logout):
+    site.request(add_cart)
+    site.request(lambda session: (session.pop("cart"), site.login()), site.other_tab())
+    tab, _ = site.overlap(lambda session: session.update(user="ada2"), LOGOUTS[logout])
+    assert (site.read(), site.read(tab)) == ({}, {})
+
+
+def test_a_renewal_moves_the_remaining_items_away_from_the_marker(site, store):
+    site.login()
+    site.overlap(pop_user, add_cart)
+    old_key = only_entry(store).key
+    store.touch(old_key, 500)
+    assert site.read() == site.read() == {"cart": ["tea"]}
+    assert only_entry(store).key != old_key
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        *(("client", value) for value in ("http://n1:7700", None, Client, AsyncClient("http://n1:7700"))),
+        *(("ttl", value) for value in ("soon", "nan", [60])),
+        ("prefix", None),
+    ],
+    ids=lambda value: value if isinstance(value, str) else type(value).__name__,
+)
+def test_an_unusable_argument_is_refused_by_name(store, name, value):
+    with pytest.raises((TypeError, ValueError), match=f"^{name} must be"):
+        Sessions(**{"client": store, name: value})
+
+
 def test_a_session_that_is_only_read_is_renewed_without_being_overwritten(site, store):
     site.login()
     entry = only_entry(store)
@@ -162,7 +259,14 @@ def test_reading_does_not_renew_without_refresh(store, is_permanent):
 
 @pytest.mark.parametrize(
     ("ttl", "lifetime", "days"),
-    [(None, timedelta(days=9_999), 3_650), (timedelta(days=2), 60, 2), (None, 86_400, 1)],
+    [
+        (None, timedelta(days=9_999), 3_650),
+        (timedelta(days=2), 60, 2),
+        (None, 86_400, 1),
+        ("172800", 60, 2),
+        ("48h", 60, 2),
+        ("", 86_400, 1),
+    ],
 )
 def test_the_ttl_is_the_lifetime_up_to_ten_years(store, ttl, lifetime, days):
     Site(Sessions(store, ttl=ttl), PERMANENT_SESSION_LIFETIME=lifetime).login(_permanent=True)

@@ -59,6 +59,21 @@ def test_a_flask_logout_wins_over_a_later_write_at_another_node(cluster: LocalCl
         assert site.read() == {}
 
 
+@pytest.mark.parametrize("order", [1, -1], ids=["removal first", "removal last"])
+def test_removing_the_last_flask_item_keeps_a_write_at_another_node(
+    cluster: LocalCluster, order: int
+) -> None:
+    here, there = (Site(Sessions(Client(node.url))) for node in cluster.nodes)
+    here.login()
+    stolen = here.other_tab()
+    there.browser.set_cookie("session", here.browser.get_cookie("session").value)
+    steps = [(here, lambda session: session.pop("user")), (there, lambda session: session.update(page=2))]
+    with partitioned(cluster):
+        for site, view in steps[::order]:
+            site.request(view)
+    assert (here.read(stolen), here.read(), there.read()) == ({}, {"page": 2}, {"page": 2})
+
+
 def test_a_django_logout_wins_over_a_later_write_at_another_node(cluster: LocalCluster) -> None:
     here, there = ({"url": node.url} for node in cluster.nodes)
     with overriding() as override:
