@@ -46,6 +46,10 @@ class EntryFollower(Follower):
     def is_interrupted(self) -> bool:
         return self._last_error is not None
 
+    def restart_if_forked(self) -> None:
+        """Start this process's reader now. Unlike a read, this does not wait for it."""
+        self._restart_if_forked()
+
     def _decode(self, name: str, entry: Entry) -> RawEntry:
         return RawEntry(entry)
 

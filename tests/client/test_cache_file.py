@@ -11,7 +11,7 @@ from uuid import uuid4
 import pytest
 
 from kvgossip.client.entry import Entry
-from kvgossip.client.following import live_mapping, renewal_checks
+from kvgossip.client.following import live_mapping, renewal_checks, snapshot_file
 from kvgossip.client.following.live_mapping import LiveMapping
 from kvgossip.client.following.renewal_checks import RenewalChecks
 from kvgossip.client.http import failover
@@ -30,6 +30,7 @@ def clock(monkeypatch):
     clock.time = lambda: time.time() + clock.ahead_s
     clock.monotonic = lambda: time.monotonic() + clock.ahead_s
     monkeypatch.setattr(live_mapping, "time", clock)
+    monkeypatch.setattr(snapshot_file, "time", clock)
     monkeypatch.setattr(live_mapping, "SAVE_INTERVAL_S", 1_000)
     monkeypatch.setattr(live_mapping, "UPKEEP_INTERVAL_S", 0.005)
     monkeypatch.setattr(live_mapping, "CONFIRM_TIMEOUT_S", DEADLINE_S)

@@ -7,7 +7,7 @@ from openfeature.flag_evaluation import Reason
 from openfeature.provider import ProviderStatus
 
 import kvgossip.openfeature
-from kvgossip import Client, UnreachableError
+from kvgossip import AsyncClient, Client, UnreachableError
 from kvgossip.node.watches import cursor
 from kvgossip.openfeature import Flags
 from tests.api.server import memory_node, serving
@@ -59,6 +59,11 @@ def test_the_provider_becomes_ready_once_a_node_starts(monkeypatch):
         until(lambda: flags.get_boolean_value("ui", False), "the flag arrives")
         until(lambda: flags.get_provider_status() == ProviderStatus.READY, "the provider says so")
     api.shutdown()
+
+
+def test_an_async_client_is_refused_with_the_remedy():
+    with pytest.raises(TypeError, match=r"not an AsyncClient; pass Client"):
+        Flags(AsyncClient())
 
 
 @pytest.fixture

@@ -17,6 +17,7 @@ Reading order:
 * ``change_tracker``: turns watch events into deduplicated changes.
 * ``async_watch_loop``: the reconnect loop, from which ``watch_loop`` is generated.
 * ``renewal_checks``: finds the keys that are kept alive, for the snapshot file.
-* ``live_mapping``: the local mapping and its snapshot file.
+* ``snapshot_file``: the format of that file, and which files it may replace.
+* ``live_mapping``: the local mapping, and when it is saved.
 * ``follower`` and ``async_follower``: the thread or task that updates the mapping.
 """

@@ -10,6 +10,7 @@ from kvgossip.client.following import node_search
 from kvgossip.client.following.node_search import NodeSearch
 from kvgossip.client.following.subscription import Subscription
 from kvgossip.client.fork import is_uwsgi_loader
+from kvgossip.client.fork_guard import preload_modules
 from kvgossip.client.http.pool import ConnectionPool
 from kvgossip.client.nodes.node_url import NodeUrl
 
@@ -36,6 +37,7 @@ class BackgroundSearch(NodeSearch):
 
     def _spawn(self, url: NodeUrl, unprobed: set[NodeUrl]) -> None:
         if not is_uwsgi_loader():  # it must run no thread when it forks, and its workers search anyway
+            preload_modules()
             with suppress(RuntimeError):  # the interpreter is exiting, or has too many threads
                 _thread.start_new_thread(self._run, (url, unprobed))
 

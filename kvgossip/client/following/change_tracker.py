@@ -5,15 +5,12 @@ The tracker remembers the ETag that it last reported for each key, so it reports
 key that is not resent before ``present`` has been deleted, unless the resend is partial.
 """
 
-import logging
-
 from kvgossip.client.entry import Change, Entry
 from kvgossip.client.errors import RequestError, Unavailable
 from kvgossip.client.following.subscription import Event, Subscription
 from kvgossip.client.http.request import ClientOperation, Request, describe_problem
 from kvgossip.client.http.urls import FLAG, prefix_target, read_prefix_text
-
-_log = logging.getLogger("kvgossip.client")
+from kvgossip.client.log import log
 
 
 class ChangeTracker(Subscription[Change]):
@@ -91,20 +88,20 @@ class ChangeTracker(Subscription[Change]):
         return getattr(error, "problem", "") == "bad-token" or getattr(error, "status", 0) in (414, 431)
 
     def log_outage(self, error: RequestError) -> None:
-        _log.warning("the watch of %r was interrupted and keeps retrying: %s", self.prefix, error)
+        log.warning("the watch of %r was interrupted and keeps retrying: %s", self.prefix, error)
 
     def log_other_cluster(self) -> None:
-        _log.warning(
+        log.warning(
             "keeping the last keys of %r, because the node has none and seems to belong to another cluster."
             " Correct the URL, or restart the program without its cache file",
             self.prefix,
         )
 
     def log_move(self, message: str) -> None:
-        _log.info("the watch of %r: %s", self.prefix, message)
+        log.info("the watch of %r: %s", self.prefix, message)
 
     def log_unhealthy_node(self, message: str) -> None:
-        _log.warning("the watch of %r: %s", self.prefix, message)
+        log.warning("the watch of %r: %s", self.prefix, message)
 
     def _handle_event(self, event: Event) -> list[Change]:
         kind = event["event"]

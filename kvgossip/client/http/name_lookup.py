@@ -12,6 +12,7 @@ threads come from ``_thread``, because ``threading`` takes locks of its own.
 """
 
 import _thread
+import encodings.idna  # noqa: F401  # ``getaddrinfo`` would import it in a background thread
 import os
 import socket
 import sys
@@ -23,6 +24,7 @@ from types import ModuleType
 
 from kvgossip.address import without_zone
 from kvgossip.client.fork import is_uwsgi_loader
+from kvgossip.client.fork_guard import ForkGuard
 
 Address = tuple[str, int]
 LOOKUPS_MAX = 512
@@ -147,7 +149,9 @@ class _Lookup:
 
 def _get_addresses(host: str, port: int) -> list[Address]:
     addresses = []
-    for *_, address in socket.getaddrinfo(host, port, 0, socket.SOCK_STREAM):
+    with ForkGuard():
+        results = socket.getaddrinfo(host, port, 0, socket.SOCK_STREAM)
+    for *_, address in results:
         ip = str(address[0])
         if len(address) > 3 and address[3]:  # a link-local IPv6 address needs its interface
             ip = f"{without_zone(ip)}%{address[3]}"

@@ -12,7 +12,6 @@ There is no lock, because a signal handler or a forked process could deadlock on
 is removed only by a request that has sent it, after that request has added the token that covers it.
 """
 
-import logging
 import re
 import time
 from collections.abc import Generator, Sequence
@@ -29,6 +28,7 @@ from kvgossip.client.http.failover import (
     send_with_failover,
 )
 from kvgossip.client.http.request import HttpResponse, Request
+from kvgossip.client.log import log
 from kvgossip.client.nodes.node_url import NodeUrl
 
 NEW_SESSION = "new"
@@ -38,7 +38,6 @@ ABANDONED_TOKENS_MAX = 4_096
 WARNING_INTERVAL_S = 60.0
 """Rate-limits the warning, because losing one node ends the sessions of many threads and browsers."""
 _TOKEN = re.compile(r"[\w-]+", re.ASCII)
-_log = logging.getLogger("kvgossip.client")
 _PROBE_TARGET = "/v1/kv?keys&limit=1&max-wait=0"
 """A cheap read that reports, without waiting, whether a node lacks writes of a session (``is_behind``)."""
 
@@ -198,7 +197,7 @@ class Session:
         abandoned.tokens.update(generation.tokens.copy().values())
         if now_s - abandoned.warned_at_s >= WARNING_INTERVAL_S:
             abandoned.warned_at_s = now_s
-            _log.warning(
+            log.warning(
                 "no reachable node has all the writes that this client has seen, so it starts a new session;"
                 " reads may miss those writes until the node that has them is back"
                 " (strict_session=True raises an error instead)"

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, Self
 
 from kvgossip.client.errors import RequestError
+from kvgossip.client.fork_guard import preload_modules
 from kvgossip.client.keep_alive.keeper import Keeper
 from kvgossip.client.keep_alive.steps import Send, Steps, resume
 
@@ -46,6 +47,7 @@ class KeepAlive:
         if self._pid is not None:
             raise RuntimeError("a keep-alive can be entered only once; call keep_alive() again")
         self._pid = os.getpid()
+        preload_modules()
         try:
             self._perform(self._keeper.register(self._wait_s), self._stopped)
             arguments = (self._keeper.renew(), self._stopped)

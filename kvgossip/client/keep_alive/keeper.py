@@ -15,7 +15,6 @@ half of its TTL left, or without a TTL, it takes the key over by writing it. An 
 round that it has been overwritten, so whoever overwrites a value with a TTL files a claim on its behalf.
 """
 
-import logging
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -28,6 +27,7 @@ from kvgossip.client.http.failover import FAILOVER_TIMEOUT_S, combine_errors
 from kvgossip.client.keep_alive.claims import MAP_SUFFIX, Claim, ClaimCalls
 from kvgossip.client.keep_alive.steps import KeyCalls, Pause, Send, Steps, Version, is_cut_off
 from kvgossip.client.keep_alive.withdrawal import NodeWithdrawal, Withdrawal
+from kvgossip.client.log import log
 from kvgossip.client.nodes.node_url import NodeUrl
 
 RENEWALS_PER_TTL = 3
@@ -45,7 +45,6 @@ TIMEOUT_S_MAX = 10.0
 WITHDRAWAL_S_MAX = 4.0
 LATE_ROUND_S = 3.0
 """How late the round of another holder may be, for example because it has to try a second node."""
-_log = logging.getLogger("kvgossip.client")
 
 
 class _Visit(NamedTuple):
@@ -68,7 +67,7 @@ class Keeper:
         urls: Sequence[NodeUrl],
         *,
         timeout_s: float,
-        warn: Callable[[str], None] = _log.warning,
+        warn: Callable[[str], None] = log.warning,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.withdrawal: Withdrawal | None = None

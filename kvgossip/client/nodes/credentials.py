@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kvgossip.client.errors import SettingError
+from kvgossip.client.fork_guard import ForkGuard
 from kvgossip.client.nodes.node_url import NodeUrl
 from kvgossip.client.nodes.text_encoding import utf8_start_offset
 
@@ -113,7 +114,8 @@ class ClientCredentials:
         """The TLS context, created on first use. Raises ``SettingError`` if a file has no certificate."""
         context = self._context
         if not isinstance(context, ssl.SSLContext):  # gevent replaces that class when it patches ssl
-            context = self._context = self._make_context()
+            with ForkGuard():
+                context = self._context = self._make_context()
         return context
 
     def _make_context(self) -> ssl.SSLContext:
@@ -175,11 +177,12 @@ class ClientCredentials:
             return
         self._has_warned = True
         secret_kind = "token" if url.credentials is None else "password"
-        print(
-            f"kvgossip: the {secret_kind} is sent to {url.redacted} unencrypted, so an eavesdropper"
-            " can read it; use https:// if the node has a certificate",
-            file=sys.stderr,
-        )
+        with ForkGuard():
+            print(
+                f"kvgossip: the {secret_kind} is sent to {url.redacted} unencrypted, so an eavesdropper"
+                " can read it; use https:// if the node has a certificate",
+                file=sys.stderr,
+            )
 
 
 def find_token(file: Path | None, environment_value: str) -> str | None:

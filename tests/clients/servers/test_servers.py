@@ -7,6 +7,7 @@ import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -69,7 +70,7 @@ if __name__ == "__main__":
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory):
     """uWSGI is compiled for one interpreter, so pip must not take it from its cache."""
-    packages = ("uwsgi", "gunicorn[gevent]", "eventlet", "uvicorn")
+    packages = ("uwsgi", "gunicorn[gevent]", "eventlet", "uvicorn", "openfeature-sdk")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("CFLAGS", "-O0")  # optimizing takes most of the time of the build
         patch.setenv("UWSGI_PROFILE_OVERRIDE", "embedded_plugins=python")  # the default has dozens more
@@ -181,6 +182,40 @@ def test_a_worker_that_uwsgi_starts_later_follows_the_current_values(environment
         os.kill(first, signal.SIGKILL)
         until(lambda: not Path(f"/proc/{first}").exists(), "the worker is gone")
         until(lambda: request(1)["flags"] == ["second"] * 2, "the new worker has the change")
+
+
+@pytest.mark.parametrize("is_silent", [True, False], ids=["start-under-way", "node-down"])
+@pytest.mark.parametrize(
+    "name", ["uwsgi-prefork", "uwsgi-without-master", "gunicorn-sync-preload", "gunicorn-gevent-preload"]
+)
+def test_every_worker_gets_the_flags_of_a_node_that_starts_after_the_fork(
+    name, is_silent, environment, tmp_path
+):
+    shutil.copy(Path(__file__).with_name("flags_application.py"), tmp_path)
+    command = SERVERS[name].replace("application:", "flags_application:")
+    with socket.socket() as placeholder:
+        placeholder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        placeholder.bind(("127.0.0.1", 0))
+        port = placeholder.getsockname()[1]
+        if is_silent:
+            placeholder.listen()
+        url = f"http://localhost:{port}"
+        with running(command, environment, tmp_path, {"KVGOSSIP_URL": url}) as request:
+            assert request(1)["value"] is False
+            with suppress(OSError):
+                placeholder.shutdown(socket.SHUT_RDWR)
+            placeholder.close()
+            with serving(memory_node(), port=port), Client(url) as kv, ThreadPoolExecutor(12) as pool:
+                kv.set("flags/ui", True)
+                ready = set()
+
+                def all_workers_are_ready():
+                    results = pool.map(request, range(24))
+                    ready.update(r["pid"] for r in results if (r["value"], r["status"]) == (True, "READY"))
+                    return len(ready) == 3
+
+                until(all_workers_are_ready, "all three workers return the flag")
+    assert "Traceback" not in (tmp_path / "log").read_text()
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn"])
