@@ -16,6 +16,7 @@ from tests.security.certificates import write_authority, write_certificate
 PREAMBLE = """
 import logging, socket, threading, types
 os.register_at_fork(after_in_child=lambda: signal.alarm(50))  # a hung child must not outlive the test
+fork_in_c = lambda fork=fork_in_c: fork() or signal.alarm(50)
 """
 OPENFEATURE = """
 from openfeature import _event_support, api
