@@ -205,7 +205,8 @@ class Sessions(SessionInterface):
         messages = _pop_messages(items)
         removal = Removal(list(items), [self._hash(message) for message in messages], hash_id(session._token))
         web_session.mark_removed(removal, self._ttl_s(app))
-        if web_session.client.get_entry(web_session.key) is not None:
+        assert session._entry is not None
+        if web_session.expire_early(session._entry, self._ttl_s(app)):
             self._set_cookie(app, session, web_session, response)
         # Otherwise another request has ended the session, and may have sent the cookie of a new one. That
         # cookie must go if this request can be a logout.

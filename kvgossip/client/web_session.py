@@ -25,11 +25,13 @@ from hashlib import sha256
 
 from kvgossip.client.client import Client
 from kvgossip.client.entry import Entry
-from kvgossip.client.errors import Conflict, TooFewReplicasError, Unavailable
+from kvgossip.client.errors import Conflict, RejectedError, TooFewReplicasError, Unavailable
 from kvgossip.client.retry import clamp_ttl, renew, version_of
 
 MARKER_MARGIN_S = 86_400
 """How much longer a marker lasts than its session, whose TTL a partitioned node may keep extending."""
+EMPTIED_TTL_S = 600
+"""How long an emptied session stays stored, so that overlapping requests can still save their items."""
 TOKEN_LENGTH_MAX = 8_192
 """A longer token cannot have come from a cookie that we set, and a node might refuse the header."""
 STALLED_READ_S = 0.75
@@ -150,6 +152,15 @@ class WebSession:
     def mark_removed(self, removal: Removal, lifetime_s: float) -> None:
         """Remove items for good. ``lifetime_s`` and the wait are those of ``revoke``."""
         self._write_marker(_REMOVAL.decode() + json.dumps(astuple(removal)), lifetime_s)
+
+    def expire_early(self, emptied: Entry, lifetime_s: float) -> bool:
+        """Shorten the TTL if the session is still at the version ``emptied``. Return False if it is gone.
+
+        Unlike a delete, a touch loses to a concurrent save on any node, which also restores the TTL.
+        """
+        with suppress(RejectedError):  # it has changed, or the node cannot touch it; the marker is enough
+            return self.client.touch(self.key, min(EMPTIED_TTL_S, lifetime_s), if_match=version_of(emptied))
+        return self.client.get_entry(self.key) is not None
 
     def is_revoked(self) -> bool:
         """Return whether a logout has left a revocation marker.

@@ -184,6 +184,22 @@ def test_the_request_after_the_last_removal_deletes_the_cookie(site):
     assert site.browser.get_cookie("session") is None
 
 
+@pytest.mark.parametrize(("ttl", "left_s"), [(86_400, 600), (100, 100)])
+def test_an_emptied_session_expires_early(store, ttl, left_s):
+    site = Site(Sessions(store, ttl=ttl))
+    site.login()
+    site.request(pop_user)
+    assert only_entry(store).expires_ms / 1_000 <= time.time() + left_s + 1
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_what_an_overlapping_request_stored_does_not_expire_early(store, order):
+    site = Site(Sessions(store, ttl=86_400))
+    site.login()
+    site.overlap(*(pop_user, add_cart)[::order])
+    assert only_entry(store).expires_ms / 1_000 > time.time() + 80_000
+
+
 def test_showing_the_last_message_keeps_the_cookie_of_an_overlapping_login(site):
     site.request(lambda session: flask.flash("hello"))
 

@@ -5,6 +5,7 @@ A partition holds open the few milliseconds in which one node does not know the 
 
 import json
 import pickle
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -63,7 +64,8 @@ def test_a_flask_logout_wins_over_a_later_write_at_another_node(cluster: LocalCl
 def test_removing_the_last_flask_item_keeps_a_write_at_another_node(
     cluster: LocalCluster, order: int
 ) -> None:
-    here, there = (Site(Sessions(Client(node.url))) for node in cluster.nodes)
+    prefix = f"removal{order}/"
+    here, there = (Site(Sessions(Client(node.url), prefix=prefix)) for node in cluster.nodes)
     here.login()
     stolen = here.other_tab()
     there.browser.set_cookie("session", here.browser.get_cookie("session").value)
@@ -72,6 +74,10 @@ def test_removing_the_last_flask_item_keeps_a_write_at_another_node(
         for site, view in steps[::order]:
             site.request(view)
     assert (here.read(stolen), here.read(), there.read()) == ({}, {"page": 2}, {"page": 2})
+    for node in cluster.nodes:
+        with Client(node.url) as kv:
+            (key,) = kv.list(prefix)
+            assert kv.get_entry(key).expires_ms / 1_000 > time.time() + 86_400
 
 
 def test_a_django_logout_wins_over_a_later_write_at_another_node(cluster: LocalCluster) -> None:
