@@ -24,6 +24,7 @@ from kvgossip.runtime.invitations.store import InvitationStore
 from kvgossip.security.invitation import InvitationError
 from tests.cli.in_process import run_in_process
 from tests.cli.processes import command, read_until, signal_and_wait
+from tests.secret_rotation import rotation_files
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import DEADLINE_S, until
 
@@ -129,6 +130,21 @@ def test_first_invitation_creates_the_secret_and_admits_a_new_node(
     wait_for_value(n2, "greeting", "again")
     assert "Creating the cluster secret" not in n1.run("invite").stderr
     assert signal_and_wait(first, signal.SIGTERM) == 0, "a signal after the restart stops it in order"
+
+
+def test_invitation_works_across_a_step_in_the_rotation_of_a_wrapped_secret(
+    nodes: list[NodeSpec], start: Start, tmp_path: Path
+) -> None:
+    n1, n2, _ = nodes
+    secret = write_secret(tmp_path, "a secret of the cluster,\nwrapped\n")
+    first = start(n1, "--secret-file", secret)
+    invitation = n1.invite()
+    assert signal_and_wait(first, signal.SIGTERM) == 0
+    secret.write_bytes(rotation_files(tmp_path, secret.read_bytes(), b"the next secret,\nwrapped\n")[0])
+    start(n1, "--secret-file", secret)
+    start(n2, "--invitation", invitation)
+    assert n1.run("set", "greeting", "hello").returncode == 0
+    wait_for_value(n2, "greeting", "hello")
 
 
 def test_revoked_expired_and_used_invitations_are_listed_and_rejected(
