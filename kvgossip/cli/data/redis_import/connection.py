@@ -13,6 +13,7 @@ from typing import Any
 
 import redis
 
+from kvgossip.cli.data.redis_import.tls_files import find_unusable_file
 from kvgossip.cli.data.redis_import.url import PASSWORD_VARIABLE, RedisUrl
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.formats.text import pluralize
@@ -182,6 +183,8 @@ class RedisConnection:
             raise CommandError(f"{message}, or raise --timeout", ExitCode.UNREACHABLE) from None
         except redis.RedisError as error:
             cause = error.__context__
+            if not self._is_open and (unusable := find_unusable_file(url.tls_files, cause)):
+                raise CommandError(unusable, ExitCode.UNREACHABLE) from None
             reason = self._reason(cause.strerror or cause if isinstance(cause, OSError) else error)
             failure = "lost the connection to" if self._is_open else "cannot connect to"
             raise CommandError(
