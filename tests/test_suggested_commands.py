@@ -25,7 +25,6 @@ SAFE = {
     "cli/host/certificate_directory.py": {"cert", "key", "ca", "url"},
     "runtime/startup.py": {"quoted_dir"},
     "security/auth/accounts_file.py": {"keyword"},
-    "security/tls/certificate.py": {"tool"},
 }
 """Variables that hold a constant, or were quoted before."""
 AWKWARD = "it's $(a b)"

@@ -741,6 +741,27 @@ tests:
             value: 1
           - labels: 'ALERTS{alertname="KvgossipCertificateEndsSoon", alertstate="firing", severity="critical", instance="n2", port="clients"}'
             value: 1
+  - name: an expiring CA is named, and a short-lived certificate with a name is still spared
+    interval: 1h
+    input_series:
+      - series: 'kvgossip_certificate_remaining_seconds{instance="n1",port="nodes"}'
+        values: '172800-3600x2'
+      - series: 'kvgossip_certificate_info{instance="n1",port="nodes",subject="CN=Company CA"}'
+        values: '1x2'
+      - series: 'kvgossip_certificate_remaining_seconds{instance="n1",port="clients"}'
+        values: '86400-3600x2'
+      - series: 'kvgossip_certificate_lifetime_seconds{instance="n1",port="clients"}'
+        values: '86400x2'
+      - series: 'kvgossip_certificate_info{instance="n1",port="clients",subject="CN=n1"}'
+        values: '1x2'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 1h
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipCertificateEnds", alertstate="firing", severity="warning", instance="n1", port="nodes", subject="CN=Company CA"}'
+            value: 1
+          - labels: 'ALERTS{alertname="KvgossipCertificateEndsSoon", alertstate="firing", severity="critical", instance="n1", port="nodes", subject="CN=Company CA"}'
+            value: 1
   - name: a changed file of accounts cannot be used, and one with a certificate was mended at once
     interval: 1m
     input_series:

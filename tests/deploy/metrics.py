@@ -50,6 +50,8 @@ def series_of_a_node() -> dict[str, set[str]]:
             labels |= {"peer"}  # a node alone has none
         if family.name.startswith("kvgossip_certificate_"):
             labels |= {"port"}  # nor has one without TLS
+        if family.name == "kvgossip_certificate_info":
+            labels |= {"subject"}
         for suffix in SUFFIXES[family.type]:
             found[family.name + suffix] = labels
     return found

@@ -121,7 +121,8 @@ function showFacts(list, status) {
   const tombstones = retirement.waiting ? `${formatNumber(retirement.waiting)} awaiting garbage collection, the oldest for ${formatDuration(retirement.oldest_ms_ago)}` : "None";
   const isBlocked = retirement.waiting > 0 && blockers.length > 0;
   const unreached = seeds.filter((seed) => seed.state !== "reached" && seed.state !== "itself");
-  const certificates = status.certificates.map(({ port, ends_ms: endsMs }) => `For ${port}: valid until ${fullTime(endsMs)}`);
+  const certificates = status.certificates.map(({ port, subject, ends_ms: endsMs, refused_because: refusal }) =>
+    `For ${port}: valid until ${fullTime(endsMs)}${subject ? ` (${subject})` : ""}${refusal ? `, and the changed files are not in effect: ${refusal}` : ""}`);
   const exposed = status.unencrypted_links.filter((peer) => !/^(127\.|\[::1\]:|localhost:)/.test(peer));
   const traffic = status.unencrypted_links.length ? "Unencrypted, but only on this host" : status.members.alive > 1 ? "Encrypted" : "No connected peers";
   showPairs(list, [

@@ -1,7 +1,8 @@
 """The TLS configuration of a port, with certificate reloading.
 
 Each connection uses the certificate that is current when it opens. If changed files are invalid, the last
-good certificate stays active and the error is logged. Files that could not be read are tried again.
+good certificate stays active and the error is logged. Files that could not be read, or are not valid yet,
+are tried again.
 """
 
 import asyncio
@@ -14,6 +15,7 @@ from kvgossip.security.tls.certificate import (
     Certificate,
     CertificateError,
     CertificateFiles,
+    CertificateNotYetValidError,
     CertificateUnreadableError,
 )
 
@@ -66,9 +68,19 @@ class ReloadableTls(PortTls):
         self._last_warning = ""
         self._is_reload_due = False
         """True from a change of the files until they have been read."""
-        self._read_error = ""
-        self.has_reload_failed = False
-        """True while the current version of the files is unusable."""
+        self._starts_s = 0.0
+        """When the files that were last found not to be valid yet become valid, in Unix seconds."""
+        self.refusal: str | None = None
+        """Why the current version of the files is not in effect, or None if it is."""
+
+    @property
+    def has_reload_failed(self) -> bool:
+        return self.refusal is not None
+
+    @property
+    def subject(self) -> str:
+        """The name of the chain's first certificate to expire, whose validity period is reported."""
+        return self._certificate.subject
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -86,7 +98,8 @@ class ReloadableTls(PortTls):
         """Reload the files when they change, and warn about expiry. Runs until canceled."""
         while True:
             self.check_expiry(time.time())
-            await asyncio.sleep(POLL_INTERVAL_S)
+            wait_s = self._starts_s - time.time()
+            await asyncio.sleep(wait_s if 0 < wait_s < POLL_INTERVAL_S else POLL_INTERVAL_S)
             self._is_reload_due |= self._watched.have_changed()
             if self._is_reload_due:
                 await asyncio.to_thread(self.reload)
@@ -94,17 +107,18 @@ class ReloadableTls(PortTls):
     def reload(self) -> None:
         """Load the files again, keeping the active certificate if they are invalid."""
         try:
-            certificate = Certificate.load(self._files)
+            certificate = Certificate.load(self._files, must_have_started=True)
         except CertificateError as error:
-            self.has_reload_failed = True
-            self._is_reload_due = isinstance(error, CertificateUnreadableError)
-            if str(error) != self._read_error:
+            if isinstance(error, CertificateNotYetValidError):
+                self._starts_s = error.starts_s
+            self._is_reload_due = isinstance(error, CertificateUnreadableError | CertificateNotYetValidError)
+            is_repeated = self._is_reload_due and str(error) == self.refusal
+            self.refusal = str(error)
+            if not is_repeated:
                 self._log("certificate-refused", f"{error}; the last valid certificate stays in effect")
-            self._read_error = str(error) if self._is_reload_due else ""
             return
-        self._is_reload_due, self._read_error = False, ""
+        self._is_reload_due, self.refusal = False, None
         self._certificate = certificate
-        self.has_reload_failed = False
         self._last_warning = ""
         self._log("certificate-renewed", f"new connections use {self._files.cert_setting} {self._files.cert}")
 
@@ -121,10 +135,19 @@ class ReloadableTls(PortTls):
                 if remaining_s <= 0
                 else f"it expires in {_format_duration(remaining_s)}"
             )
-            self._log(event, f"{when}: replace {self._files.cert} with a renewed {self._files.cert_setting}")
+            files = self._files
+            reason = f"{when}: replace {files.cert} with a renewed {files.cert_setting}"
+            if self._certificate.is_limited_by_ca:
+                paths = " or ".join(str(path) for path in (files.cert, files.ca or files.expiry_ca) if path)
+                reason = (
+                    f"{files.cert_setting} depends on the CA {self.subject}, and {when}: replace that CA's"
+                    f" certificate in {paths} with a renewed one"
+                )
+            self._log(event, reason)
 
     def _log(self, event: str, reason: str) -> None:
-        self._report(event, {"port": self.port, "ends": _format_date(self.not_after_s), "reason": reason})
+        ends = _format_date(self.not_after_s)
+        self._report(event, {"port": self.port, "subject": self.subject, "ends": ends, "reason": reason})
 
 
 def _format_duration(seconds: float) -> str:

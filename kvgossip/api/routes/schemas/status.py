@@ -144,7 +144,14 @@ STATUS_SCHEMAS: Mapping[str, Json] = {
         {"mechanism": STRING, **dict.fromkeys(("fanout", "own_fanout", "exchange_interval_ms"), INTEGER)}
     ),
     "LastBackup": record({"taken_ms": INTEGER}),
-    "Certificate": record({"port": STRING, "ends_ms": INTEGER}),
+    "Certificate": record(
+        {
+            "port": STRING,
+            "subject": described(STRING, "The certificate in the port's chain that expires first"),
+            "ends_ms": INTEGER,
+            "refused_because": described(OPTIONAL_STRING, "Why the changed files are not in effect"),
+        }
+    ),
     "RequestCounts": described(
         record(dict.fromkeys(("reads", "writes", "errors"), INTEGER)), "Data requests since the node started"
     ),
