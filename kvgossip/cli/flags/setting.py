@@ -18,6 +18,7 @@ from typing import NamedTuple
 from kvgossip.cli.flags.arguments import comma_separated
 from kvgossip.cli.terminal.exit_code import usage_error
 from kvgossip.client.nodes.node_url import redact_secrets
+from kvgossip.inline_secrets import explain_inline_secret, hide_inline_secret, is_inline_secret
 
 PREFIX = "KVGOSSIP_"
 CONFIG_VARIABLE = "KVGOSSIP_CONFIG"
@@ -56,6 +57,8 @@ class Setting(NamedTuple):
     """Whether the flag collects a list. A file may then have an array in place of one value."""
     alias: Alias | None = None
     """Set if the flag is not named after ``path``."""
+    is_input_file: bool = False
+    """Whether it names a file to read, and so may hold that file's secret by mistake."""
 
     @property
     def key(self) -> str:
@@ -79,6 +82,8 @@ class Setting(NamedTuple):
 
 def parse_text(setting: Setting, text: str, location: str) -> object:
     """Parse a value that is given as text. Raises a ``CommandError`` that starts with ``location``."""
+    if setting.is_input_file or setting.is_switch or setting.choices:
+        text = hide_inline_secret(text)
     if setting.is_switch:
         if text not in ("true", "false"):
             raise usage_error(f"{location}: {text!r} must be true or false")
@@ -109,6 +114,8 @@ def parse_toml_value(setting: Setting, value: object, location: str) -> object:
             return parse_text(setting, ",".join(value), location)
         case list() if setting.is_repeatable and all(isinstance(part, str) for part in value):
             return [parse_text(setting, part, location) for part in value]
+    if setting.is_input_file and isinstance(value, list) and any(map(is_inline_secret, value)):
+        raise usage_error(explain_inline_secret(location))
     redacted = redact_secrets(json.dumps(value, default=str))
     raise usage_error(f"{location}: {redacted} has the wrong type for this setting")
 

@@ -20,6 +20,7 @@ from kvgossip.client.errors import SettingError
 from kvgossip.client.fork_guard import ForkGuard
 from kvgossip.client.nodes.node_url import NodeUrl
 from kvgossip.client.nodes.text_encoding import utf8_start_offset
+from kvgossip.inline_secrets import explain_inline_secret, is_inline_secret
 
 TOKEN_VARIABLE = "KVGOSSIP_TOKEN"
 """The environment variable for the token.
@@ -145,17 +146,26 @@ class ClientCredentials:
         detail, code = error.verify_message.rstrip("."), error.verify_code
         if code in _UNKNOWN_AUTHORITY:
             if self.ca_file is not None:
-                return f"its certificate is not trusted ({detail}); {self.ca_file} does not contain its CA"
+                return (
+                    f"its certificate is not trusted ({detail}); {self.ca_file} does not contain its CA, or"
+                    " the node's --tls-cert lacks an intermediate certificate"
+                )
             if self._pinned_certificate is not None:
                 return f"its certificate differs from {self._pinned_certificate}; see the node's log for why"
-            return f"its certificate is not trusted ({detail}); pass its CA with {self.setting_names.ca_file}"
+            return (
+                f"its certificate is not trusted ({detail}); pass its CA with {self.setting_names.ca_file},"
+                " or add any missing intermediate certificate to the node's --tls-cert"
+            )
         if code in _NAME_MISMATCH:
             return f"{detail}; use a name that the certificate lists, or reissue it with this name"
         if code == _EXPIRED:
-            return "its certificate has expired; renew it, or correct this host's clock"
+            return (
+                "its certificate or a CA above it has expired; check the node's status and this client's CA"
+                " certificates, and renew the expired one, or correct this host's clock"
+            )
         if code == _NOT_YET_VALID:
-            return "its certificate is not valid yet; check this host's clock"
-        return f"its certificate is invalid ({detail}); reissue it"
+            return "its certificate or a CA above it is not valid yet; check this host's clock"
+        return f"its certificate or a CA above it is invalid ({detail}); reissue that one"
 
     def authentication_hint(self, url: NodeUrl) -> str:
         """Suggest a remedy for a 401 response."""
@@ -260,6 +270,8 @@ def _without_trust_settings(der: bytes) -> bytes:
 
 
 def _read(file: Path, setting: str, bytes_max: int = FILE_BYTES_MAX) -> bytes:
+    if is_inline_secret(file):
+        raise SettingError(explain_inline_secret(setting))
     try:
         with file.open("rb") as stream:
             return stream.read(bytes_max)
