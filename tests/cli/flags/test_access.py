@@ -229,7 +229,7 @@ def test_ca_file_may_be_pem_or_der(authority: trustme.CA, tmp_path: Path, capfd:
             2,
             "not valid for '127.0.0.1'; use a name that the certificate lists",
         ),
-        ("127.0.0.1", -2, -1, "its certificate has expired; renew it"),
+        ("127.0.0.1", -2, -1, "its certificate or a CA above it has expired"),
         ("127.0.0.1", 1, 2, "not valid yet; check this host's clock"),
     ],
 )
