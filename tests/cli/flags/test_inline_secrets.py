@@ -2,6 +2,8 @@
 
 import json
 import os
+import subprocess
+import sys
 import traceback
 from pathlib import Path
 from urllib.parse import quote
@@ -134,9 +136,14 @@ def test_an_existing_file_may_have_any_name(capsys: Captured) -> None:
     ],
     ids=lambda words: f"{words[0]} {words[-1]}",
 )
-def test_the_exit_code_is_that_of_a_missing_file(words: tuple[str, ...], capsys: Captured) -> None:
-    expected, _ = run(capsys, *words, "missing")
-    code, output = run(capsys, *words, LINE)
+def test_the_exit_code_is_that_of_a_missing_file(words: tuple[str, ...]) -> None:
+    def start(name: str) -> tuple[int, str]:  # in a child, because a starting node blocks its signals
+        command = [sys.executable, "-m", "kvgossip", *words, name]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+        return done.returncode, done.stdout + done.stderr
+
+    expected, _ = start("missing")
+    code, output = start(LINE)
     assert (code, MARK in output, REMEDY in output) == (expected, False, True)
 
 
