@@ -101,10 +101,16 @@ class Chain:
 
     @cached_property
     def _system(self) -> list[bytes]:
-        with suppress(OSError):
-            if path := ssl.get_default_verify_paths().cafile:
-                return der_certificates(Path(path).read_bytes())
-        return []
+        """The system's roots. Some systems give OpenSSL no bundle, but only a directory of hashed names."""
+        defaults = ssl.get_default_verify_paths()
+        paths = [Path(defaults.cafile)] if defaults.cafile else []
+        if defaults.capath:
+            paths += sorted(Path(defaults.capath).glob("????????.[0-9]"))
+        found: list[bytes] = []
+        for path in paths:
+            with suppress(OSError):
+                found += der_certificates(path.read_bytes())
+        return found
 
 
 def parse_certificate(der: bytes) -> x509.Certificate | None:

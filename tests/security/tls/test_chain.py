@@ -63,6 +63,18 @@ def test_cross_signed_copy_of_a_system_root_does_not_count(
     assert Certificate.load(CertificateFiles(cert)).subject == "CN=n1"
 
 
+def test_system_roots_may_be_in_a_directory_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    directory = tmp_path / "certs"
+    directory.mkdir()
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "missing.pem"))
+    monkeypatch.setenv("SSL_CERT_DIR", str(directory))
+    (directory / "00000000.0").symlink_to("removed.pem")
+    files = CertificateFiles(save(tmp_path / "n1.pem", LEAF, ISSUING, POLICY, CROSS_SIGNED, key=LEAF))
+    assert Certificate.load(files).subject == "CN=Root"
+    save(directory / "4042bcee.0", ROOT)
+    assert Certificate.load(files).subject == "CN=n1"
+
+
 def test_large_bundles_and_cycles_take_few_signature_checks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
