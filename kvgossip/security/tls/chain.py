@@ -10,6 +10,7 @@ Source: RFC 4158 (certification path building).
 """
 
 import ssl
+import warnings
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cached_property
@@ -24,6 +25,10 @@ CANDIDATES_MAX = 256
 """The most certificates that are tried as issuers in one chain, which bounds the signature checks."""
 
 CertificatePath = tuple[x509.Certificate, ...]
+
+# Some public roots have the serial number 0, which users cannot change. ``catch_warnings`` is not
+# thread-safe, so the filter is permanent, and applies only to this module.
+warnings.filterwarnings("ignore", "Parsed a .*serial number", module=__name__)
 
 
 class Chain:

@@ -1,6 +1,8 @@
 """Tests which certificate of a chain is reported as the first to expire, and when a chain takes effect."""
 
 import asyncio
+import subprocess
+import sys
 import time
 from pathlib import Path
 from typing import Any
@@ -94,6 +96,21 @@ def test_large_bundles_and_cycles_take_few_signature_checks(
     save(cert, LEAF, *(Issued(name, issuer, key=own.key) for name, issuer, own in pairs), key=LEAF)
     assert Certificate.load(CertificateFiles(cert)).subject == "CN=n1"
     assert len(checks) <= chain.CANDIDATES_MAX
+
+
+@pytest.mark.long
+def test_root_with_serial_number_zero_causes_no_python_warning(tmp_path: Path) -> None:
+    cert, key = save(tmp_path / "n1.pem", LEAF, ISSUING, POLICY, key=LEAF), save(tmp_path / "key", key=ROOT)
+    command = "openssl req -x509 -subj /CN=Root -set_serial 0 -days 2 -out ca.pem -key"
+    subprocess.run([*command.split(), key], cwd=tmp_path, check=True)
+    script = (
+        "import pathlib, sys; from kvgossip.security.tls.certificate import Certificate, CertificateFiles;"
+        " cert, ca = map(pathlib.Path, sys.argv[1:]);"
+        " print(Certificate.load(CertificateFiles(cert, expiry_ca=ca)).subject)"
+    )
+    arguments = [sys.executable, "-W", "error", "-c", script, str(cert), str(tmp_path / "ca.pem")]
+    result = subprocess.run(arguments, capture_output=True, text=True, check=False)
+    assert (result.stdout, result.stderr) == ("CN=Root\n", "")
 
 
 def test_warning_names_the_ca(tmp_path: Path) -> None:
