@@ -36,7 +36,7 @@ SECRETS = {
     "quoted": f'"{LINE}"',
     "too long for a name": LINE * 100,
     "list": f"kvgossip-secrets\n{MARK}-a-passphrase\n",
-    "token": make_token()[:-9] + f"-{MARK}",
+    "token": f"{make_token()[:4]}{MARK}-".ljust(len(make_token()), "x"),  # the same in each worker
     "invitation": Invitation("0" * 8, bytes.fromhex(MARK * 4), ("n1:7701",)).text,
 }
 PATHS = (
