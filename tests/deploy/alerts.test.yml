@@ -134,6 +134,8 @@ tests:
   - name: a node does not get ready
     interval: 1m
     input_series:
+      # Without any target, KvgossipTargetsMissing would fire too.
+      - &scraped {series: 'up{job="kvgossip",instance="n1"}', values: '1+0x2000'}
       - series: 'kvgossip_ready{instance="n1"}'
         values: '0+0x10'
       - series: 'kvgossip_ready{instance="n2"}'
@@ -150,6 +152,7 @@ tests:
   - name: a node copies for long, and then serves a part
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_ready{instance="n1"}'
         values: '0+0x35 1+0x10'
       - series: 'kvgossip_trouble{instance="n1",kind="data-incomplete"}'
@@ -168,6 +171,7 @@ tests:
   - name: one node catches up slowly, and another one makes no progress
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_catch_up_stalled_seconds{instance="n1"}'
         values: '0 20 0 40 0 20 0 0 30 0 0'
       - series: 'kvgossip_catch_up_stalled_seconds{instance="n2"}'
@@ -184,6 +188,7 @@ tests:
   - name: replication stalls briefly on one node, and for minutes on another
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_trouble{instance="n1",kind="replication-stalled"}'
         values: '0 1 0 0 1 0 0 0'
       - series: 'kvgossip_trouble{instance="n2",kind="replication-stalled"}'
@@ -203,6 +208,7 @@ tests:
   - name: a background activity fails briefly on one node, and for minutes on another
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_trouble{instance="n1",kind="activity-failing"}'
         values: '0 1 0 0 1 0'
       - series: 'kvgossip_trouble{instance="n2",kind="activity-failing"}'
@@ -217,6 +223,7 @@ tests:
     interval: 1m
     # Time begins at 0 here, so both backups were taken before.
     input_series:
+      - *scraped
       - series: 'kvgossip_last_backup_timestamp_seconds{job="kvgossip",instance="n1"}'
         values: '-200000+0x5 _x25'
       - series: 'kvgossip_last_backup_timestamp_seconds{job="kvgossip",instance="n2"}'
@@ -234,6 +241,7 @@ tests:
   - name: no seed takes a node in
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_joined{instance="n1"}'
         values: '0+0x30'
       - series: 'kvgossip_seeds{instance="n1",state="refused"}'
@@ -254,6 +262,7 @@ tests:
   - name: a majority is lost for long, and not just during a restart
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_trouble{instance="n1",kind="no-majority"}'
         values: '1+0x10'
       - series: 'kvgossip_trouble{instance="n2",kind="no-majority"}'
@@ -267,6 +276,7 @@ tests:
   - name: a merge stays refused
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_trouble{instance="n1",kind="merge-refused"}'
         values: '1+0x10'
       - series: 'kvgossip_trouble{instance="n2",kind="merge-refused"}'
@@ -280,6 +290,7 @@ tests:
   - name: one of two seeds is gone for long
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_joined{instance="n1"}'
         values: '1+0x30'
       - series: 'kvgossip_seeds{instance="n1",state="reached"}'
@@ -298,6 +309,7 @@ tests:
   - name: an event loop stood still once
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_loop_stalls_total{instance="n1"}'
         values: '0 0 1+0x30'
     promql_expr_test:
@@ -312,6 +324,7 @@ tests:
   - name: timers run late
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_loop_lag_seconds_bucket{instance="n1",le="0.25"}'
         values: '0+0x30'
       - series: 'kvgossip_loop_lag_seconds_bucket{instance="n1",le="0.5"}'
@@ -330,6 +343,7 @@ tests:
   - name: a bug
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_internal_errors_total{instance="n1"}'
         values: '0 0 1+0x10'
     promql_expr_test:
@@ -341,6 +355,7 @@ tests:
   - name: too little space for values
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_disk_free_bytes{instance="n1"}'
         values: '130000000+0x10'
       - series: 'kvgossip_disk_free_bytes{instance="n2"}'
@@ -354,6 +369,7 @@ tests:
   - name: writes that met a full disk
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_disk_free_bytes{instance="n1"}'
         values: '50000000000+0x10'
       - series: 'kvgossip_writes_total{instance="n1",result="disk-full"}'
@@ -369,6 +385,7 @@ tests:
   - name: a disk that fills by 10 MB a minute
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_disk_free_bytes{instance="n1"}'
         values: '2000000000-10000000x70'
     promql_expr_test:
@@ -380,6 +397,7 @@ tests:
   - name: a sync that failed
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_read_only{instance="n1"}'
         values: '0 1+0x10'
       - series: 'kvgossip_writes_total{instance="n1",result="outcome-unknown"}'
@@ -401,6 +419,7 @@ tests:
   - name: a disk that hangs and returns
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_trouble{instance="n1",kind="disk-stalled"}'
         values: '0 1 1 0'
       - series: 'kvgossip_read_only{instance="n1"}'
@@ -417,6 +436,7 @@ tests:
   - name: commits that take seconds
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_commit_duration_seconds_bucket{instance="n1",le="1.0"}'
         values: '0+0x30'
       - series: 'kvgossip_commit_duration_seconds_bucket{instance="n1",le="2.5"}'
@@ -435,6 +455,7 @@ tests:
   - name: a row that cannot be read
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_corrupt_rows_total{instance="n1"}'
         values: '0 0 1+0x10'
     promql_expr_test:
@@ -446,6 +467,7 @@ tests:
   - name: deleted keys that nobody forgets
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_oldest_tombstone_timestamp_seconds{instance="n1"}'
         values: '3600x2000'
       - series: 'kvgossip_oldest_tombstone_timestamp_seconds{instance="n3"}'
@@ -473,6 +495,7 @@ tests:
   - name: many ephemeral workers are killed and forgotten
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_suspicions_total{instance="n1"}'
         values: '0 0 12x10'
       - series: 'kvgossip_members{instance="n1",state="down"}'
@@ -484,6 +507,7 @@ tests:
   - name: a read that the disk refuses
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_reads_failed_total{instance="n1"}'
         values: '0 0 1+0x10'
     promql_expr_test:
@@ -495,6 +519,7 @@ tests:
   - name: a member that is there cannot serve
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_members_unfit{instance="n1"}'
         values: '0 1+0x10'
     promql_expr_test:
@@ -509,6 +534,7 @@ tests:
   - name: members that are there are suspected again and again, and one node suspects who really goes
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_suspicions_total{instance="n1"}'
         values: '0+2x30'
       - series: 'kvgossip_members{instance="n1",state="down"}'
@@ -526,6 +552,7 @@ tests:
   - name: a member table is full
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_members_refused_total{instance="n1"}'
         values: '0 0 500+0x10'
     promql_expr_test:
@@ -537,6 +564,7 @@ tests:
   - name: a member is down
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_members{instance="n1",state="down"}'
         values: '0 1+0x10'
       - series: 'kvgossip_members{instance="n1",state="alive"}'
@@ -553,6 +581,7 @@ tests:
   - name: roots differ and nobody writes
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_root{instance="n1"}'
         values: '1000+7x10 1070+0x30'
       - series: 'kvgossip_root{instance="n2"}'
@@ -571,6 +600,7 @@ tests:
   - name: exchanges never complete
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_exchanges_completed_total{instance="n1"}'
         values: '7+0x30'
       - series: 'kvgossip_members{instance="n1",state="alive"}'
@@ -587,6 +617,7 @@ tests:
   - name: a node alone has nobody to exchange with
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_exchanges_completed_total{instance="n1"}'
         values: '0+0x30'
       - series: 'kvgossip_members{instance="n1",state="alive"}'
@@ -598,6 +629,7 @@ tests:
   - name: news is old when it arrives
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_replication_lag_seconds_bucket{instance="n1",le="5.0"}'
         values: '0+0x30'
       - series: 'kvgossip_replication_lag_seconds_bucket{instance="n1",le="10.0"}'
@@ -616,6 +648,7 @@ tests:
   - name: an entry that cannot be merged
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_entries_refused_total{instance="n1"}'
         values: '0 0 1+0x10'
     promql_expr_test:
@@ -627,6 +660,7 @@ tests:
   - name: the tree had drifted
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_recount_differences_total{instance="n1"}'
         values: '0 0 1+0x10'
     promql_expr_test:
@@ -638,6 +672,7 @@ tests:
   - name: an NX write lost at one node, and the other has counted none since long ago
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_nx_writes_lost_total{instance="n1"}'
         values: '0 0 1+0x70'
       - series: 'kvgossip_nx_writes_lost_total{instance="n2"}'
@@ -654,6 +689,7 @@ tests:
   - name: a node is overloaded
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_writes_total{instance="n1",result="overloaded"}'
         values: '0+6x10'
       - series: 'kvgossip_writes_total{instance="n1",result="written"}'
@@ -670,6 +706,7 @@ tests:
   - name: a request met a bug
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_requests_total{instance="n1",path="/v1/kv/",method="GET",status="500"}'
         values: '_ _ 1+0x20'
     promql_expr_test:
@@ -687,6 +724,7 @@ tests:
   - name: a clock that is an hour behind
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_clock_correction_seconds{instance="n1"}'
         values: '0 3600+0x10'
     promql_expr_test:
@@ -701,6 +739,7 @@ tests:
   - name: clocks that differ by two seconds
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_peer_clock_offset_seconds{instance="n1",peer="n2:7701"}'
         values: '-2+0x30'
       - series: 'kvgossip_peer_clock_offset_seconds{instance="n1",peer="n3:7701"}'
@@ -717,6 +756,7 @@ tests:
   - name: a certificate for a day is renewed when a third of it is left; another one is not
     interval: 1h
     input_series:
+      - *scraped
       - series: 'kvgossip_certificate_remaining_seconds{instance="n1",port="clients"}'
         values: '86400-3600x16 86400-3600x8'
       - series: 'kvgossip_certificate_lifetime_seconds{instance="n1",port="clients"}'
@@ -744,6 +784,7 @@ tests:
   - name: an expiring CA is named, and a short-lived certificate with a name is still spared
     interval: 1h
     input_series:
+      - *scraped
       - series: 'kvgossip_certificate_remaining_seconds{instance="n1",port="nodes"}'
         values: '172800-3600x2'
       - series: 'kvgossip_certificate_info{instance="n1",port="nodes",subject="CN=Company CA"}'
@@ -765,6 +806,7 @@ tests:
   - name: a changed file of accounts cannot be used, and one with a certificate was mended at once
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_files_refused{instance="n1",kind="accounts"}'
         values: '0 1x10'
       - series: 'kvgossip_files_refused{instance="n1",kind="certificate"}'
@@ -778,6 +820,7 @@ tests:
   - name: one certificate ends in a fortnight, another in three days, and a third was renewed
     interval: 1h
     input_series:
+      - *scraped
       - series: 'kvgossip_certificate_remaining_seconds{instance="n1",port="clients"}'
         values: '1213200-3600x10'
       - series: 'kvgossip_certificate_remaining_seconds{instance="n2",port="nodes"}'
@@ -800,6 +843,7 @@ tests:
   - name: lasting warnings about accounts fire once for the cluster, and brief ones do not fire
     interval: 1m
     input_series:
+      - *scraped
       - series: 'kvgossip_account_warnings{job="kvgossip",instance="n1",kind="open",members="n3"}'
         values: '1x20'
       - series: 'kvgossip_account_warnings{job="kvgossip",instance="n2",kind="open",members="n3"}'
@@ -836,4 +880,200 @@ tests:
           - labels: 'ALERTS{alertname="KvgossipAccountsWaiting", alertstate="firing", severity="warning", job="kvgossip", kind="suspended", members="n7"}'
             value: 1
           - labels: 'ALERTS{alertname="KvgossipAccountsWaiting", alertstate="firing", severity="warning", job="kvgossip", kind="blocked", members="n1"}'
+            value: 1
+  - name: a rolling restart takes each pod away for up to three scrapes
+    interval: 1m
+    input_series:
+      - series: 'up{job="kvgossip",instance="n1"}'
+        values: '1 0 0 0 1+0x10'
+      - series: 'up{job="kvgossip",instance="n2"}'
+        values: '1+0x4 0 0 0 1+0x6'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 3m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 4m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 7m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 8m
+        exp_samples: []
+  - name: a node of a second job does not answer
+    interval: 1m
+    input_series:
+      - series: 'up{job="kvgossip",instance="n1"}'
+        values: '1+0x10'
+      - series: 'up{job="kvgossip-staging",instance="n1"}'
+        values: '1 0+0x10'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", job="kvgossip-staging", instance="n1"}'
+            value: 1
+  - name: discovery has never found a target
+    interval: 1m
+    input_series: []
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 2m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipTargetsMissing", alertstate="firing", severity="critical", job="kvgossip"}'
+            value: 1
+  - name: nodes are scraped under an unrelated job name
+    interval: 1m
+    input_series:
+      - series: 'kvgossip_ready{job="store",instance="n1"}'
+        values: '1+0x10'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 5m
+        exp_samples: []
+  - name: the only cluster loses its targets briefly, and then for good
+    interval: 1m
+    input_series:
+      - series: 'up{job="kvgossip",instance="n1"}'
+        values: '1 stale _ 1 1 stale'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 2m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 4m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 9m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipTargetsMissing", alertstate="firing", severity="critical", job="kvgossip"}'
+            value: 1
+  - name: two clusters lose all targets, and a third replaces one
+    interval: 1m
+    input_series:
+      - series: 'up{job="kvgossip",cluster="a",instance="n1"}'
+        values: '1 1 stale'
+      - series: 'up{job="kvgossip-staging",instance="n1"}'
+        values: '1 1 stale'
+      - series: 'up{job="kvgossip",cluster="b",instance="n1"}'
+        values: '1 1 stale'
+      - series: 'up{job="kvgossip",cluster="b",instance="n2"}'
+        values: '_ _ 1+0x10'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 4m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 6m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipTargetsMissing", alertstate="firing", severity="critical", job="kvgossip", cluster="a"}'
+            value: 1
+          - labels: 'ALERTS{alertname="KvgossipTargetsMissing", alertstate="firing", severity="critical", job="kvgossip-staging"}'
+            value: 1
+  - name: a lost cluster is reported for seven days beside another one
+    interval: 1h
+    input_series:
+      - series: 'up{job="kvgossip",cluster="a",instance="n1"}'
+        values: '1'
+      - series: 'up{job="kvgossip",cluster="b",instance="n1"}'
+        values: '1+0x171'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 167h
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipTargetsMissing", alertstate="firing", severity="critical", job="kvgossip", cluster="a"}'
+            value: 1
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 170h
+        exp_samples: []
+  - name: the loss of the only cluster is reported without a limit
+    interval: 1h
+    input_series:
+      - series: 'up{job="kvgossip",instance="n1"}'
+        values: '1'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 167h
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipTargetsMissing", alertstate="firing", severity="critical", job="kvgossip"}'
+            value: 1
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 169h
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipTargetsMissing", alertstate="firing", severity="critical", job="kvgossip"}'
+            value: 1
+  - name: a namesake in another cluster neither raises nor silences an alert
+    interval: 1m
+    input_series:
+      - series: 'kvgossip_ready{job="kvgossip",cluster="a",instance="n1"}'
+        values: '0+0x20'
+      - series: 'kvgossip_ready{job="kvgossip",cluster="b",instance="n1"}'
+        values: '1+0x20'
+      - series: 'kvgossip_trouble{job="kvgossip",cluster="a",instance="n1",kind="data-incomplete"}'
+        values: '0+0x20'
+      - series: 'kvgossip_trouble{job="kvgossip",cluster="b",instance="n1",kind="data-incomplete"}'
+        values: '1+0x20'
+      - series: 'kvgossip_joined{job="kvgossip",cluster="a",instance="n1"}'
+        values: '0+0x20'
+      - series: 'kvgossip_joined{job="kvgossip",cluster="b",instance="n1"}'
+        values: '1+0x20'
+      - series: 'kvgossip_seeds{job="kvgossip",cluster="a",instance="n1",state="unreachable"}'
+        values: '1+0x20'
+      - series: 'kvgossip_seeds{job="kvgossip",cluster="b",instance="n1",state="unreachable"}'
+        values: '0+0x20'
+      - series: 'kvgossip_read_only{job="kvgossip",cluster="a",instance="n1"}'
+        values: '1+0x20'
+      - series: 'kvgossip_read_only{job="kvgossip",cluster="b",instance="n1"}'
+        values: '0+0x20'
+      - series: 'kvgossip_trouble{job="kvgossip",cluster="a",instance="n1",kind="disk-stalled"}'
+        values: '0+0x20'
+      - series: 'kvgossip_trouble{job="kvgossip",cluster="b",instance="n1",kind="disk-stalled"}'
+        values: '1+0x20'
+      - series: 'kvgossip_exchanges_completed_total{job="kvgossip",cluster="a",instance="n1"}'
+        values: '0+0x20'
+      - series: 'kvgossip_exchanges_completed_total{job="kvgossip",cluster="b",instance="n1"}'
+        values: '0+6x20'
+      - series: 'kvgossip_members{job="kvgossip",cluster="a",instance="n1",state="alive"}'
+        values: '1+0x20'
+      - series: 'kvgossip_members{job="kvgossip",cluster="b",instance="n1",state="alive"}'
+        values: '2+0x20'
+      - series: 'kvgossip_members{job="kvgossip",cluster="a",instance="n1",state="down"}'
+        values: '1+0x20'
+      - series: 'kvgossip_members{job="kvgossip",cluster="b",instance="n1",state="down"}'
+        values: '0+0x20'
+      - series: 'kvgossip_suspicions_total{job="kvgossip",cluster="a",instance="n1"}'
+        values: '0+5x20'
+      - series: 'kvgossip_suspicions_total{job="kvgossip",cluster="b",instance="n1"}'
+        values: '0+0x20'
+      - series: 'kvgossip_last_backup_timestamp_seconds{job="kvgossip",cluster="a",instance="n1"}'
+        values: '-200000+0x20'
+      - series: 'kvgossip_last_backup_timestamp_seconds{job="kvgossip",cluster="b",instance="n1"}'
+        values: '1+0x20'
+      - series: 'kvgossip_root{job="kvgossip",cluster="a",instance="n1"}'
+        values: '1000+0x20'
+      - series: 'kvgossip_root{job="kvgossip",cluster="b",instance="n1"}'
+        values: '2000+0x20'
+      - series: 'kvgossip_writes_total{job="kvgossip",cluster="a",instance="n1",result="written"}'
+        values: '5+0x20'
+      - series: 'kvgossip_writes_total{job="kvgossip",cluster="b",instance="n1",result="written"}'
+        values: '5+0x20'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 18m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipNotReady", alertstate="firing", severity="critical", job="kvgossip", cluster="a", instance="n1"}'
+            value: 1
+          - labels: 'ALERTS{alertname="KvgossipNotJoined", alertstate="firing", severity="critical", job="kvgossip", cluster="a", instance="n1"}'
+            value: 1
+          - labels: 'ALERTS{alertname="KvgossipReadOnly", alertstate="firing", severity="critical", job="kvgossip", cluster="a", instance="n1"}'
+            value: 1
+          - labels: 'ALERTS{alertname="KvgossipMembersDown", alertstate="firing", severity="warning", job="kvgossip", cluster="a", instance="n1"}'
+            value: 1
+          - labels: 'ALERTS{alertname="KvgossipBackupMissing", alertstate="firing", severity="warning", job="kvgossip", cluster="a"}'
+            value: 1
+          - labels: 'ALERTS{alertname="KvgossipDiskStalled", alertstate="firing", severity="critical", job="kvgossip", cluster="b", instance="n1", kind="disk-stalled"}'
             value: 1

@@ -21,8 +21,10 @@ BUILTIN_SERIES = {
     "up": {"job", "instance"},
     "ALERTS": {"alertname", "alertstate", "severity", "instance", "job"},
 }
-SCRAPED = {"job", "instance"}
-"""Labels that Prometheus adds to every series."""
+SCRAPED = {"job", "instance", "cluster"}
+"""Labels that Prometheus adds to every series. ``cluster`` is optional, and comes from the user's targets."""
+CLUSTER_LABELS = frozenset({"job", "cluster"})
+"""The labels that tell clusters apart."""
 ON_DISK = {"kvgossip_disk_free_bytes": set[str](), "kvgossip_garbage_bytes": set[str]()}
 """Series that only a node with a data directory exports."""
 
@@ -77,6 +79,36 @@ def grouped_labels(expression: str) -> Iterator[str]:
     """Yield the labels by which an expression groups or joins."""
     for listed in re.findall(r"\b(?:by|on)\s*\(([^)]*)\)", expression):
         yield from (label.strip() for label in listed.split(",") if label.strip())
+
+
+def cluster_mixers(expression: str) -> list[str]:
+    """Return the aggregations, joins and calls in an expression that lose ``job`` or ``cluster``."""
+    found: list[str] = []
+
+    def keeps_clusters(modifier: promql_parser.AggModifier | promql_parser.LabelModifier) -> bool:
+        if modifier.type in (promql_parser.AggModifierType.By, promql_parser.LabelModifierType.Include):
+            return CLUSTER_LABELS.issubset(modifier.labels)
+        return CLUSTER_LABELS.isdisjoint(modifier.labels)
+
+    def mixes(node: promql_parser.Expr) -> bool:
+        match node:
+            case promql_parser.AggregateExpr():
+                return node.modifier is None or not keeps_clusters(node.modifier)
+            case promql_parser.BinaryExpr() if node.modifier and node.modifier.matching:
+                return not keeps_clusters(node.modifier.matching)
+            case promql_parser.Call() if node.func.name in ("label_replace", "label_join"):
+                return node.args[1].val in CLUSTER_LABELS
+            case promql_parser.Call():
+                return node.func.name in ("absent", "absent_over_time", "scalar")
+        return False
+
+    def visit(node: promql_parser.Expr) -> bool:
+        if mixes(node):
+            found.append(str(node))
+        return True
+
+    promql_parser.walk(promql_parser.parse(expression), visit)
+    return found
 
 
 def check_expression(expression: str, series: dict[str, set[str]]) -> None:

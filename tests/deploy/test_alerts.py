@@ -9,13 +9,14 @@ from pathlib import Path
 from typing import cast
 
 import pytest
+import yaml
 
 from kvgossip.node.interface.results import RejectReason
 from kvgossip.runtime.settings import Settings
 from kvgossip.security.tls.contexts import WARN_DAYS, WARN_LIFETIME_DIVISOR
 from kvgossip.store.rocks.limits import VALUES_BYTES_MIN
 from tests.deploy.documents import DOCKER, Yaml, at, items, load, mapping
-from tests.deploy.metrics import check_expression, selectors, series_of_a_node
+from tests.deploy.metrics import SCRAPED, check_expression, cluster_mixers, selectors, series_of_a_node
 
 pytestmark = pytest.mark.long
 
@@ -69,6 +70,39 @@ def test_expression_with_an_unknown_series_or_label_is_rejected(
 def test_expression_that_does_not_parse_is_rejected(wrong: str) -> None:
     with pytest.raises(ValueError, match=r".+"):
         selectors(wrong)
+
+
+def test_no_alert_mixes_clusters() -> None:
+    for rule in rules():
+        expression = str(rule["expr"])
+        if rule["alert"] == "KvgossipTargetsMissing":  # its last term is about all clusters, on purpose
+            expression = expression.partition(" or label_replace(absent(")[0]
+        assert cluster_mixers(expression) == [], rule["alert"]
+        for template in mapping(rule["annotations"]).values():
+            assert not re.search(r"\{\{[^}]*\bquery\b", str(template)), "a query would see all clusters"
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        "sum(up)",
+        "sum by (job, instance) (up)",
+        "sum without (cluster) (up)",
+        'count by (job, cluster) (count_values("root", kvgossip_root))',
+        "up unless on (cluster, instance) kvgossip_ready",
+        "up * ignoring (job) kvgossip_ready",
+        "up and on () kvgossip_ready",
+        "absent(up)",
+        "up > scalar(kvgossip_ready)",
+        'label_replace(up, "cluster", "", "", "")',
+    ],
+)
+def test_expression_that_mixes_clusters_is_found(wrong: str) -> None:
+    assert len(cluster_mixers(wrong)) == 1
+
+
+def test_no_metric_has_a_label_that_prometheus_adds(series: dict[str, set[str]]) -> None:
+    assert [name for name, labels in series.items() if labels & SCRAPED] == []
 
 
 def test_alerts_have_unique_names_a_severity_and_a_description() -> None:
@@ -126,6 +160,31 @@ def test_promtool_accepts_the_files_and_the_alerts_fire_when_they_should(tmp_pat
         assert response.returncode == 0, response.stdout + response.stderr
 
 
+def test_two_clusters_with_the_same_names_and_faults_each_get_their_alerts(tmp_path: Path) -> None:
+    def in_both_clusters(samples: Yaml, field: str) -> Yaml:
+        return [
+            {**sample, field: str(sample[field]).replace("{", f'{{cluster="{cluster}",', 1)}
+            for sample in items(samples)
+            for cluster in "ab"
+        ]
+
+    cases: list[dict[str, Yaml]] = [
+        {
+            **case,
+            "input_series": in_both_clusters(case["input_series"], "series"),
+            "promql_expr_test": [
+                {**check, "exp_samples": in_both_clusters(check["exp_samples"], "labels")}
+                for check in items(case["promql_expr_test"])
+            ],
+        }
+        for case in items(at(load(CASES), "tests"))
+        if not is_checked_on_the_hour(case) and not re.search("cluster=|TargetsMissing", str(case))
+    ]
+    assert cases
+    response = promtool("test", "rules", write_cases(tmp_path / "cases.yml", DIRECTORY / "alerts.yml", cases))
+    assert response.returncode == 0, response.stdout + response.stderr
+
+
 def test_promtool_notices_an_alert_that_fires_at_the_wrong_time(tmp_path: Path) -> None:
     text = (DIRECTORY / "alerts.yml").read_text()
     wrong = text.replace("expr: kvgossip_ready == 0", "expr: kvgossip_ready == 1")
@@ -178,6 +237,20 @@ def test_prometheus_scrapes_every_compose_node_by_name() -> None:
     assert named == {f"{name}:{port}" for name in nodes}
     networks = [set(_names(mapping(services[name])["networks"])) for name in (*nodes, "prometheus")]
     assert set.intersection(*networks), "Prometheus and the nodes share a network"
+
+
+def test_kubernetes_job_names_every_pod_of_the_example() -> None:
+    """A target that is discovered would vanish with its pod, and raise no alert."""
+    manual = (
+        (DOCKER.parent / "docs/operations/containers.md").read_text().partition("### Scraping metrics")[2]
+    )
+    job = yaml.safe_load(manual.partition("```yaml")[2].partition("```")[0])
+    overlay = load(DOCKER / "k8s/overlays/example/kustomization.yaml")
+    name = at(load(DOCKER / "k8s/base/service-peers.yaml"), "metadata", "name")
+    service = f"{name}.{at(overlay, 'namespace')}.svc"
+    pods = range(cast(int, at(overlay, "replicas", 0, "count")))
+    assert job["static_configs"] == [{"targets": [f"kvgossip-{pod}.{service}:7700" for pod in pods]}]
+    assert not any(key.endswith("_sd_configs") for key in job)
 
 
 def _names(value: Yaml) -> list[str]:
