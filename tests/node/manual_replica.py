@@ -9,7 +9,7 @@ from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Address, Key, Kind, StartNumber, make_key
-from kvgossip.node.interface.effects import Arrived, Commit, Done, Event, Notify, Now, Send
+from kvgossip.node.interface.effects import Arrived, Commit, Done, Event, Notify, Now, Replicated, Send
 from kvgossip.node.interface.results import Result, Ticket, WriteOutcomes, Written
 from kvgossip.node.replica import NodeProfile, Replica
 from kvgossip.node.write_path.committed_rows import RowError
@@ -67,6 +67,7 @@ class ManualReplica:
         self._single_write_tickets: set[Ticket] = set()
         self.events: list[Event] = []
         self.arrivals: list[Arrived] = []
+        self.lags_ms: list[int] = []
         self.replica = Replica(
             NodeProfile(
                 display_name or name,
@@ -112,6 +113,8 @@ class ManualReplica:
                     self.events.append(event)
                 case Notify(Arrived() as arrived):
                     self.arrivals.append(arrived)
+                case Notify(Replicated(lags_ms)):
+                    self.lags_ms += lags_ms
 
     def commit(self) -> None:
         """Perform commits until none is pending."""
