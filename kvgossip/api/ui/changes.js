@@ -50,7 +50,9 @@ function changesScreen(main) {
 
 function changeRow(kind, event) {
   const values = event.values ? event.values.map((item) => item.value ?? "(binary)").join(" | ") : event.value ?? (event.value_base64 ? "(binary)" : "");
-  return el("tr", {}, el("td", { class: "soft" }, clockTime(Number(String(event.stamp || "").split(".")[0]) || Date.now())),
+  // The stamp of an expiry is that of the write, a whole TTL earlier.
+  const writtenMs = event.event === "expire" ? 0 : Number(String(event.stamp || "").split(".")[0]);
+  return el("tr", {}, el("td", { class: "soft" }, clockTime(event.expired_ms || writtenMs || Date.now())),
     el("td", {}, el("span", { class: event.event === "put" ? "tag ok" : "tag warn" }, event.event)),
     el("td", {}, el("a", { href: keyLink(kind, event.key) }, nameElement(event.key))), el("td", {}, values.slice(0, 80)));
 }

@@ -14,7 +14,7 @@ from kvgossip.security.auth.password_hash import credential_id
 from kvgossip.service import key_browser
 from tests.api.admin.test_account_warnings import set_members
 from tests.api.admin.test_lag import BEHIND, STALLED, UNKNOWN
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving, stopped_wall_clock
 from tests.clients.tab import Tab, open_tab
 from tests.faults.conftest import MakeCluster, need
 from tests.security.accounts import password, write_accounts
@@ -404,6 +404,31 @@ def test_the_changes_screen_updates_live(tab: Tab, server: RunningServer) -> Non
     server.put("/v1/kv/changed", b"now", Content_Type="text/plain")
     tab.shows("changed")
     assert "app/config" not in tab.text(), "what was there before is no change"
+
+
+@pytest.mark.parametrize(("kind", "event"), [("kv", "expire"), ("mv", "expire"), ("mv", "put")])
+def test_the_changes_screen_dates_an_expiry_when_it_happened(tab: Tab, kind: str, event: str) -> None:
+    with serving(memory_node()) as server:
+        tab.open(page(server, "#/changes"))
+        tab.shows("Watching kv keys")
+        tab.run(f"document.querySelector('main select').value = '{kind}'")
+        tab.click("Watch")
+        if event == "put":  # a sibling that outlives the other
+            server.put("/v1/mv/lease", b"stays")
+        tab.until(
+            "performance.getEntriesByType('resource')"
+            f".some((one) => one.name.includes('/{kind}?watch') && one.name.includes('token='))"
+        )
+        # With the page's clock an hour ahead, the time of receipt differs from that of the expiry too.
+        tab.run("{ const now = Date.now; Date.now = () => now() + 3600000; }")
+        with stopped_wall_clock():
+            server.put(f"/v1/{kind}/lease?ttl=1.5", b"goes")
+            (item,) = server.get(f"/v1/{kind}?prefix=lease&values").json()["items"]
+            expires_ms = max(value.get("expires_ms", 0) for value in item.get("values", [item]))
+            tab.shows("goes")
+        cells = "[...document.querySelector('tbody tr').cells].map((cell) => cell.textContent)"
+        tab.until(f"{cells}[3] !== undefined && !{cells}[3].includes('goes')")
+        assert tab.run(cells)[:3] == [tab.run(f"clockTime({expires_ms})"), event, "lease"]
 
 
 def test_a_hidden_tab_sends_no_requests(tab: Tab, server: RunningServer) -> None:

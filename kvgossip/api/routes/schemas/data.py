@@ -89,6 +89,7 @@ DATA_SCHEMAS: Mapping[str, Json] = {
         values=array(_SIBLING_VALUE),
         context=STRING,
         problem=ref("Problem"),
+        expired_ms=INTEGER,
         reason=STRING,
         health=STRINGS,
         cut_off=STRINGS,
