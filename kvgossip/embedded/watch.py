@@ -51,8 +51,10 @@ class InProcessWatchPool(AsyncConnectionPool):
             # ``send`` consumes this empty event, which signals that the watch has started.
             yield {}
             while watcher.end_reason is None:
-                for name, token_after, view, *_, health, _ in await watcher.next_events_or_heartbeat():
-                    event: Event = {"event": name, "token": token_after or "", **event_fields(health)}
+                for watch_event in await watcher.next_events_or_heartbeat():
+                    name, token_after, view = watch_event[:3]
+                    health = event_fields(watch_event.health)
+                    event: Event = {"event": name, "token": token_after or "", **health}
                     if view is not None:
                         event |= {
                             "key": key_or_element_name(view),
