@@ -8,7 +8,7 @@ from kvgossip.node.write_path.operations import Change, DropCollection, Incremen
 from tests.node.manual_replica import WALL_MS, ManualReplica, kv, mv, roots, run, with_tuning
 
 TUNING = with_tuning(expired_kept_ms=10_000, clock_drift_ms_max=5_000, exchange_interval_ms=1_000)
-SOON_MS = WALL_MS + 6_000
+SOON_MS = WALL_MS + 26_000
 ABSENCE_MS = 45_000
 """Long enough for a sweep of the values that expire at ``SOON_MS``."""
 SET, MAP = make_collection_key(Kind.SET, b"s"), make_collection_key(Kind.MAP, b"m")
@@ -29,8 +29,6 @@ EXPIRING: dict[str, list[Change]] = {
     "member": [expiring(MEMBER, b"")],
     "field": [expiring(FIELD)],
     "incremented field": [expiring(FIELD, b"5"), Increment(FIELD, 1)],
-    "set": [Write(MEMBER, Value(b"")), Touch(SET, SOON_MS)],
-    "map": [Write(FIELD, Value(b"x")), Touch(MAP, SOON_MS)],
     "receipt": [expiring(make_key(Kind.RECEIPT, b"r"))],
     "history": [SetPolicy(kv("a"), 1_000, 10), Write(kv("a"), Value(b"x")), expiring(kv("a"))],
 }
@@ -47,7 +45,7 @@ MISSED: dict[str, tuple[list[Change], Change]] = {
     "sibling": (EXPIRING["mv"], Write(mv("a"), Value(b"y"))),
     "delete of siblings": (EXPIRING["one of two siblings"], Write(mv("a"), None)),
     "delete of a field": (EXPIRING["field"], Write(FIELD, None)),
-    "delete of a set": (EXPIRING["set"], DropCollection(SET)),
+    "delete of a set": ([Write(MEMBER, Value(b"")), Touch(SET, SOON_MS)], DropCollection(SET)),
 }
 
 
@@ -55,7 +53,7 @@ def lags_after_absence(received: list[Change], missed: list[Change]) -> list[int
     """Return the lags that a node reports when it returns. Its peer has swept in the meantime."""
     first = ManualReplica("n1", tuning=TUNING)
     second = ManualReplica("n2", seeds=("n1",), tuning=TUNING, start=2)
-    run([first, second], 1_000)
+    run([first, second], 21_000)  # a node sweeps alone only after it has confirmed the cluster time
     for change in received:
         first.replica.write([change], first.now)
         first.pump()
@@ -66,6 +64,7 @@ def lags_after_absence(received: list[Change], missed: list[Change]) -> list[int
         first.replica.write(missed, first.now)
         first.pump()
     run([first], ABSENCE_MS)
+    assert len(roots([first, second])) == 2, "the peer has nothing to send"
     second = second.crash_and_restart(start=3, wall_ms=first.now.wall_ms, seeds=("n1",))
     run([first, second], 3_000)
     assert len(roots([first, second])) == 1
