@@ -884,9 +884,9 @@ tests:
   - name: a rolling restart takes each pod away for up to three scrapes
     interval: 1m
     input_series:
-      - series: 'up{job="kvgossip",instance="n1"}'
+      - series: 'up{job="kvgossip",instance="kvgossip-0.kvgossip-peers.kvgossip.svc:7700"}'
         values: '1 0 0 0 1+0x10'
-      - series: 'up{job="kvgossip",instance="n2"}'
+      - series: 'up{job="kvgossip",instance="kvgossip-1.kvgossip-peers.kvgossip.svc.cluster.local:7700"}'
         values: '1+0x4 0 0 0 1+0x6'
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
@@ -901,6 +901,33 @@ tests:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 8m
         exp_samples: []
+  - name: a host is reported after one minute, and a lost or Pending pod after three
+    interval: 1m
+    input_series:
+      - series: 'up{job="kvgossip",instance="n1:7700"}'
+        values: '1 0+0x10'
+      - series: 'up{job="kvgossip",instance="lost.peers.kv.svc:7700"}'
+        values: '1 0+0x10'
+      - series: 'up{job="kvgossip",instance="new.peers.kv.svc:7700"}'
+        values: '_ 0+0x10'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 2m
+        exp_samples:
+          - &host_down
+            labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", job="kvgossip", instance="n1:7700"}'
+            value: 1
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 3m
+        exp_samples: [*host_down]
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 4m
+        exp_samples:
+          - *host_down
+          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", job="kvgossip", instance="lost.peers.kv.svc:7700"}'
+            value: 1
+          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", job="kvgossip", instance="new.peers.kv.svc:7700"}'
+            value: 1
   - name: a node of a second job does not answer
     interval: 1m
     input_series:
@@ -1077,3 +1104,18 @@ tests:
             value: 1
           - labels: 'ALERTS{alertname="KvgossipDiskStalled", alertstate="firing", severity="critical", job="kvgossip", cluster="b", instance="n1", kind="disk-stalled"}'
             value: 1
+  - name: a node is open or outdated for only one scrape
+    interval: 1m
+    input_series:
+      - *scraped
+      - series: 'kvgossip_account_warnings{job="kvgossip",instance="n1",kind="open",members="n3"}'
+        values: '_ 1 stale'
+      - series: 'kvgossip_account_warnings{job="kvgossip",instance="n1",kind="outdated",members="n4"}'
+        values: '_ 1 stale'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 1m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 2m
+        exp_samples: []
