@@ -81,3 +81,30 @@ def test_a_late_write_counts_with_its_own_age(name: str) -> None:
     received, missed = MISSED[name]
     (lag_ms,) = lags_after_absence(received, [missed])
     assert ABSENCE_MS <= lag_ms <= ABSENCE_MS + 3_000
+
+
+@pytest.mark.parametrize(
+    ("collection", "change"),
+    [(SET, Write(MEMBER, Value(b""))), (MAP, Write(FIELD, Value(b"x"))), (MAP, Increment(FIELD, 1))],
+    ids=["set", "map", "map of counters"],
+)
+def test_the_expiry_of_a_whole_collection_is_not_replication_lag(
+    collection: Key, change: Write | Increment, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One node is slow to empty the collection, so the two exchange its element."""
+    tuning = with_tuning(expired_kept_ms=10_000, frontier_interval_ms=1_200, exchange_interval_ms=1_000)
+    first = ManualReplica("n1", tuning=tuning)
+    slow = ManualReplica("n2", seeds=("n1",), tuning=tuning, start=2)
+    nodes = [first, slow]
+    scanner = slow.replica._components.tombstone_collector._scanner
+    monkeypatch.setattr(scanner, "_step_elements", lambda scan, now: scanner._element_scans.popleft())
+    monkeypatch.setattr(slow.replica._components.gc_coordinator, "_read_cleared_ms", lambda: 0)
+    run(nodes, 2_000)
+    first.begin(change)
+    first.begin(Touch(collection, first.now.wall_ms + 500))
+    run(nodes, 2_000)
+    assert slow.replica.get(change.key) is not None
+    assert (first.lags_ms, len(slow.lags_ms)) == ([], 2)
+    run(nodes, 60_000)
+    assert [node.replica.get(change.key) for node in nodes] == [None, None]
+    assert (first.lags_ms, len(slow.lags_ms)) == ([], 2)
