@@ -107,6 +107,7 @@ def test_no_metric_has_a_label_that_prometheus_adds(series: dict[str, set[str]])
 
 def test_alerts_have_unique_names_a_severity_and_a_description() -> None:
     names = [str(rule["alert"]) for rule in rules()]
+    names.remove("KvgossipNodeDown")  # it has one rule for hosts and one for pods, whose delays differ
     assert len(set(names)) == len(names)
     for rule in rules():
         assert set(rule) <= {"alert", "expr", "for", "labels", "annotations"}
