@@ -924,9 +924,9 @@ tests:
         eval_time: 4m
         exp_samples:
           - *host_down
-          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", job="kvgossip", instance="lost.peers.kv.svc:7700"}'
+          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", platform="kubernetes", job="kvgossip", instance="lost.peers.kv.svc:7700"}'
             value: 1
-          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", job="kvgossip", instance="new.peers.kv.svc:7700"}'
+          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", platform="kubernetes", job="kvgossip", instance="new.peers.kv.svc:7700"}'
             value: 1
   - name: a node of a second job does not answer
     interval: 1m

@@ -106,8 +106,7 @@ def test_no_metric_has_a_label_that_prometheus_adds(series: dict[str, set[str]])
 
 
 def test_alerts_have_unique_names_a_severity_and_a_description() -> None:
-    names = [str(rule["alert"]) for rule in rules()]
-    names.remove("KvgossipNodeDown")  # it has one rule for hosts and one for pods, whose delays differ
+    names = [(rule["alert"], mapping(rule["labels"]).get("platform")) for rule in rules()]
     assert len(set(names)) == len(names)
     for rule in rules():
         assert set(rule) <= {"alert", "expr", "for", "labels", "annotations"}
@@ -153,7 +152,7 @@ def test_promtool_accepts_the_files_and_the_alerts_fire_when_they_should(tmp_pat
     for arguments in (
         ("check", "config", "--syntax-only", str(DIRECTORY / "prometheus.yml")),
         ("check", "config", str(DIRECTORY / "prometheus.open.yml")),
-        ("check", "rules", str(DIRECTORY / "alerts.yml")),
+        ("check", "rules", "--lint-fatal", str(DIRECTORY / "alerts.yml")),
         ("test", "rules", write_cases(tmp_path / "hourly.yml", alerts, hourly, evaluation_interval="1h")),
         ("test", "rules", write_cases(tmp_path / "others.yml", alerts, others)),
     ):
