@@ -285,9 +285,11 @@ def test_the_architecture_page_names_the_folders_of_each_layer() -> None:
 
 def test_every_path_on_the_architecture_page_exists() -> None:
     page = read("docs/ARCHITECTURE.md")
-    first_files = {row[0].strip("`") for row in rows(section(page, "Ten files to read first"))}
+    (title,) = re.findall(r"^#+ (.*files to read first)$", page, re.MULTILINE | re.IGNORECASE)
+    first_files = {row[0].strip("`") for row in rows(section(page, title))}
     cited = set(CITED_PATH.findall(page))
-    assert len(first_files & cited) == 10
+    assert first_files
+    assert first_files <= cited
     assert [name for name in cited if not (PACKAGE / name).exists() and not (ROOT / name).exists()] == []
 
 

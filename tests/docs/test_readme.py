@@ -21,6 +21,14 @@ from tests.docs.nodes import has_curl, on_free_ports, run_section, shell
 PAGE = read("README.md")
 HTTP = "Write at one node, read at another"
 BENCHMARK = "Measure convergence after a partition"
+HELP_OR_VERSION = re.compile(r"kvgossip( [a-z-]+)* (--help|--version)")
+"""These commands change nothing and need no node, so they may appear anywhere."""
+
+
+def commands(script: str) -> list[str]:
+    """The lines of a script, without comments."""
+    lines = (re.sub(r"(^|\s)#.*", "", line).strip() for line in script.splitlines())
+    return [line for line in lines if line]
 
 
 @pytest.mark.long
@@ -77,7 +85,8 @@ def test_each_of_the_first_two_commands_installs_what_it_runs(tmp_path, line, in
     """``tests/cli/test_demo.py`` runs the demo itself, and ``.ci/run`` runs ``make test`` as a new user."""
     for name in ("Makefile", "pyproject.toml"):
         (tmp_path / name).write_text(read(name))
-    command = [*shlex.split(scripts(PAGE)[0].splitlines()[line], comments=True), "--dry-run"]
+    listed = [command for command in commands("".join(scripts(PAGE))) if command.startswith("make ")]
+    command = [*shlex.split(listed[line]), "--dry-run"]
     environment = {"PATH": os.environ["PATH"]}  # without the variables of the make that runs this test
     *setup, last = subprocess.check_output(command, cwd=tmp_path, env=environment, text=True).splitlines()
     assert installs in "".join(setup)
@@ -85,10 +94,18 @@ def test_each_of_the_first_two_commands_installs_what_it_runs(tmp_path, line, in
 
 
 def test_no_command_is_outside_the_sections_that_tests_run() -> None:
-    _, lab, *others = scripts(PAGE)
-    assert shlex.split(lab, comments=True) == [".", ".venv/bin/activate", "kvgossip", "demo", "--lab"]
     titles = (HTTP, "Run a cluster in Docker", BENCHMARK)
-    assert others == [script for title in titles for script, _ in steps(section(PAGE, title))]
+    tested = [script for title in titles for script, _ in steps(section(PAGE, title))]
+    others = commands("".join(script for script in scripts(PAGE) if script not in tested))
+    for command in filter(HELP_OR_VERSION.fullmatch, others):
+        done = subprocess.run([sys.executable, "-m", *command.split()], capture_output=True, check=False)
+        assert done.returncode == 0, (command, done.stderr)
+    assert [command for command in others if not HELP_OR_VERSION.fullmatch(command)] == [
+        "make demo",
+        "make test",
+        ". .venv/bin/activate",
+        "kvgossip demo --lab",
+    ]
 
 
 def test_a_shown_response_omits_only_what_it_marks() -> None:
