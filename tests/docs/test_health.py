@@ -10,10 +10,22 @@ from tests.docs.markdown import read, rows, section
 from tests.faults.health.table import TABLE
 
 HEALTH = section(read("docs/operations/monitoring.md"), "Health")
+NUMBERS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten")
 
 
 def names_in(cell: str) -> list[str]:
     return re.findall(r"`([\w-]+)`", cell)
+
+
+def stated_ms(subject: str) -> set[int]:
+    """The durations in the clauses that match ``subject``, however they are worded."""
+    text = " ".join(section(HEALTH, "Restarts and pauses").lower().split())
+    return {
+        1_000 * (NUMBERS.index(number) if number in NUMBERS else int(number))
+        for clause in re.split(r"[.;] |, and ", text)
+        if re.search(subject, clause)
+        for number in re.findall(rf"\b(\d+|{'|'.join(NUMBERS)})(?: or more)?[ -](?:seconds?|s)\b", clause)
+    }
 
 
 def test_every_problem_is_listed_with_its_reactions_in_order_of_precedence() -> None:
@@ -31,8 +43,6 @@ def test_the_table_of_conditions_is_the_one_that_the_fault_tests_assert() -> Non
 
 
 def test_the_stated_times_are_those_of_the_code() -> None:
-    text = " ".join(section(HEALTH, "Restarts and pauses").split())
-    words = {2_000: "two", 4_000: "four"}
-    assert f"is {words[PAUSE_MS]} seconds or more" in text
-    assert f"{words[CONTACT_MS]} seconds for that contact" in text
-    assert f"{Tuning().catch_up_ms_max // 1_000} seconds in all" in text
+    assert stated_ms(r"\*pause\*|forward step") == {PAUSE_MS}
+    assert stated_ms("contact") == {CONTACT_MS}
+    assert stated_ms("catch_up_ms_max") == {Tuning().catch_up_ms_max}
