@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from kvgossip.cli.local_cluster import free_addresses
+from tests.convergence import Convergence, differing_at
 from tests.docker.api import Api, NoResponse
 from tests.docker.engine import DOCKER, IMAGE, find_compose, inspect, run
 from tests.waiting import until
@@ -19,11 +20,12 @@ def wait_value(api: Api, key: str, value: str) -> None:
     until(lambda: api.value(key) == value, f"{key} reads as {value!r}", ignoring=NoResponse)
 
 
-def is_converged(apis: Sequence[Api]) -> bool:
-    return len({api.status()["root"] for api in apis}) == 1
+def is_converged(apis: Sequence[Api]) -> Convergence:
+    roots = {api.status()["root"] for api in apis}
+    return Convergence(len(roots) == 1, lambda: differing_at(api.address for api in apis))
 
 
-def is_formed_and_converged(apis: Sequence[Api]) -> bool:
+def is_formed_and_converged(apis: Sequence[Api]) -> bool | Convergence:
     """Return True if all nodes see each other as alive and have the same data."""
     return all(len(api.names("alive")) == len(apis) for api in apis) and is_converged(apis)
 

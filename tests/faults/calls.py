@@ -11,6 +11,7 @@ from typing import Any
 from urllib.parse import quote
 
 from kvgossip.cli.local_cluster import NodeProcess
+from tests.convergence import Convergence, differing_at
 from tests.waiting import DEADLINE_S, until
 
 ACKNOWLEDGED = (201, 204)
@@ -123,11 +124,14 @@ def _json(node: NodeProcess, target: str) -> Any:
         client.close()
 
 
-def converged(nodes: Iterable[NodeProcess]) -> bool:
+def converged(nodes: Iterable[NodeProcess]) -> Convergence:
     """True if all nodes report the same root, and clocks without holes."""
-    reports = [status(node) for node in nodes]
-    return len({str(report["root"]) for report in reports}) == 1 and not any(
-        report["clock_holes"] for report in reports
+    reports = {node.api: status(node) for node in nodes}
+    root_count = len({str(report["root"]) for report in reports.values()})
+    clock_holes = [report["clock_holes"] for report in reports.values()]
+    return Convergence(
+        root_count == 1 and not any(clock_holes),
+        lambda: f"{differing_at(reports)}; {root_count=}, {clock_holes=}",
     )
 
 

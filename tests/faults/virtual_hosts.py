@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kvgossip.cli.local_cluster import _environment
+from tests.convergence import Convergence, differing_exports
 from tests.faults.conftest import cannot_run, need
 from tests.faults.forked_nodes import Launch, run_command
 from tests.forked_process import PROGRAM, with_host_name
@@ -103,12 +104,19 @@ def converged(virtual_hosts: Sequence[Machine]) -> None:
     expected = f"converged: {nodes} hold the same data"
     expected_of_release = f"converged: all {len(virtual_hosts)} nodes hold the same data"
     check = ("check", "--members", str(len(virtual_hosts)), "--wait", "10")  # saves a process for each poll
+
+    def explain() -> str:
+        return differing_exports(
+            (host.address, host.run("export", "--allow-partial")) for host in virtual_hosts
+        )
+
     for machine in virtual_hosts:
 
-        def agrees(machine: Machine = machine) -> bool:
+        def agrees(machine: Machine = machine) -> Convergence:
             assert machine.process is not None
             assert machine.process.poll() is None, (machine.directory / "log").read_text()[-1_000:]
-            return not {expected, expected_of_release}.isdisjoint(machine.run(*check).stdout.splitlines())
+            lines = machine.run(*check).stdout.splitlines()
+            return Convergence(expected in lines or expected_of_release in lines, explain)
 
         until(agrees, expected)
 

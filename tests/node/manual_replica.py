@@ -18,6 +18,7 @@ from kvgossip.node.write_path.operations import Write
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec, messages
+from tests.convergence import Roots
 
 SECRET = ClusterSecret.derive("test", None)
 WALL_MS = 1_700_000_000_000
@@ -267,8 +268,8 @@ def as_release_0_1_0(store: MemoryStore) -> MemoryStore:
     return old
 
 
-def roots(nodes: list[ManualReplica]) -> set[str]:
-    return {node.replica.status().root for node in nodes}
+def roots(nodes: list[ManualReplica]) -> Roots:
+    return Roots((node.address, node.replica) for node in nodes)
 
 
 def with_tuning(**changes: int) -> Tuning:

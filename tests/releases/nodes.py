@@ -4,9 +4,11 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 from kvgossip.cli.local_cluster import TUNING_PREFIX, NodeProcess, free_addresses
+from tests.convergence import Convergence, differing_at
 from tests.faults.calls import call, status
 from tests.faults.forked_nodes import ForkedNode
 from tests.waiting import DEADLINE_S, until
@@ -111,7 +113,8 @@ class MixedCluster:
             node.wait_ready(DEADLINE_S)
         try:
             until(lambda: know_each_other(self.nodes), "all nodes know each other")
-            until(lambda: all(reports_converged(node) for node in self.nodes), "all nodes agree")
+            explain = partial(differing_at, [node.api for node in self.nodes])
+            until(lambda: Convergence(all(map(reports_converged, self.nodes)), explain), "all nodes agree")
         finally:  # a rejected message would explain a timeout
             check_no_errors(self.nodes)
 

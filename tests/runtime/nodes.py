@@ -14,6 +14,7 @@ from kvgossip.node.interface.results import Written
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
+from tests.convergence import Convergence, Roots
 from tests.waiting import until_async
 
 FAST_TUNING = Tuning(
@@ -61,9 +62,15 @@ class LoopbackNode(Node):
             zone=zone,
             peer_compression=peer_compression,
         )
+        self.name = name
         self.lines = io.StringIO()
         self.log = Log(node=name, cluster=cluster, stream=self.lines)
         super().__init__(settings, log=self.log)
+
+    def __repr__(self) -> str:
+        if not self.is_ready:
+            return f"<{self.name}: not ready>"
+        return f"<{self.name}: root {self.root}, {alive_count(self)} alive>"
 
     @property
     def peer(self) -> Address:
@@ -130,6 +137,12 @@ async def pair_on_disk(stack: AsyncExitStack, directory: Path) -> tuple[Loopback
     await second.start()
     await until_async(lambda: alive_count(first) == alive_count(second) == 2)
     return first, second
+
+
+def converged(*nodes: LoopbackNode) -> Convergence:
+    """True if the nodes have the same Merkle root."""
+    roots = Roots((node.name, node.replica) for node in nodes)
+    return Convergence(len(roots) == 1, roots.explain)
 
 
 def alive_count(node: LoopbackNode) -> int:

@@ -46,7 +46,7 @@ from kvgossip.runtime.writes.write_batcher import STAGED_WRITES_MAX
 from kvgossip.store.interface import Batch, RowChange
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire.handling import Lane
-from tests.runtime.nodes import FAST_TUNING, LoopbackNode, kv, start_cluster, start_nodes
+from tests.runtime.nodes import FAST_TUNING, LoopbackNode, converged, kv, start_cluster, start_nodes
 from tests.runtime.peers import NEVER_S
 from tests.waiting import DEADLINE_S, until_async
 
@@ -452,7 +452,7 @@ def test_exception_in_an_input_is_counted_and_the_node_continues(monkeypatch: py
                 patch.setattr(first.replica, "receive", fail)
                 await until_async(lambda: first.counters()["internal_errors"] > 0)
             await second.write("a", "v")
-            await until_async(lambda: first.root == second.root)
+            await until_async(lambda: converged(first, second))
             assert "internal-error" in first.logged()
 
     run(main())

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from kvgossip.runtime.event_loop import run
-from tests.runtime.nodes import LoopbackNode, start_cluster
+from tests.runtime.nodes import LoopbackNode, converged, start_cluster
 from tests.waiting import until_async
 
 
@@ -26,7 +26,7 @@ def test_drained_node_hands_off_its_writes_and_is_marked_as_left() -> None:
             third.faults.replace(to=[first.peer, second.peer], from_=[])
             await until_async(lambda: states(first)["n3"] == states(second)["n3"] == "left")
             third.faults.replace(to=[], from_=[])
-            await until_async(lambda: first.root == second.root == third.root)
+            await until_async(lambda: converged(first, second, third))
             assert third.read("k0") is not None, "reads go on until the stop"
             await third.stop()
             assert "node-left" in third.logged()

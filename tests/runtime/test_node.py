@@ -22,6 +22,7 @@ from kvgossip.store.memory import MemoryStore
 from tests.runtime.nodes import (
     LoopbackNode,
     alive_count,
+    converged,
     kv,
     pair_on_disk,
     partition,
@@ -55,17 +56,17 @@ def test_nodes_converge_by_gossip_and_by_anti_entropy_after_a_partition() -> Non
         async with AsyncExitStack() as stack:
             first, second, third = nodes = await start_cluster(stack, 3)
             await asyncio.gather(*(first.write(f"k{index}", "before") for index in range(50)))
-            await until_async(lambda: first.root == second.root == third.root)
+            await until_async(lambda: converged(first, second, third))
             partition([first], [second, third])
             await first.write("k1", "alone")
             await second.write("k2", "together")
-            await until_async(lambda: third.root == second.root)
+            await until_async(lambda: converged(third, second))
             assert first.root != second.root
             faults = first.faults
             assert faults is not None
             await until_async(lambda: faults.frames_dropped_to > 0)
             partition(nodes)
-            await until_async(lambda: first.root == second.root == third.root)
+            await until_async(lambda: converged(first, second, third))
             for node in nodes:
                 assert node.counters()["internal_errors"] == 0
                 assert b"alone" in str(node.read("k1")).encode()
@@ -251,7 +252,7 @@ def test_a_restarted_node_is_found_again_under_its_old_address(tmp_path: Path) -
             await first.write("meanwhile", "v")
             restarted = LoopbackNode("n2", data_dir=tmp_path / "data", peer_listen=address)  # and no seeds
             await start_nodes(stack, restarted)
-            await until_async(lambda: restarted.root == first.root)
+            await until_async(lambda: converged(restarted, first))
 
     run(main())
 
@@ -267,7 +268,7 @@ def test_a_seed_that_is_the_node_itself_or_does_not_resolve_does_no_harm() -> No
             await start_nodes(stack, second)
             await until_async(lambda: alive_count(first) == alive_count(second) == 2)
             await first.write("a", "v")
-            await until_async(lambda: first.root == second.root)
+            await until_async(lambda: converged(first, second))
 
     run(main())
 

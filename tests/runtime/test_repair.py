@@ -10,7 +10,7 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.store.rocks.repair import repair_directory
 from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.store import RocksStore
-from tests.runtime.nodes import LoopbackNode, kv, pair_on_disk, start_nodes
+from tests.runtime.nodes import LoopbackNode, converged, kv, pair_on_disk, start_nodes
 from tests.waiting import until_async
 
 ROWS = 400
@@ -59,7 +59,7 @@ def test_corrupt_rows_are_reported_and_restored_from_a_peer_after_repair(tmp_pat
             await asyncio.gather(
                 *(second.put(kv(f"k{index}"), Value(value_of(index))) for index in range(ROWS))
             )
-            await until_async(lambda: first.root == second.root)
+            await until_async(lambda: converged(first, second))
             clock = second.replica.status().clock
             await second.stop()
             flip_bit_in_sst(tmp_path / "data", second.secret.digest_seed)
@@ -75,7 +75,7 @@ def test_corrupt_rows_are_reported_and_restored_from_a_peer_after_repair(tmp_pat
             assert {key[1:].decode() for key in repaired.lost} == {f"k{index}" for index in corrupt}
             second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
             await start_nodes(stack, second)
-            await until_async(lambda: first.root == second.root)
+            await until_async(lambda: converged(first, second))
             await until_async(lambda: second.replica.status().clock.ranges == clock.ranges)
             assert read_all(second) == (set(range(ROWS)), set())
             assert second.replica.status().entry_count == ROWS

@@ -20,6 +20,7 @@ from kvgossip.node.watches.target import WatchTarget
 from kvgossip.sim.experiments.harness import Harness
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.node import SimNode
+from tests.convergence import Convergence, Roots
 
 NODE_COUNT = 5
 KEPT_KEYS = 10
@@ -41,7 +42,7 @@ class ChurnReport:
     token_chars_peak: int = 0
     events: Counter[str] = field(default_factory=Counter)
     declared_down: set[str] = field(default_factory=set)
-    is_settled: bool = False
+    is_settled: bool | Convergence = False
     """True if in the end all nodes list only each other, hold the same data, and have no tombstones."""
     keys: set[Key] = field(default_factory=set)
     """The final keys of the oldest node."""
@@ -74,7 +75,8 @@ class Churn:
                 report.tombstones_peak = max(report.tombstones_peak, node.running.gc_status().tombstone_count)
             self._harness.cluster.check_components()
             self._watch()
-        report.is_settled = self._harness.wait(self._is_settled, SETTLE_MS_MAX, step_ms=1_000) is not None
+        is_settled = self._harness.wait(self._is_settled, SETTLE_MS_MAX, step_ms=1_000) is not None
+        report.is_settled = Convergence(is_settled, self._roots().explain)
         self._watch()
         rows = self._running[0].running.scan(Key(b""), None, rows_max=replacements, bytes_max=1 << 30)
         report.keys = {key for key, _, _ in rows}
@@ -131,8 +133,11 @@ class Churn:
             report.token_chars_peak = max(report.token_chars_peak, len(self._token), *map(len, event_tokens))
         replica.end_watch(watch)
 
+    def _roots(self) -> Roots:
+        return Roots((node.name, node.running) for node in self._running)
+
     def _is_settled(self) -> bool:
-        return len({node.running.status().root for node in self._running}) == 1 and all(
+        return len(self._roots()) == 1 and all(
             [status.state for status in self._members(node)] == ["alive"] * NODE_COUNT
             and not node.running.gc_status().tombstone_count
             for node in self._running

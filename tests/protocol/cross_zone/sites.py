@@ -12,6 +12,7 @@ from kvgossip.node.interface.effects import Send
 from kvgossip.node.write_path.operations import Write
 from kvgossip.wire import codec, messages
 from kvgossip.wire.handling import Lane
+from tests.convergence import Convergence
 from tests.node.manual_replica import WALL_MS, ManualReplica, kv, roots
 
 DELAY_MS = 75
@@ -90,9 +91,12 @@ class Sites:
     def holders(self, key: Key) -> set[str]:
         return {name for name, node in self.nodes.items() if node.replica.get(key) is not None}
 
-    def have_converged(self) -> bool:
-        nodes = list(self.nodes.values())
-        return len(roots(nodes)) == 1 and not any(node.replica.is_bootstrapping for node in nodes)
+    def have_converged(self) -> Convergence:
+        found = roots(list(self.nodes.values()))
+        bootstrapping = [name for name, node in self.nodes.items() if node.replica.is_bootstrapping]
+        return Convergence(
+            len(found) == 1 and not bootstrapping, lambda: f"{found.explain()}; {bootstrapping=}"
+        )
 
     def are_all_alive(self) -> bool:
         return all(
@@ -100,7 +104,7 @@ class Sites:
             for node in self.nodes.values()
         )
 
-    def wait(self, is_done: Callable[[], bool], limit_ms: int = 120_000) -> int:
+    def wait(self, is_done: Callable[[], object], limit_ms: int = 120_000) -> int:
         """Run until ``is_done``, and return how many milliseconds that took."""
         for passed_ms in range(0, limit_ms + 1, 50):
             if is_done():
@@ -108,7 +112,7 @@ class Sites:
                     node.replica.check_invariants()
                 return passed_ms
             self.run(50)
-        raise AssertionError(f"not done after {limit_ms} ms")
+        raise AssertionError(f"not done after {limit_ms} ms: {self.have_converged()}")
 
     def run(self, duration_ms: int) -> None:
         end_ms = self.ms + duration_ms

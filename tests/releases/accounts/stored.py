@@ -8,10 +8,12 @@ every revoked credential and permission.
 
 import json
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from kvgossip.cli.local_cluster import NodeProcess
+from tests.convergence import Convergence, differing_at
 from tests.faults.calls import Client
 from tests.releases.nodes import Code, MixedCluster, stop
 from tests.security.accounts import basic, password, token, write_accounts
@@ -66,7 +68,8 @@ def wait_converged(nodes: list[NodeProcess]) -> None:
 
     for node in nodes:
         node.wait_ready(DEADLINE_S)
-    until(lambda: all(map(has_converged, nodes)), "all nodes agree")
+    explain = partial(differing_at, [node.api for node in nodes], token="admin")
+    until(lambda: Convergence(all(map(has_converged, nodes)), explain), "all nodes agree")
 
 
 def write_replicated_accounts(code: Code, directory: Path, peers: tuple[str, str]) -> None:

@@ -19,7 +19,7 @@ from kvgossip.runtime.transport import compression, tcp
 from kvgossip.runtime.transport.compression import MARKER, Compression, compress, decompress
 from kvgossip.runtime.transport.wan.tuning import LinkPolicy
 from kvgossip.runtime.transport.websocket import COMPRESSION_HEADER, PEER_PATH
-from tests.runtime.nodes import LoopbackNode, start_nodes
+from tests.runtime.nodes import LoopbackNode, converged, start_nodes
 from tests.runtime.peers import LoopbackPeer
 from tests.waiting import DEADLINE_S, until_async
 
@@ -170,7 +170,7 @@ def test_nodes_compress_between_zones_and_not_within_one() -> None:
                 assert first.links()[other.peer].is_open
                 assert not first.links()[other.peer].is_compressed
             await first.write("key", TEXT.decode())
-            await until_async(lambda: other_zone.root == opted_out.root == first.root)
+            await until_async(lambda: converged(other_zone, opted_out, first))
 
     run(main())
 
