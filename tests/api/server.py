@@ -114,6 +114,10 @@ class RunningServer:
             return read_to_end(sock)
 
 
+def url_of(server: RunningServer) -> str:
+    return f"http://127.0.0.1:{server.port}"
+
+
 def read_to_end(sock: socket.socket) -> bytes:
     parts = []
     try:

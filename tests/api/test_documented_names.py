@@ -8,7 +8,7 @@ import pytest
 
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.streams.member_feed import MemberEventKind
-from tests.api.admin.test_members import QUICK, joined
+from tests.api.admin.second_node import QUICK, joined
 from tests.api.server import memory_node, serving
 from tests.docs.markdown import ROOT, read, rows, section
 from tests.waiting import until

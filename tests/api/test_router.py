@@ -15,7 +15,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.service.access import UNRESTRICTED
 from kvgossip.service.service import Service
-from tests.api.http.test_cost import count_calls
+from tests.api.http.call_counts import count_calls
 from tests.api.server import memory_node
 from tests.security.accounts import token, write_accounts
 

@@ -1,11 +1,3 @@
-from collections.abc import Iterator
+from tests.node_fixtures import server_per_module
 
-import pytest
-
-from tests.api.server import RunningServer, memory_node, serving
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[RunningServer]:
-    with serving(memory_node()) as server:
-        yield server
+server = server_per_module

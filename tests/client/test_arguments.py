@@ -14,7 +14,7 @@ from kvgossip.client.async_collections import AsyncMap, AsyncSet
 from kvgossip.client.collections import Map, Set
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from kvgossip.service.validation import TTL_S_MAX
-from tests.client.conftest import BlockingAdapter
+from tests.client.blocking_adapter import BlockingAdapter
 
 VALID_NAMES = [f"{number:04}" for number in range(699)]
 

@@ -16,8 +16,8 @@ from kvgossip.client.following.live_mapping import LiveMapping
 from kvgossip.client.following.renewal_checks import RenewalChecks
 from kvgossip.client.http import failover
 from kvgossip.service import watch
-from tests.cli.test_several_nodes import UNREACHABLE_URL
-from tests.client.test_follow import values_of
+from tests.api.stub_server import UNREACHABLE_URL
+from tests.client.blocking_adapter import values_of
 from tests.waiting import DEADLINE_S, until
 
 HOUR_S = 3_600

@@ -24,7 +24,8 @@ from kvgossip.client.client import Mv
 from kvgossip.client.http.async_pool import CONCURRENT_REQUESTS_MAX
 from kvgossip.client.web_session import read_with_token
 from tests.api.server import memory_node, serving
-from tests.cli.test_several_nodes import UNREACHABLE_URL, hang_up, stub_server
+from tests.api.stub_server import UNREACHABLE_URL, hang_up, stub_server
+from tests.node_fixtures import server_per_test
 from tests.waiting import until
 
 
@@ -138,11 +139,8 @@ def test_siblings_are_kept_until_a_write_with_their_context(kv):
     assert "cart" not in list(kv.mv.list())
 
 
-@pytest.fixture
-def dedicated_node():
-    """A separate node, for a test that changes the cluster's membership."""
-    with serving(memory_node()) as server:
-        yield server
+dedicated_node = server_per_test
+"""A separate node, for a test that changes the cluster's membership."""
 
 
 @pytest.mark.long

@@ -6,10 +6,7 @@ import pytest
 
 import kvgossip
 from kvgossip import Conflict
-
-
-def url_of(server):
-    return f"http://127.0.0.1:{server.port}"
+from tests.api.server import url_of
 
 
 def test_an_increment_with_an_idempotency_key_is_applied_once(kv):

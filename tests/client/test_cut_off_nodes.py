@@ -23,8 +23,9 @@ from kvgossip.client.http.failover import NodeOrder
 from kvgossip.model.health import Finding, HealthProblem
 from kvgossip.node.watches.resume import RESET_TOKEN_UNKNOWN
 from kvgossip.protocol.swim.membership import Membership
+from tests.api.server import url_of
 from tests.cli.bench.nodes import running_cluster
-from tests.client.test_follow import url_of, values_of
+from tests.client.blocking_adapter import values_of
 from tests.client.test_unhealthy_nodes import CURRENT, URLS, findings, pair, reply, run  # noqa: F401
 from tests.waiting import DEADLINE_S, until
 

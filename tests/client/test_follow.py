@@ -15,18 +15,10 @@ from kvgossip import AsyncClient, Client, UnreachableError
 from kvgossip.client.following import live_mapping
 from kvgossip.client.http import failover
 from kvgossip.node.watches import cursor
-from tests.api.server import RunningServer, memory_node, serving
-from tests.cli.test_several_nodes import UNREACHABLE_URL
+from tests.api.server import memory_node, serving, url_of
+from tests.api.stub_server import UNREACHABLE_URL
+from tests.client.blocking_adapter import values_of
 from tests.waiting import DEADLINE_S, until
-
-
-def url_of(server: RunningServer) -> str:
-    return f"http://127.0.0.1:{server.port}"
-
-
-def values_of(flags):
-    inner = getattr(flags, "inner", flags)
-    return dict(inner)
 
 
 def test_a_mapping_follows_every_change(kv):

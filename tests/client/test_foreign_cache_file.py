@@ -6,8 +6,8 @@ import os
 import pytest
 
 from kvgossip.client.following import snapshot_file
+from tests.client.blocking_adapter import values_of
 from tests.client.test_cache_file import PRESENT, feed, load, put
-from tests.client.test_follow import values_of
 
 FIRST_RELEASE = (
     b'{"format": 1, "prefix": "", "token": "t", "heard_ms": 1, "items": '

@@ -14,7 +14,7 @@ from kvgossip.client.http.connection import Connection
 from kvgossip.errors import EncodingError
 from kvgossip.node.history.recorder import HistoryRecorder
 from kvgossip.service.history import revert, versions
-from tests.client.conftest import BlockingAdapter
+from tests.client.blocking_adapter import BlockingAdapter
 from tests.client.timestamps import moment
 from tests.waiting import DEADLINE_S
 

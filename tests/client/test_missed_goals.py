@@ -6,9 +6,10 @@ import pytest
 
 from kvgossip import Conflict, TooFewReplicasError, Unavailable
 from kvgossip.client import element_calls
+from tests.api.server import url_of
+from tests.api.stub_server import respond_with, stub_server
 from tests.cli.in_process import run_in_process
-from tests.cli.test_several_nodes import respond_with, stub_server, url_of
-from tests.client.conftest import BlockingAdapter
+from tests.client.blocking_adapter import BlockingAdapter
 
 MISSING = {"Kv_Missing": "start%20n2"}
 WRITES = (

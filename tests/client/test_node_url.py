@@ -12,7 +12,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client.errors import SettingError
 from kvgossip.client.nodes.node_url import parse_urls, redact_secrets
-from tests.cli.test_several_nodes import respond_with, stub_server
+from tests.api.stub_server import respond_with, stub_server
 
 Captured = pytest.CaptureFixture[str]
 BASIC = "Basic b3BzOnNlY3JldC8="

@@ -14,8 +14,8 @@ from kvgossip.client.errors import UnexpectedResponseError
 from kvgossip.client.following import subscription
 from kvgossip.client.http import failover
 from kvgossip.client.http.request import Request
-from tests.api.server import memory_node, serving
-from tests.cli.test_several_nodes import Handler, hang_up, problem, respond_with, stub_server, url_of
+from tests.api.server import memory_node, serving, url_of
+from tests.api.stub_server import Handler, hang_up, problem, respond_with, stub_server
 from tests.security.accounts import token, write_accounts
 from tests.waiting import DEADLINE_S, until
 

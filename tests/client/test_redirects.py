@@ -12,7 +12,7 @@ from kvgossip.client.http.redirects import may_repeat_escaped
 from kvgossip.client.http.request import Headers, HttpResponse, Request
 from kvgossip.client.nodes.node_url import parse_urls
 from tests.api.server import memory_node, serving
-from tests.cli.test_several_nodes import Handler, hang_up, respond_with, stub_server
+from tests.api.stub_server import Handler, hang_up, respond_with, stub_server
 
 
 @pytest.fixture(autouse=True)

@@ -8,14 +8,11 @@ import pytest
 from kvgossip import RequestError, TooFewReplicasError, Unavailable
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.routes import adapters
-from tests.service.three_nodes import three_nodes, url_of
+from tests.api.server import url_of
+from tests.node_fixtures import three_nodes_per_module
 from tests.waiting import until
 
-
-@pytest.fixture(scope="module")
-def nodes():
-    with three_nodes() as nodes:
-        yield nodes
+nodes = three_nodes_per_module
 
 
 def test_a_client_with_replicas_reads_and_deletes_what_its_node_has_missed(connect, nodes):

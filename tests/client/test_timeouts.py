@@ -13,7 +13,8 @@ from kvgossip.client import calls, element_calls
 from kvgossip.client.http import async_connection, connection, timeouts, transport
 from kvgossip.client.http.failover import FAILOVER_TIMEOUT_S
 from kvgossip.client.replicas import ReplicaGoal
-from tests.cli.test_several_nodes import respond_with, stub_server, url_of
+from tests.api.server import url_of
+from tests.api.stub_server import respond_with, stub_server
 from tests.waiting import DEADLINE_S
 
 HEAD = b"HTTP/1.1 200 OK\r\nKv-Session: s\r\nConnection: close\r\n\r\n"

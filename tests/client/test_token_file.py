@@ -12,8 +12,7 @@ from kvgossip.client.entry_follower import EntryFollower
 from kvgossip.client.http.request import Request
 from kvgossip.client.nodes import credentials
 from kvgossip.security.auth import authenticator
-from tests.api.server import memory_node, serving
-from tests.client.test_follow import url_of
+from tests.api.server import memory_node, serving, url_of
 from tests.security.accounts import token, write_accounts
 from tests.waiting import DEADLINE_S, until
 

@@ -27,11 +27,11 @@ from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX
 from kvgossip.model.health import Finding, HealthProblem, Reaction, Verdict
 from kvgossip.runtime.streams import watch_health
 from kvgossip.service import watch
-from tests.api.server import memory_node, serving
+from tests.api.server import memory_node, serving, url_of
 from tests.cli.bench.nodes import running_cluster
 from tests.cli.mirror.test_acceptance import Mirror
 from tests.cli.watch.test_event_stream import END, present, put, scripted, stream
-from tests.client.test_follow import url_of, values_of
+from tests.client.blocking_adapter import values_of
 from tests.waiting import DEADLINE_S, until
 
 STALLED = Finding(HealthProblem.DISK_STALLED, "")

@@ -18,7 +18,8 @@ from kvgossip.client.http.request import Request
 from kvgossip.client.http.request_encoder import RequestEncoder
 from kvgossip.client.http.transport import Transport
 from kvgossip.client.settings import resolve_settings
-from tests.cli.test_several_nodes import hang_up, stub_server, url_of
+from tests.api.server import url_of
+from tests.api.stub_server import hang_up, stub_server
 from tests.waiting import DEADLINE_S
 
 NODE = b"HTTP/1.1 200 OK\r\nKv-Session: s\r\nContent-Type: text/plain\r\n"

@@ -14,6 +14,7 @@ from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.transport.websocket import bind
 from tests.api.server import RunningServer, memory_node, serving
 from tests.faults.conftest import need
+from tests.node_fixtures import server_per_module
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.clients
@@ -32,10 +33,7 @@ http {{
 """
 
 
-@pytest.fixture(scope="module")
-def server() -> Iterator[RunningServer]:
-    with serving(memory_node()) as server:
-        yield server
+server = server_per_module
 
 
 def run(*command: str | Path, text: str = "") -> str:

@@ -22,6 +22,7 @@ from tests.api.server import RunningServer, memory_node, serving
 from tests.clients.nginx import ONLY_KEYS, PASSWORD, READS, SITE, TLS_TO_NODES, USER, proxy
 from tests.clients.senders import ClientResponse, Target, basic, send_with_curl, send_with_requests
 from tests.faults.conftest import need
+from tests.node_fixtures import server_per_module
 from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.clients
@@ -34,10 +35,7 @@ def _nginx() -> None:
     need("nginx", "openssl", "curl")
 
 
-@pytest.fixture(scope="module")
-def server() -> Iterator[RunningServer]:
-    with serving(memory_node()) as server:
-        yield server
+server = server_per_module
 
 
 @contextmanager

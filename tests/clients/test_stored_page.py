@@ -4,13 +4,13 @@ The user who opens a value may have more permissions than its author.
 """
 
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer
 from tests.clients.browser import FLAGS
+from tests.node_fixtures import server_per_module
 from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.clients
@@ -31,10 +31,7 @@ PAGES = {
 }
 
 
-@pytest.fixture(scope="module")
-def node() -> Iterator[RunningServer]:
-    with serving(memory_node()) as server:
-        yield server
+node = server_per_module
 
 
 def render_in_browser(node: RunningServer, key: str, home: Path) -> str:

@@ -35,7 +35,7 @@ from tests.redis_suites.servers import Server, start_with_redis_ports
 from tests.redis_suites.sites import Visitor, serving
 from tests.redis_suites.test_traefik import SERVICE_URL, backend, route
 from tests.resp.port import redis_port
-from tests.runtime.disk.test_stall import NO_TIMEOUT, hung_disk
+from tests.runtime.disk.hung_disk import NO_TIMEOUT, hung_disk
 from tests.security.accounts import token, write_accounts
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import DEADLINE_S, until

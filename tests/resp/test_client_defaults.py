@@ -19,12 +19,6 @@ TOKEN = "t" * 40
 
 
 @pytest.fixture
-def port():
-    with redis_port() as port:
-        yield port
-
-
-@pytest.fixture
 def accounts(tmp_path):
     return write_accounts(tmp_path / "accounts", app=[token(TOKEN), "write app/", "read flags/"])
 

@@ -17,12 +17,6 @@ TOKEN = "t" * 40
 PIECES = [b"a", b"\0", b"00", b"\xff", b"\xc3", b"\xbc", "\ufffd".encode(), b"@kvgossip-db/", b"0/", b"1/"]
 
 
-@pytest.fixture
-def port():
-    with redis_port() as port:
-        yield port
-
-
 @given(
     st.sampled_from([Kind.KV, Kind.SET]),
     st.sampled_from([0, 1, 15]),

@@ -6,19 +6,12 @@ import pytest
 
 from kvgossip import Client
 from kvgossip.service.keyspace import listing
-from tests.resp.port import redis_port
 from tests.waiting import until
 
 # The fields as the client of 0.11.0 writes them.
 CLAIM = 'claim "5d41402abc4b2a76" 0badcafe'
 RELEASE = 'release "5d41402abc4b2a76"'
 CLAIM_BODY = b'{"value_base64": "dg==", "type": "text/plain", "stamp": [1, 0], "until_s": 1.5}'
-
-
-@pytest.fixture
-def port():
-    with redis_port() as port:
-        yield port
 
 
 def put_field(port, name="x~holders", field=CLAIM, ttl="1h", content_type="application/json"):

@@ -12,7 +12,7 @@ from kvgossip.model.member import AccountMode
 from kvgossip.resp.failover import discoveries
 from kvgossip.runtime.settings import Settings, SettingsError
 from tests.resp.port import Client, encode, redis_port
-from tests.runtime.disk.test_stall import NO_TIMEOUT, hung_disk, recover
+from tests.runtime.disk.hung_disk import NO_TIMEOUT, hung_disk, recover
 from tests.security.accounts import token, write_accounts
 
 WITH_SERVICE = ("get-master-addr-by-name", "master", "sentinels", "replicas", "slaves")

@@ -10,7 +10,7 @@ import pytest
 
 from kvgossip.resp.failover import discoveries
 from tests.resp.port import Error, cluster, redis_port
-from tests.runtime.disk.test_stall import NO_TIMEOUT, hung_disk, stall
+from tests.runtime.disk.hung_disk import NO_TIMEOUT, hung_disk, stall
 from tests.security.accounts import token, write_accounts
 from tests.waiting import until
 

@@ -11,7 +11,7 @@ from kvgossip.resp.server import RedisConnections
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.writes import write_batcher
 from tests.api.fast_path_fuzzing import FakeTransport
-from tests.api.http.test_cost import count_calls
+from tests.api.http.call_counts import count_calls
 from tests.api.server import memory_node
 from tests.resp.port import encode
 

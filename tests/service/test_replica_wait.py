@@ -5,8 +5,8 @@ import json
 import pytest
 
 from kvgossip.node.interface.status import ReadQuorumReport
-from tests.api.server import memory_node, serving
-from tests.service.three_nodes import MAJORITY, three_nodes, with_query
+from tests.node_fixtures import server_per_module, three_nodes_per_module
+from tests.service.three_nodes import MAJORITY, with_query
 
 NO_WAIT = "copies=majority&max-wait=0.05"
 JSON_LINES = {"Accept": "application/x-ndjson"}
@@ -16,16 +16,10 @@ READS = [
 ]
 
 
-@pytest.fixture(scope="module")
-def nodes():
-    with three_nodes() as nodes:
-        yield nodes
+nodes = three_nodes_per_module
 
 
-@pytest.fixture(scope="module")
-def alone():
-    with serving(memory_node()) as server:
-        yield server
+alone = server_per_module
 
 
 def batch(server, query, *operations):

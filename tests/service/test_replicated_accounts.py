@@ -11,7 +11,7 @@ from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.model.member import AccountMode
 from kvgossip.runtime.accounts import enforcement as runtime_accounts
 from kvgossip.security.auth import authenticator
-from tests.api.keys.test_watch import open_watch
+from tests.api.keys.event_reader import open_watch
 from tests.api.server import read_to_end
 from tests.security.accounts import token
 from tests.service.account_cluster import (

@@ -7,7 +7,7 @@ import pytest
 
 from kvgossip.node.interface.status import ReadQuorumReport
 from kvgossip.service import replica_wait
-from tests.api.server import memory_node, serving
+from tests.node_fixtures import server_per_module
 
 CAUGHT_UP = ReadQuorumReport(True, 3, 2, 2, 2)
 FAILED = ReadQuorumReport(False, 3, 2, 1, 1, ("b", "c"))
@@ -15,10 +15,7 @@ BEHIND = ReadQuorumReport(False, 3, 2, 3, 1)
 IF_ABSENT, IF_PRESENT, IDEMPOTENT = {"If-None-Match": "*"}, {"If-Match": "*"}, {"Idempotency-Key": "once"}
 
 
-@pytest.fixture(scope="module")
-def server():
-    with serving(memory_node()) as server:
-        yield server
+server = server_per_module
 
 
 @pytest.fixture

@@ -52,10 +52,6 @@ def peer_address(server: RunningServer) -> str:
     return next(status.member.peer for status in members if status.is_self)
 
 
-def url_of(server: RunningServer) -> str:
-    return f"http://127.0.0.1:{server.port}"
-
-
 def with_query(target: str, query: str) -> str:
     return f"{target}{'&' if '?' in target else '?'}{query}"
 

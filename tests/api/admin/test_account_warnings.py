@@ -1,7 +1,6 @@
 """Warnings about the accounts of members, in the HTTP API, the metrics, ``check`` and ``status``."""
 
 import json
-from collections.abc import Iterator
 from dataclasses import replace
 from io import StringIO
 from pathlib import Path
@@ -22,16 +21,14 @@ from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from tests.api.admin.test_bootstrapping_nodes import Captured, run
 from tests.api.server import RunningServer, memory_node, serving
+from tests.node_fixtures import server_per_module
 from tests.security.accounts import token, write_accounts
 from tests.waiting import until
 
 ADMIN = [token("sesame"), "write", "operate"]
 
 
-@pytest.fixture(scope="module")
-def server() -> Iterator[RunningServer]:
-    with serving(memory_node()) as server:
-        yield server
+server = server_per_module
 
 
 def set_members(monkeypatch: pytest.MonkeyPatch, server: RunningServer, descriptions: str) -> None:

@@ -13,7 +13,8 @@ from kvgossip.node.lag.meter import LagMeter
 from kvgossip.node.replica import Replica
 from tests.api.admin.test_bootstrapping_nodes import Captured, bootstrapping_node, run
 from tests.api.server import RunningServer, memory_node, serving
-from tests.runtime.disk.test_stall import hung_disk, port, recover, stall  # noqa: F401
+from tests.runtime.disk.hung_disk import hung_disk, recover, stall
+from tests.runtime.disk.test_stall import port  # noqa: F401
 from tests.waiting import until
 
 BEHIND = Lag(LagReason.REPLICATION, 14_237, 3_900_000, 5_000, 1_400_000, 447.3, 124_000.0, 31_450, 0)

@@ -11,25 +11,16 @@ from typing import cast
 import pytest
 
 from kvgossip.api.admin import member_events
-from kvgossip.config import FEATURES, Tuning
+from kvgossip.config import FEATURES
 from kvgossip.node.health import Vitals
 from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.node.replication.convergence_check import ConvergenceChecks
 from kvgossip.runtime.streams import member_feed
 from kvgossip.runtime.streams.member_feed import MemberEventKind
 from kvgossip.runtime.telemetry.resource_usage import ResourceMeter
+from tests.api.admin.second_node import QUICK, Member, joined, members_of
 from tests.api.server import RunningServer, memory_node, serving
 from tests.waiting import DEADLINE_S, until
-
-QUICK = Tuning(
-    probe_interval_ms=200,
-    probe_timeout_ms=round(1_000 * DEADLINE_S),
-    seed_interval_ms=300,
-    vitals_interval_ms=100,
-)
-"""Probes are frequent but never time out, so a member that has joined stays alive until it leaves."""
-
-Member = dict[str, object]
 
 
 class EventStreamClient:
@@ -66,27 +57,6 @@ def listening(server: RunningServer, path: str = "/v1/cluster/events") -> Iterat
         yield events
     finally:
         events.close()
-
-
-def members_of(server: RunningServer, path: str = "/v1/cluster/members") -> dict[str, Member]:
-    """The members by name. If two have the same name, the one that is alive."""
-    members = server.get(path).json()["members"]
-    assert isinstance(members, list)
-    members.sort(key=lambda member: member["state"] == "alive")
-    return {str(member["name"]): member for member in members}
-
-
-@contextmanager
-def joined(
-    server: RunningServer, name: str = "n2", *, zone: str = "", tag: tuple[str, ...] = ()
-) -> Iterator[RunningServer]:
-    """Start a second node, and wait until it has joined ``server`` and is healthy."""
-    peer = str(members_of(server)[server.node.settings.node]["peer"])
-    with serving(memory_node(name, seeds=(peer,), zone=zone, tag=tag, tuning=QUICK)) as other:
-        until(lambda: members_of(server).get(name, {}).get("state") == "alive")
-        until(lambda: members_of(server)[name]["is_fit"])
-        until(lambda: server.node.settings.node in members_of(other))
-        yield other
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import pytest
 
 from kvgossip.node.watches import cursor
 from kvgossip.node.watches.changes import RecentChanges
-from tests.api.keys.test_watch import open_watch
+from tests.api.keys.event_reader import open_watch
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.bench.nodes import running_cluster
 from tests.security.accounts import token, write_accounts

@@ -11,7 +11,7 @@ from kvgossip.config import STAMP_MS_MAX
 from kvgossip.model.history.policy import Policies
 from kvgossip.service.history import policies, revert, revert_plan
 from kvgossip.service.history.parsing import format_time, parse_time_ms
-from tests.api.admin.test_members import QUICK, joined
+from tests.api.admin.second_node import QUICK, joined
 from tests.api.fake_authenticator import request_as, trusting_node
 from tests.api.server import memory_node, serving
 from tests.resp.port import redis_port

@@ -4,13 +4,9 @@ If a change exceeds a budget, decide whether it is worth its cost on every reque
 """
 
 import asyncio
-import gc
 import re
-import sys
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from types import FrameType
 
 import pytest
 
@@ -18,6 +14,7 @@ from kvgossip.api.connections import Connections
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
 from tests.api.fast_path_fuzzing import FakeTransport
+from tests.api.http.call_counts import count_calls
 from tests.api.server import memory_node
 from tests.security.accounts import basic, password, token, write_accounts
 
@@ -50,27 +47,6 @@ _TOKEN = re.compile(rb"(?<=Kv-Session: )[^\r]+")
 @pytest.fixture(scope="module", autouse=True)
 def request_path_mode() -> None:
     """Measure only the fast path."""
-
-
-def count_calls(action: Callable[[], None]) -> int:
-    """Count the Python and C function calls that ``action`` makes on this thread.
-
-    The garbage collector is disabled, so that finalizers from other tests are not counted.
-    """
-    count = 0
-
-    def on_profile_event(frame: FrameType, event: str, argument: object) -> None:
-        nonlocal count
-        count += event in ("call", "c_call")
-
-    gc.disable()
-    sys.setprofile(on_profile_event)
-    try:
-        action()
-    finally:
-        sys.setprofile(None)
-        gc.enable()
-    return count
 
 
 @pytest.mark.parametrize("method", REQUESTS)

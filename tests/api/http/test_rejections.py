@@ -1,7 +1,5 @@
 """Maps each write rejection to a status and problem type, using stubs since most are hard to cause."""
 
-from collections.abc import Iterator
-
 import pytest
 
 from kvgossip.errors import CorruptRowError
@@ -12,7 +10,7 @@ from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.runtime.writes.write_batcher import Reply
 from kvgossip.store.memory import MemoryStore
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer
 
 EXPECTED = {
     RejectReason.TOO_MANY_SIBLINGS: (409, "too-many-siblings"),
@@ -30,12 +28,6 @@ EXPECTED = {
     RejectReason.KEY_REUSED: (422, "key-reused"),
     RejectReason.OLD_MEMBER: (409, "old-member"),
 }
-
-
-@pytest.fixture(scope="module")
-def server(request_path_mode: None) -> Iterator[RunningServer]:
-    with serving(memory_node()) as server:
-        yield server
 
 
 @pytest.mark.parametrize("reason", RejectReason)

@@ -7,7 +7,7 @@ from math import inf
 import pytest
 
 from kvgossip.api.http.response import Json, json_response
-from tests.api.http.test_cost import count_calls
+from tests.api.http.call_counts import count_calls
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,6 @@
 """``GET /v1/keys`` lists every data type in one order, searches by substring, and bounds each page."""
 
 import json
-from collections.abc import Iterator
 from random import Random
 from typing import Any
 from urllib.parse import urlencode
@@ -10,7 +9,8 @@ import pytest
 
 from kvgossip.service import key_browser
 from tests.api.fake_authenticator import request_as, trusting_node
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer, serving
+from tests.node_fixtures import server_per_test
 
 KINDS = ("kv", "mv", "set", "map")
 Page = dict[str, Any]
@@ -21,10 +21,7 @@ def request_path_mode() -> None:
     """Run only once, because listings never take the fast path."""
 
 
-@pytest.fixture
-def node() -> Iterator[RunningServer]:
-    with serving(memory_node()) as server:
-        yield server
+node = server_per_test
 
 
 def line(kind: str, name: str, element: str = "e", op: str = "put", **more: object) -> dict[str, object]:

@@ -7,7 +7,7 @@ import pytest
 from kvgossip.model.permissions import Permission
 from kvgossip.node.watches.resume import RESET_MORE_READABLE
 from tests.api.fake_authenticator import authorization_for, request_as, trusting_node
-from tests.api.keys.test_watch import open_watch
+from tests.api.keys.event_reader import open_watch
 from tests.api.server import serving
 from tests.waiting import DEADLINE_S, until
 

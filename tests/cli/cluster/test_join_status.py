@@ -6,7 +6,7 @@ from kvgossip.cli.cluster.check import convergence_summary
 from kvgossip.cli.cluster.status_format import explain_not_joined
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
-from tests.api.admin.test_members import QUICK
+from tests.api.admin.second_node import QUICK
 from tests.api.server import memory_node, serving
 from tests.waiting import until
 

@@ -18,8 +18,8 @@ from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberClaim, MemberState
 from kvgossip.runtime.streams.member_feed import EndReason
 from kvgossip.wire.messages import Record
-from tests.api.admin.test_members import QUICK, joined, members_of
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.admin.second_node import QUICK, joined, members_of
+from tests.api.server import RunningServer, memory_node, serving, url_of
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S, until
 
@@ -32,10 +32,6 @@ def n1(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
     with serving(memory_node("n1", tuning=QUICK)) as server:
         monkeypatch.setenv("KVGOSSIP_URL", url_of(server))
         yield server
-
-
-def url_of(server: RunningServer) -> str:
-    return f"http://127.0.0.1:{server.port}"
 
 
 def columns(text: str) -> list[dict[str, str]]:

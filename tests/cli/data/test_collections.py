@@ -8,7 +8,8 @@ import pytest
 from kvgossip.cli.data import diff_engine
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving, url_of
+from tests.node_fixtures import server_per_test
 from tests.waiting import until
 
 
@@ -19,14 +20,7 @@ def server() -> Iterator[RunningServer]:
         yield server
 
 
-@pytest.fixture
-def other() -> Iterator[RunningServer]:
-    with serving(memory_node()) as server:
-        yield server
-
-
-def url(server: RunningServer) -> str:
-    return f"http://127.0.0.1:{server.port}"
+other = server_per_test
 
 
 def fill(server: RunningServer) -> None:
@@ -48,40 +42,40 @@ def test_an_export_gives_another_node_the_same_sets_and_maps(
 ) -> None:
     monkeypatch.setattr(diff_engine, "RECHECK_DELAY_S", 0.0)
     file = tmp_path / "export"
-    assert main(["export", "--to", str(file), "--url", url(server)]) == ExitCode.OK
+    assert main(["export", "--to", str(file), "--url", url_of(server)]) == ExitCode.OK
     lines = [json.loads(line) for line in file.read_text().splitlines()]
     assert [line["kind"] for line in lines] == ["kv", "set", "set", "map", "map", "map", "map"]
-    assert main(["import", str(file), "--url", url(other)]) == ExitCode.OK
+    assert main(["import", str(file), "--url", url_of(other)]) == ExitCode.OK
     assert state(other) == state(server)
-    assert main(["diff", str(file), url(other)]) == ExitCode.OK
-    assert main(["diff", url(server), url(other)]) == ExitCode.OK
-    assert main(["import", str(file), "--url", url(other)]) == ExitCode.OK
+    assert main(["diff", str(file), url_of(other)]) == ExitCode.OK
+    assert main(["diff", url_of(server), url_of(other)]) == ExitCode.OK
+    assert main(["import", str(file), "--url", url_of(other)]) == ExitCode.OK
     assert "put 0 keys" in capsys.readouterr().out
     other.call("DELETE", "/v1/set/admins?member=ada")
-    assert main(["diff", url(server), url(other)]) == ExitCode.CONFLICT
+    assert main(["diff", url_of(server), url_of(other)]) == ExitCode.CONFLICT
     assert capsys.readouterr().out == "only-A\tset\tadmins\tada\n"
 
 
 def test_rewind_restores_sets_maps_and_counters(server, tmp_path, capsys) -> None:
     file, before = str(tmp_path / "backup"), state(server)
-    assert main(["backup", file, "--url", url(server)]) == ExitCode.OK
+    assert main(["backup", file, "--url", url_of(server)]) == ExitCode.OK
     assert main(["backup", "--verify", file]) == ExitCode.OK
     assert "1 kv key, 0 mv keys, 6 elements of sets and maps, 1 deleted" in capsys.readouterr().out
     server.call("POST", "/v1/kv/visits?add=5")
     server.call("POST", "/v1/set/admins", b'{"add": ["eve"], "remove": ["ada"]}')
     server.call("DELETE", "/v1/map/site")
     assert state(server) != before
-    assert main(["restore", file, "--rollback", "--url", url(server)]) == ExitCode.OK
+    assert main(["restore", file, "--rollback", "--url", url_of(server)]) == ExitCode.OK
     assert state(server) == before
 
 
 def test_rewind_does_not_restore_members_of_an_expired_set(server, tmp_path) -> None:
     file = str(tmp_path / "backup")
     assert server.call("POST", "/v1/set/admins?ttl=0.05").status == 204
-    assert main(["backup", file, "--url", url(server)]) == ExitCode.OK
+    assert main(["backup", file, "--url", url_of(server)]) == ExitCode.OK
     until(lambda: not server.get("/v1/set/admins").json()["members"], "the members have expired")
     server.call("PUT", "/v1/set/admins?member=eve")
-    assert main(["restore", file, "--rollback", "--kind", "set", "--url", url(server)]) == ExitCode.OK
+    assert main(["restore", file, "--rollback", "--kind", "set", "--url", url_of(server)]) == ExitCode.OK
     assert server.get("/v1/set/admins").json()["members"] == []
 
 
@@ -105,7 +99,7 @@ def test_rewind_does_not_restore_members_of_an_expired_set(server, tmp_path) -> 
     ],
 )
 def test_commands_for_sets_and_maps(server, capfd, argv, printed) -> None:
-    assert main([*argv, "--url", url(server)]) == ExitCode.OK
+    assert main([*argv, "--url", url_of(server)]) == ExitCode.OK
     assert capfd.readouterr().out == printed
 
 
@@ -127,7 +121,7 @@ def test_commands_for_sets_and_maps(server, capfd, argv, printed) -> None:
     ],
 )
 def test_listings_can_be_printed_as_json(server, capfd, argv, document) -> None:
-    assert main([*argv.split(), "-o", "json", "--url", url(server)]) == ExitCode.OK
+    assert main([*argv.split(), "-o", "json", "--url", url_of(server)]) == ExitCode.OK
     assert json.loads(capfd.readouterr().out) == document
 
 
@@ -137,7 +131,7 @@ def test_differences_and_dry_runs_can_be_printed_as_json(server, tmp_path, capfd
         assert main([*argv, "-o", "json"]) == code
         return json.loads(capfd.readouterr().out)
 
-    monkeypatch.setenv("KVGOSSIP_URL", url(server))
+    monkeypatch.setenv("KVGOSSIP_URL", url_of(server))
     export, backup = str(tmp_path / "export"), str(tmp_path / "backup")
     assert main(["export", "--to", export]) == main(["backup", backup]) == ExitCode.OK
     assert printed(ExitCode.OK, "diff", export) == []
@@ -159,24 +153,25 @@ def test_the_output_setting_does_not_reach_commands_that_used_to_ignore_it(
 ) -> None:
     monkeypatch.setenv("KVGOSSIP_OUTPUT", "json")
     for argv in (["set-list"], ["map-get", "site", "theme"]):
-        assert main([*argv, "--url", url(server)]) == ExitCode.OK
+        assert main([*argv, "--url", url_of(server)]) == ExitCode.OK
     assert capfd.readouterr().out == "admins\ndark"
 
 
 def test_exit_codes_for_missing_data_and_invalid_arguments(server, capsys) -> None:
     for argv in (["map-get", "site", "none"], ["touch", "none", "--ttl", "15m"]):
-        assert main([*argv, "--url", url(server)]) == ExitCode.NOT_FOUND
+        assert main([*argv, "--url", url_of(server)]) == ExitCode.NOT_FOUND
     server.put("/v1/kv/text", b"x")
-    assert main(["incr", "text", "--url", url(server)]) == ExitCode.CONFLICT
+    assert main(["incr", "text", "--url", url_of(server)]) == ExitCode.CONFLICT
     for argv in (["set-remove", "admins"], ["map-get", "--sum"], ["set-list", "--count"]):
         with pytest.raises(SystemExit):
-            main([*argv, "--url", url(server)])
+            main([*argv, "--url", url_of(server)])
 
 
 def test_set_add_gives_its_members_a_ttl(server: RunningServer, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["set-add", "online", "ada", "--url", url(server)]) == ExitCode.OK
+    assert main(["set-add", "online", "ada", "--url", url_of(server)]) == ExitCode.OK
     assert (
-        main(["set-add", "online", "bob", "eve", "bob", "--ttl", "1h", "--url", url(server)]) == ExitCode.OK
+        main(["set-add", "online", "bob", "eve", "bob", "--ttl", "1h", "--url", url_of(server)])
+        == ExitCode.OK
     )
     assert capsys.readouterr().out == "added 1\nadded 2\n"
     responses = [server.get(f"/v1/set/online?member={member}") for member in ("ada", "bob", "eve")]
@@ -186,5 +181,5 @@ def test_set_add_gives_its_members_a_ttl(server: RunningServer, capsys: pytest.C
 @pytest.mark.parametrize("flags", [[], ["--ttl", "1h"]])
 def test_set_add_writes_nothing_if_a_member_is_too_long(server: RunningServer, flags: list[str]) -> None:
     members = [*map(str, range(699)), "x" * 1_024]
-    assert main(["set-add", "many", *members, *flags, "--url", url(server)]) == ExitCode.FAILURE
+    assert main(["set-add", "many", *members, *flags, "--url", url_of(server)]) == ExitCode.FAILURE
     assert server.get("/v1/set/many?count").json() == {"count": 0}

@@ -2,7 +2,7 @@
 
 import json
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -12,23 +12,18 @@ from kvgossip.cli.data import diff_engine
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.model.ids import Kind
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer, url_of
 from tests.cli.data.test_backup import fill
+from tests.node_fixtures import server_per_test
 
 Captured = pytest.CaptureFixture[str]
 
 
-@pytest.fixture
-def server() -> Iterator[RunningServer]:
-    with serving(memory_node()) as server:
-        yield server
+server = server_per_test
 
 
-@pytest.fixture
-def other() -> Iterator[RunningServer]:
-    """A second node in a separate cluster."""
-    with serving(memory_node()) as server:
-        yield server
+other = server_per_test
+"""A second node in a separate cluster."""
 
 
 @pytest.fixture(autouse=True)
@@ -40,17 +35,13 @@ def before_recheck(monkeypatch: pytest.MonkeyPatch) -> list[Callable[[], object]
     return events
 
 
-def url(server: RunningServer) -> str:
-    return f"http://127.0.0.1:{server.port}"
-
-
 def diff(*argv: object) -> int:
     try:
         return main(
             [
                 "diff",
                 *(
-                    url(argument) if isinstance(argument, RunningServer) else str(argument)
+                    url_of(argument) if isinstance(argument, RunningServer) else str(argument)
                     for argument in argv
                 ),
             ]
@@ -149,7 +140,7 @@ def test_all_keys_are_compared_when_the_pending_limit_is_exceeded(
 def test_a_node_is_compared_with_its_export(
     server: RunningServer, tmp_path: Path, capfd: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("KVGOSSIP_URL", url(server))
+    monkeypatch.setenv("KVGOSSIP_URL", url_of(server))
     fill(server)
     main(["export"])
     (tmp_path / "all").write_text(capfd.readouterr().out)

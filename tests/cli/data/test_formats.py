@@ -2,7 +2,7 @@
 
 import json
 from base64 import b64encode
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -17,16 +17,14 @@ from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.data.test_backup import fill, state
 from tests.formats.reading import ENCODINGS
 from tests.formats.test_config_files import SAMPLES, TYPED
+from tests.node_fixtures import server_per_test
 
 Captured = pytest.CaptureFixture[str]
 RunImport = Callable[..., int]
 TEXT = "text/plain; charset=utf-8"
 
 
-@pytest.fixture
-def server() -> Iterator[RunningServer]:
-    with serving(memory_node()) as server:
-        yield server
+server = server_per_test
 
 
 @pytest.fixture

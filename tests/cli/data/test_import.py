@@ -8,7 +8,7 @@ import subprocess
 import sys
 import time
 import tracemalloc
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -22,9 +22,10 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.ids import Key
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer, url_of
 from tests.cli.data.test_backup import fill, state
 from tests.cli.terminal import on_terminal
+from tests.node_fixtures import server_per_test
 from tests.waiting import DEADLINE_S
 
 Captured = pytest.CaptureFixture[str]
@@ -32,27 +33,17 @@ Export = Callable[..., bytes]
 Import = Callable[..., int]
 
 
-@pytest.fixture
-def server() -> Iterator[RunningServer]:
-    with serving(memory_node()) as server:
-        yield server
+server = server_per_test
 
 
-@pytest.fixture
-def other() -> Iterator[RunningServer]:
-    """A second node in a separate cluster."""
-    with serving(memory_node()) as server:
-        yield server
-
-
-def url(server: RunningServer) -> str:
-    return f"http://127.0.0.1:{server.port}"
+other = server_per_test
+"""A second node in a separate cluster."""
 
 
 @pytest.fixture
 def export(capfd: Captured) -> Export:
     def export(server: RunningServer, *argv: str) -> bytes:
-        assert main(["export", *argv, "--url", url(server)]) == ExitCode.OK
+        assert main(["export", *argv, "--url", url_of(server)]) == ExitCode.OK
         return capfd.readouterr().out.encode()
 
     return export
@@ -66,7 +57,7 @@ def run_import(tmp_path: Path) -> Import:
         if isinstance(content, list):
             content = b"".join(json.dumps(line).encode() + b"\n" for line in content)
         (tmp_path / "file").write_bytes(content)
-        return main(["import", str(tmp_path / "file"), "--url", url(server), *argv])
+        return main(["import", str(tmp_path / "file"), "--url", url_of(server), *argv])
 
     return run_import
 
@@ -156,7 +147,7 @@ def test_import_rejects_an_interrupted_export(
     monkeypatch.setattr(listings, "items", fail)
     for number in range(4):
         server.put(f"/v1/kv/{number}", b"x" * (WRITE_BYTES // 2))
-    assert main(["export", "--url", url(server)]) == ExitCode.UNREACHABLE
+    assert main(["export", "--url", url_of(server)]) == ExitCode.UNREACHABLE
     out = capfd.readouterr().out.encode()
     assert out.count(b'"op"') >= 2
     assert run_import(other, out) == ExitCode.FAILURE
@@ -176,7 +167,7 @@ def test_export_without_keys_differs_from_an_empty_file(
 def test_an_export_to_a_full_disk_fails(server: RunningServer) -> None:
     """Every write to /dev/full fails with ENOSPC."""
     with Path("/dev/full").open("wb") as full:
-        command = [sys.executable, "-m", "kvgossip", "export", "--url", url(server)]
+        command = [sys.executable, "-m", "kvgossip", "export", "--url", url_of(server)]
         done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=DEADLINE_S)
     assert done.returncode == ExitCode.FAILURE
     assert done.stderr == "kvgossip: stdout: No space left on device; the export is incomplete\n"
@@ -409,7 +400,7 @@ def test_an_import_reads_a_pipe(server: RunningServer, monkeypatch: pytest.Monke
     os.close(writing)
     with os.fdopen(reading, "rb") as pipe:
         monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=pipe))
-        assert main(["import", "--url", url(server)]) == ExitCode.OK
+        assert main(["import", "--url", url_of(server)]) == ExitCode.OK
     assert server.get("/v1/kv/a").status == 200
 
 
@@ -418,7 +409,7 @@ def test_an_import_reads_a_pipe(server: RunningServer, monkeypatch: pytest.Monke
     ("command", "typed"), [("import", "a=1\n"), ("batch", '{"op": "put", "key": "a", "value": "1"}\n')]
 )
 def test_reading_from_a_terminal_shows_a_prompt(server: RunningServer, command: str, typed: str) -> None:
-    code, output = on_terminal(command, "--url", url(server), typed=f"{typed}\x04")
+    code, output = on_terminal(command, "--url", url_of(server), typed=f"{typed}\x04")
     assert code == ExitCode.OK
     assert b"Ctrl-D" in output
     assert server.get("/v1/kv/a").body == b"1"

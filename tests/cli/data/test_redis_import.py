@@ -18,9 +18,10 @@ from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.formats.text import body_from_json
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.service.keyspace.binary_names import escape_name
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer
 from tests.cli.data.redis_server import running_redis
 from tests.cli.terminal import on_terminal
+from tests.node_fixtures import server_per_test
 from tests.resp.port import redis_port
 from tests.waiting import until
 
@@ -43,10 +44,7 @@ def source(port: int) -> Iterator[redis.Redis]:
         yield client
 
 
-@pytest.fixture
-def server() -> Iterator[RunningServer]:
-    with serving(memory_node()) as server:
-        yield server
+server = server_per_test
 
 
 @pytest.fixture

@@ -8,6 +8,7 @@ from kvgossip.api.collections import listing
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.api.server import memory_node, serving
+from tests.node_fixtures import server_per_test
 from tests.waiting import until
 
 
@@ -21,10 +22,7 @@ def source():
         yield server
 
 
-@pytest.fixture
-def target():
-    with serving(memory_node()) as server:
-        yield server
+target = server_per_test
 
 
 def run(server, *arguments):

@@ -21,7 +21,7 @@ from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from tests.api.server import RunningServer, serving
-from tests.cli.test_several_nodes import problem, respond_with, stub_server
+from tests.api.stub_server import problem, respond_with, stub_server
 
 Captured = pytest.CaptureFixture[str]
 TOKEN = "s3cret-t0ken"

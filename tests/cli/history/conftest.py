@@ -4,16 +4,14 @@ import pytest
 
 from kvgossip import Client
 from kvgossip.cli.main import main
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer
+from tests.node_fixtures import server_per_test
 
 Run = Callable[..., tuple[int, str, str]]
 
 
-@pytest.fixture
-def server() -> Iterator[RunningServer]:
-    """A new node for each test, because policies and versions outlive their keys."""
-    with serving(memory_node()) as server:
-        yield server
+server = server_per_test
+"""A new node for each test, because policies and versions outlive their keys."""
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 from kvgossip.cli.cluster import status
 from kvgossip.cli.main import main
 from kvgossip.config import Tuning
-from tests.api.admin.test_members import members_of
+from tests.api.admin.second_node import members_of
 from tests.api.server import RunningServer, memory_node, serving
 from tests.waiting import until
 

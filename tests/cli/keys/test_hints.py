@@ -12,8 +12,8 @@ from kvgossip.cli.main import build_parser, main
 from kvgossip.cli.remote.client import Client
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, memory_node, serving
+from tests.api.stub_server import respond_with, stub_server
 from tests.cli.terminal import on_terminal
-from tests.cli.test_several_nodes import respond_with, stub_server
 
 Captured = pytest.CaptureFixture[str]
 PROBLEM = {"Content_Type": "application/problem+json"}

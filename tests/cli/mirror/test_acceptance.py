@@ -26,9 +26,9 @@ from kvgossip.cli.mirror.supervisor import Supervisor
 from kvgossip.cli.sync import guards
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.service import mirror_markers
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving, url_of
 from tests.cli.bench.nodes import running_cluster
-from tests.cli.mirror.test_mirror import NO_GC, Captured, contents, hide_markers, url_of, write
+from tests.cli.mirror.test_mirror import NO_GC, Captured, contents, hide_markers, write
 from tests.security.accounts import token, write_accounts
 from tests.waiting import DEADLINE_S, until
 

@@ -10,7 +10,8 @@ from kvgossip.cli.mirror import comparison, replicator, watches
 from kvgossip.cli.mirror.cluster import Cluster
 from kvgossip.cli.mirror.comparison import KeyRange
 from kvgossip.model.ids import Kind, make_key
-from tests.cli.mirror.test_mirror import ADMIN, Sites, sites, url_of, write
+from tests.api.server import url_of
+from tests.cli.mirror.test_mirror import ADMIN, Sites, sites, write
 from tests.waiting import DEADLINE_S
 
 __all__ = ["sites"]

@@ -23,7 +23,7 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.config import Tuning
 from kvgossip.node.watches import cursor
 from kvgossip.runtime.node import Node
-from tests.api.server import RunningServer, disk_node, memory_node, serving
+from tests.api.server import RunningServer, disk_node, memory_node, serving, url_of
 from tests.cli.bench.nodes import running_cluster
 from tests.security.accounts import token, write_accounts
 from tests.waiting import DEADLINE_S, until
@@ -56,10 +56,6 @@ CHANGES = (
     {"key": "app/guests", "kind": "set", "member": "bob"},
     {"key": "app/site", "kind": "map", "field": "theme", "op": "delete"},
 )
-
-
-def url_of(server: RunningServer) -> str:
-    return f"http://127.0.0.1:{server.port}"
 
 
 def write(server: RunningServer, *operations: dict[str, object]) -> None:

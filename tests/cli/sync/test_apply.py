@@ -17,16 +17,13 @@ from kvgossip.cli.sync.apply_writer import ConditionalWriter
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.ids import name_of
-from tests.api.server import memory_node, serving
+from tests.api.server import memory_node, serving, url_of
 from tests.cli.bench.nodes import running_cluster
+from tests.node_fixtures import server_per_test
 from tests.security.accounts import token, write_accounts
 from tests.waiting import until
 
-
-@pytest.fixture
-def server():
-    with serving(memory_node()) as server:
-        yield server
+server = server_per_test
 
 
 @pytest.fixture
@@ -42,10 +39,6 @@ def apply(server, tmp_path, monkeypatch, capsys):
         return output
 
     return apply
-
-
-def url_of(server):
-    return f"http://127.0.0.1:{server.port}"
 
 
 def write(name, text):

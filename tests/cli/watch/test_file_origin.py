@@ -13,7 +13,7 @@ from kvgossip.cli.watch.file_origin import OriginTracker
 from kvgossip.cli.watch.file_sync import MANIFEST
 from kvgossip.client.following import subscription
 from kvgossip.node.watches import cursor
-from tests.api.server import disk_node, memory_node, serving
+from tests.api.server import disk_node, memory_node, serving, url_of
 from tests.cli.watch.test_file_sync import SOURCE, names
 from tests.security.accounts import token, write_accounts
 from tests.waiting import until
@@ -21,10 +21,6 @@ from tests.waiting import until
 pytestmark = pytest.mark.long
 
 ADMIN = {"Authorization": "Bearer admin"}
-
-
-def url_of(server):
-    return f"http://127.0.0.1:{server.port}"
 
 
 def put(server, *keys, value=b"1"):

@@ -12,6 +12,7 @@ from tests.clients.pages.test_laboratory import faults, open_lab
 from tests.clients.pages.test_pages import page, sign_in
 from tests.clients.tab import Tab, open_tab
 from tests.faults.conftest import need
+from tests.node_fixtures import server_per_module
 from tests.security.accounts import password, write_accounts
 
 pytestmark = pytest.mark.clients
@@ -45,10 +46,7 @@ def tab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tab]:
         yield opened
 
 
-@pytest.fixture(scope="module")
-def server() -> Iterator[RunningServer]:
-    with serving(memory_node()) as running:
-        yield running
+server = server_per_module
 
 
 def show(tab: Tab, server: RunningServer, controls: str) -> None:

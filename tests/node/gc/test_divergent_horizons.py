@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.ids import Key
-from tests.node.gc.test_tombstone_collector import EACH_KIND, is_collected, three_node_cluster
+from tests.node.gc.fast_gc import EACH_KIND, is_collected, three_node_cluster
 from tests.node.manual_replica import ManualReplica, kv, roots, run
 
 

@@ -8,7 +8,7 @@ import pytest
 from kvgossip.api.admin import gc as gc_api
 from kvgossip.cli.cluster.gc import GcStatusJson, describe_gc_status
 from kvgossip.model.member import EPHEMERAL_TAG
-from tests.node.gc.test_tombstone_collector import fast_gc_node, is_collected, three_node_cluster
+from tests.node.gc.fast_gc import fast_gc_node, is_collected, three_node_cluster
 from tests.node.manual_replica import ManualReplica, kv, run
 
 pytestmark = pytest.mark.long

@@ -13,9 +13,9 @@ from kvgossip.node.interface.effects import Send
 from kvgossip.node.watches.resume import RESET_TOMBSTONES_COLLECTED
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.wire import codec, messages
-from tests.node.gc.test_tombstone_collector import EACH_KIND, fast_gc_node, is_collected, three_node_cluster
+from tests.node.gc.fast_gc import EACH_KIND, fast_gc_node, is_collected, three_node_cluster
 from tests.node.manual_replica import SECRET, WALL_MS, ManualReplica, kv, run
-from tests.node.watches.test_cursor import WatchClient
+from tests.node.watches.watch_client import WatchClient
 
 ALL = WatchTarget((Key(bytes([Kind.KV])), Key(bytes([Kind.MV]))))
 

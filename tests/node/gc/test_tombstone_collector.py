@@ -18,38 +18,19 @@ from kvgossip.store.interface import StoredRow
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec, messages
 from kvgossip.wire.messages import FrontierShare
+from tests.node.gc.fast_gc import EACH_KIND, FAST_GC, fast_gc_node, is_collected, three_node_cluster
 from tests.node.manual_replica import (
     SECRET,
     WALL_MS,
     ManualReplica,
     as_release_0_1_0,
     kv,
-    mv,
     roots,
     run,
-    with_tuning,
 )
 from tests.suites import long
 
-FAST_GC = with_tuning(
-    frontier_interval_ms=1_200,
-    expired_kept_ms=1_000,
-    clock_drift_ms_max=500,
-    exchange_interval_ms=1_000,
-    probe_interval_ms=500,
-)
 DAY_MS = 86_400_000
-EACH_KIND = pytest.mark.parametrize("key", [kv("a"), mv("a")], ids=["kv", "mv"])
-
-
-def fast_gc_node(name: str = "n1", *seeds: str, start: int = 1, **options: object) -> ManualReplica:
-    return ManualReplica(name, seeds=seeds, tuning=FAST_GC, start=start, **options)  # type: ignore[arg-type]
-
-
-def three_node_cluster() -> list[ManualReplica]:
-    nodes = [fast_gc_node("n1"), fast_gc_node("n2", "n1", start=2), fast_gc_node("n3", "n1", start=3)]
-    run(nodes, 3_000)
-    return nodes
 
 
 def cluster_with_tombstone(*, frontier_interval_ms: int) -> tuple[list[ManualReplica], ManualReplica]:
@@ -66,11 +47,6 @@ def cluster_with_tombstone(*, frontier_interval_ms: int) -> tuple[list[ManualRep
 def write_with_ttl(node: ManualReplica, key: Key, ttl_ms: int) -> None:
     node.begin(Write(key, Value(b"x" * 100, "", node.now.wall_ms + ttl_ms)))
     node.commit()
-
-
-def is_collected(node: ManualReplica, key: Key) -> bool:
-    """True if nothing is left of a key, not even a tombstone."""
-    return node.replica.get(key) is None
 
 
 @EACH_KIND

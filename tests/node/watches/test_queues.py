@@ -12,8 +12,8 @@ from kvgossip.node.watches.queues import ChangeLog, QueueBudget, WatchQueue
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.operations import Write
 from tests.node.manual_replica import ManualReplica, kv
-from tests.node.watches.test_cursor import WatchClient
 from tests.node.watches.test_shared_reads import caught_up_client
+from tests.node.watches.watch_client import WatchClient
 
 
 def write_keys(node, numbers, body=b"1"):

@@ -7,7 +7,7 @@ from kvgossip.node.watches import expiry
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.operations import Increment, Touch, Write
 from tests.node.manual_replica import ManualReplica, kv, mv, run
-from tests.node.watches.test_cursor import MV, WatchClient
+from tests.node.watches.watch_client import MV, WatchClient
 from tests.node.write_path.test_ttl_conflicts import COUNTER, LONG_MS, SHORT_MS, Pair
 
 

@@ -9,7 +9,7 @@ from kvgossip.node.watches.resume import RESET_EXPIRY_UNDONE
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.operations import Increment, Touch, Write
 from tests.node.manual_replica import SECRET, ManualReplica, kv
-from tests.node.watches.test_cursor import WatchClient
+from tests.node.watches.watch_client import WatchClient
 from tests.node.write_path.test_old_ttl_format import stage_in_old_format
 from tests.node.write_path.test_ttl_conflicts import LONG_MS, SHORT_MS, Pair
 

@@ -7,10 +7,10 @@ from kvgossip.node.read_path.view import read_view
 from kvgossip.node.watches.resume import RESET_TOMBSTONES_COLLECTED
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.operations import DropCollection, Increment, Touch
-from tests.node.gc.test_tombstone_collector import fast_gc_node, is_collected, three_node_cluster
+from tests.node.gc.fast_gc import fast_gc_node, is_collected, three_node_cluster
 from tests.node.history.recorded import HOUR_MS, apply
 from tests.node.manual_replica import kv, mv, run
-from tests.node.watches.test_cursor import ALL, MV, WatchClient
+from tests.node.watches.watch_client import ALL, MV, WatchClient
 
 pytestmark = pytest.mark.long
 

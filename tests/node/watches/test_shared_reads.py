@@ -5,7 +5,7 @@ from kvgossip.node.watches import shared_reads
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.operations import Touch, Write
 from tests.node.manual_replica import ManualReplica, kv, run
-from tests.node.watches.test_cursor import ALL, WatchClient
+from tests.node.watches.watch_client import ALL, WatchClient
 
 
 def caught_up_client(node, target=ALL):

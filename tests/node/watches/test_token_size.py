@@ -19,7 +19,7 @@ from kvgossip.model.tokens.watch_token import (
 )
 from kvgossip.node.gc.coordinator import NEW_DOT_INTERVALS_MAX
 from tests.node.manual_replica import SECRET, ManualReplica, kv, with_tuning
-from tests.node.watches.test_cursor import WatchClient
+from tests.node.watches.watch_client import WatchClient
 
 CHARS_MAX = 4_600
 

@@ -14,8 +14,8 @@ from kvgossip.node.write_path.operations import Condition, Increment, Touch, Wri
 from kvgossip.node.write_path.staging_area import PREFETCH_ROWS
 from kvgossip.wire.messages import InlineEntry, RumorPush
 from tests.node.manual_replica import WALL_MS, ManualReplica, as_release_0_1_0, kv, run
-from tests.node.watches.test_cursor import WatchClient
 from tests.node.watches.test_renewals import take_changes
+from tests.node.watches.watch_client import WatchClient
 
 KEY, STAMP, EXPIRES_MS = kv("a"), stamp_at(WALL_MS), WALL_MS + 60_000
 PUT = LwwRegister(Dot(7, 1), STAMP, Value(b"text"))

@@ -7,7 +7,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_element_key, make_key
 from kvgossip.node.write_path.operations import Change, Increment, Touch, Write
 from kvgossip.wire.messages import InlineEntry, RumorPush
-from tests.api.http.test_cost import count_calls
+from tests.api.http.call_counts import count_calls
 from tests.node.manual_replica import ManualReplica, kv
 
 MAP = make_key(Kind.MAP, b"session")

@@ -3,17 +3,7 @@
 import pytest
 
 from kvgossip.model.ids import Address
-from tests.protocol.gossip.test_rumor_mongering import (
-    WAS_NEW,
-    A,
-    B,
-    C,
-    D,
-    E,
-    GossipDriver,
-    keys_of,
-    with_tuning,
-)
+from tests.protocol.gossip.driver import WAS_NEW, A, B, C, D, E, GossipDriver, keys_of, with_tuning
 from tests.protocol.stores import kv
 
 

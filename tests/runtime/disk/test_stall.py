@@ -4,9 +4,8 @@ import asyncio
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack
 from dataclasses import replace
-from math import inf
 
 import pytest
 
@@ -28,58 +27,9 @@ from kvgossip.store.memory import MemoryStore
 from tests.client.conftest import connect, loop  # noqa: F401
 from tests.resp.port import cluster, encode, redis_port
 from tests.resp.test_slices import Gate
-from tests.runtime.nodes import FAST_TUNING, LoopbackNode, alive_count, kv, start_nodes
+from tests.runtime.disk.hung_disk import NO_TIMEOUT, hung_disk, recover, stall
+from tests.runtime.nodes import FAST_TUNING, LoopbackNode, alive_count, converged, kv, start_nodes
 from tests.waiting import DEADLINE_S, until, until_async
-
-NO_TIMEOUT = Tuning(commit_timeout_ms=0)
-"""The tests decide when the time is up, so that a busy machine cannot cause a stall."""
-
-
-class HungDisk:
-    """Blocks every commit of a node that has rows, until ``release``."""
-
-    def __init__(self, node):
-        self.node, self.engine = node, node._require_engine()
-        self.is_blocking, self._is_released = threading.Event(), threading.Event()
-        write = node._store.write
-
-        def blocking_write(batch):
-            if batch.changes:
-                self.is_blocking.set()
-                self._is_released.wait(DEADLINE_S)
-            write(batch)
-
-        node._store.write = blocking_write
-
-    def time_out(self):
-        """Run the writer's timer, from any thread."""
-        assert self.is_blocking.wait(DEADLINE_S)
-        self.engine._loop.call_soon_threadsafe(self.engine._writer._check_for_stall, inf)
-
-    def release(self):
-        self._is_released.set()
-
-
-@contextmanager
-def hung_disk(node):
-    disk = HungDisk(node)
-    try:
-        yield disk
-    finally:
-        disk.release()
-
-
-def stall(port, disk):
-    """Stall the node with a Redis write of the key ``waiting``."""
-    client = port.connect()
-    client.sock.sendall(encode("set", "waiting", 1))
-    disk.time_out()
-    assert client.read().startswith("ERR outcome unknown")
-
-
-def recover(port, disk):
-    disk.release()
-    until(lambda: disk.engine.is_idle and not port.node.replica.troubles, "the node recovers")
 
 
 @pytest.fixture
@@ -287,7 +237,7 @@ def test_a_stalled_gateway_is_replaced_and_stays_a_member():
             await neighbor.write("out", "v")
             await until_async(lambda: remote.read("out") is not None and neighbor.read("in") is not None)
             disk.release()
-            await until_async(lambda: has_gateway(gateway) and gateway.root == neighbor.root == remote.root)
+            await until_async(lambda: has_gateway(gateway) and converged(gateway, neighbor, remote))
             assert remote.read("waiting") is not None
 
     run(main())
