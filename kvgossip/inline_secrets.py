@@ -11,9 +11,10 @@ from typing import TypeVar
 
 HIDDEN = "***"
 
+_TOKEN = r"(?<![\w/-])kvg_[\w-]{43}(?![\w.-])"
 _KNOWN_FORMAT = (
     r"-----BEGIN|PRIVATE KEY-----"  # PEM, even with escaped line breaks
-    r"|(?<![\w/-])kvg_[\w-]{43}(?![\w.-])"  # a token
+    rf"|{_TOKEN}"
     r"|(?<![\w/-])[0-9a-fA-F]{40}@"  # an invitation
     r"|\S\s*\n\s*\S"  # several lines, such as a list of secrets or accounts
 )
@@ -44,6 +45,11 @@ def is_inline_secret(name: object) -> bool:
 def hide_inline_secret(name: T) -> T | str:
     """Return ``HIDDEN`` for a key, token or secret, and any other name unchanged."""
     return HIDDEN if is_inline_secret(name) else name
+
+
+def hide_tokens(message: str) -> str:
+    """Replace each account token in ``message`` by ``HIDDEN``."""
+    return re.sub(_TOKEN, HIDDEN, message)
 
 
 def explain_inline_secret(setting: str) -> str:

@@ -43,7 +43,7 @@ def add_command(commands: Commands) -> None:
         argument_default=argparse.SUPPRESS,
     )
     add_serve_flags(parser)
-    parser.set_defaults(run=run, find_defaults=find_defaults)
+    parser.set_defaults(run=run, find_defaults=find_defaults, report_refusal=report_refusal)
 
 
 def find_defaults() -> dict[str, object]:
@@ -58,6 +58,21 @@ def find_defaults() -> dict[str, object]:
         "invitation_file": None,
         **{field.name: getattr(defaults, field.name) for field in fields(Settings)},
     }
+
+
+def report_refusal(arguments: argparse.Namespace) -> None:
+    """For ``--print-config``, print on stderr the first reason for which ``serve`` would not start."""
+    from kvgossip.cli.host.serve_check import check_startup
+    from kvgossip.cli.terminal.output import print_note
+    from kvgossip.client.nodes.node_url import redact_secrets
+    from kvgossip.errors import KvGossipError
+    from kvgossip.inline_secrets import explain_inline_secret, hide_tokens
+
+    try:
+        check_startup(arguments, _settings_of(arguments))
+    except (CommandError, KvGossipError, ValueError) as error:  # the last is for a NUL in a path
+        if not str(error).endswith(explain_inline_secret("")):  # ``check_input_files`` has reported that
+            print_note(f"serve would not start: {hide_tokens(redact_secrets(str(error)))}")
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
