@@ -9,6 +9,7 @@ import pytest
 
 from kvgossip.cli.flags.arguments import timeout_s
 from kvgossip.config import Tuning
+from scripts import generate_compose
 from tests.deploy.documents import DOCKER, at, load, mapping
 
 SERVICES = mapping(at(load(DOCKER / "compose.yaml"), "services"))
@@ -42,6 +43,29 @@ def test_every_tuning_variable_is_passed_on_to_every_node() -> None:
         environment = mapping(at(SERVICES[name], "environment"))
         assert {key: value for key, value in environment.items() if "_TUNING_" in key} == expected
         assert environment["KVGOSSIP_ANTI_ENTROPY_INTERVAL"] is None
+
+
+@pytest.mark.parametrize(
+    "edit", ["", "KVGOSSIP_TUNING_FANOUT, KVGOSSIP_TUNING_GONE,"], ids=["missing", "extra"]
+)
+def test_an_outdated_tuning_list_fails_the_check_until_it_is_generated(
+    edit: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    current, copy = (DOCKER / "compose.yaml").read_text(), tmp_path / "compose.yaml"
+    outdated = current.replace("KVGOSSIP_TUNING_FANOUT,", edit)
+    copy.write_text(outdated)
+    assert generate_compose.main(["--check"], copy) == 1
+    assert "run `make generate`" in capsys.readouterr().out
+    assert copy.read_text() == outdated
+    assert generate_compose.main([], copy) == 0
+    assert copy.read_text() == current
+    assert generate_compose.main(["--check"], copy) == 0
+
+
+def test_a_file_without_the_tuning_list_fails_the_check(tmp_path: Path) -> None:
+    (copy := tmp_path / "compose.yaml").write_text("services: {}\n")
+    with pytest.raises(SystemExit, match="exactly once"):
+        generate_compose.main(["--check"], copy)
 
 
 def test_the_trial_cluster_allows_faults_and_scripts_unless_its_ports_are_published_elsewhere() -> None:

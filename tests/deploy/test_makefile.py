@@ -137,3 +137,9 @@ def test_only_a_virtual_environment_is_deleted(installed: Machine) -> None:
         assert "not a virtual environment" in installed.make(target, "VENV=scripts", fails=True)
     installed.make("clean")
     assert sorted(os.listdir(installed.checkout)) == ["Makefile", "pyproject.toml", "scripts"]
+
+
+@pytest.mark.parametrize("words", [(), ("VERSION=",), ("VERSION= ",)], ids=["unset", "empty", "blank"])
+def test_the_tests_of_rocksdict_need_a_version(machine: Machine, words: tuple[str, ...]) -> None:
+    assert "VERSION is empty" in machine.make("test-rocksdict", *words, fails=True)
+    assert not (machine.checkout / "build").exists()
