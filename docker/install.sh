@@ -29,8 +29,12 @@ PYTHON
         # Only an import from Redis loads redis-py, and it can afford to compile it.
         find /opt/kvgossip -path '*/site-packages/redis/*.pyc' -delete
         # A node never loads these packages, whose commands run far longer than it takes to compile them.
-        for package in sim adapters cli/simulator cli/bench cli/demo; do
+        for package in sim adapters cli/simulator cli/bench cli/demo cli/data/redis_import; do
             find /opt/kvgossip -path "*/site-packages/kvgossip/$package/*.pyc" -delete
+        done
+        # These modules cannot be imported, because the image lacks their frameworks and the packages that were removed above.
+        for module in kvgossip/django/ 'kvgossip/*/flask.' 'kvgossip/*/openfeature.' 'rich/*/markdown.' 'rich/*/syntax.' 'rich/*/traceback.'; do
+            find /opt/kvgossip -path "*/site-packages/$module*.pyc" -delete
         done
         # Remove Cython sources, type stubs and tests.
         find /opt/kvgossip \( -name '*.pyx' -o -name '*.pxd' -o -name '*.pxi' -o -name '*.c' -o -name '*.h' -o -name '*.pyi' \) -delete
