@@ -59,19 +59,20 @@ class GcHorizon:
         """True if phase 2 has begun, so that members may have removed expiry rows."""
         return self.cleared_ms != _NOT_AGREED
 
-    def including(self, earlier: "GcHorizon") -> "GcHorizon":
-        """Return this horizon if it has all writes of ``earlier``, or else a successor that adds them.
+    def including(self, writes: NodeClock) -> "GcHorizon":
+        """Return this horizon if it has these writes of an earlier one, or else a successor that adds them.
 
         Suppose that A and B are partitioned, remove each other from the cluster, and reach horizons 5 and 6.
         When A hears of 6, it makes a horizon 7 with the writes of both. That tells B to fetch A's deletes.
 
-        ``earlier`` must be in effect on this node, which can thus supply its writes. Merging horizons in
+        This node must have applied ``writes``, so that it can supply them. Merging whole horizons in
         all cases would keep a write in ``seen`` even after all disks have lost it. No node could apply that
         write, so no later horizon could ever take effect.
         """
-        if self.seen.includes(earlier.seen) or self.number == HORIZON_NUMBER_MAX:
+        seen = self.seen.join(writes)
+        if seen is self.seen or self.number == HORIZON_NUMBER_MAX:
             return self
-        return replace(self, number=self.number + 1, seen=self.seen.join(earlier.seen))
+        return replace(self, number=self.number + 1, seen=seen)
 
     def can_collect(self, entry: Entry) -> bool:
         """Return True if ``entry`` holds no data, and all members have seen its writes."""

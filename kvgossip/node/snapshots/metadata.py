@@ -92,7 +92,7 @@ def plan_ingestion(
             META_CLOCK_BASE: encode_clock(clock),
             META_OMISSIONS: encode_clock(omissions),
             META_GC_HORIZON: horizon.encode(),
-            META_LATEST_GC_HORIZON: (heard.including(horizon) if is_behind else horizon).encode(),
+            META_LATEST_GC_HORIZON: (heard.including(horizon.seen) if is_behind else horizon).encode(),
             META_UNINDEXED: None,
         },
     )

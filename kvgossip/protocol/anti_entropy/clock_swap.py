@@ -19,13 +19,15 @@ its own pushes got through. Otherwise this could happen:
 2. This node pushes K. The peer rejects the push, and so never tells it to drop K.
 3. This node adopts the clock and is no longer behind, so peers stop checking its pushes. K spreads again.
 
-A large clock travels in *parts*, one per request or response, so that each fits in a frame.
+A large clock travels in *parts*, one per request or response, so that each fits in a frame. It is
+adopted only as a whole, because one part may cover a delete, and another the write that it deleted.
 """
 
 from typing import NamedTuple
 
 from kvgossip.errors import RemoteError
 from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.digest import bytes_digest
 from kvgossip.model.encoding.entries import decode_clock, encode_clock
 from kvgossip.model.ids import Address
 from kvgossip.wire.messages import ClockShare, ClockShared
@@ -40,6 +42,8 @@ class ClockSwap:
     def __init__(self, local_clock: NodeClock, *, is_behind: bool) -> None:
         self._is_behind = is_behind
         self._parts = [encode_clock(part) for part in local_clock.split(CLOCK_PART_REPLICAS)]
+        self._peer_clock = NodeClock()
+        """The parts received so far."""
         self._peer_part_count = 0
         self._part_index = 0
         self._may_adopt_clock = True
@@ -102,12 +106,37 @@ class ClockSwap:
             raise RemoteError(
                 f"a version vector of {response.part_count} parts: at most {CLOCK_PARTS_MAX} are allowed"
             )
+        if response.clock and self._may_adopt_clock:
+            self._peer_clock = self._peer_clock.join(decode_clock(response.clock))
         self._peer_part_count = response.part_count
         self._part_index += 1
 
-    def part_to_adopt(self, response: ClockShared) -> NodeClock | None:
-        """Return the received part of the peer's clock, or None if there is none that is safe to adopt."""
-        return decode_clock(response.clock) if response.clock and self._may_adopt_clock else None
+    @property
+    def clock_to_adopt(self) -> NodeClock | None:
+        """After the last part, the peer's clock, or None if it is empty or not safe to adopt."""
+        return self._peer_clock if self._peer_clock.ranges else None
+
+
+class ReceivedClock:
+    """Assembles the initiator's clock on the responder, which is not told the number of parts."""
+
+    def __init__(self, clock_hash: int) -> None:
+        self._clock_hash = clock_hash
+        self._clock = NodeClock()
+        self._part_count = 0
+
+    def add_part(self, request: ClockShare, digest_seed: int) -> NodeClock | None:
+        """Return the whole clock if this is its last part. Raises ``EncodingError``."""
+        part = decode_clock(request.clock)
+        if request.index != self._part_count or request.index >= CLOCK_PARTS_MAX:
+            return None  # a duplicate
+        self._clock = self._clock.join(part)
+        self._part_count += 1
+        if len(part.ranges) < CLOCK_PART_REPLICAS:
+            return self._clock
+        return (
+            self._clock if bytes_digest(digest_seed, encode_clock(self._clock)) == self._clock_hash else None
+        )
 
 
 # -- what exchanges reveal about the peers' clocks

@@ -16,7 +16,8 @@ def test_undelivered_push_prevents_adoption_only_on_a_node_that_is_behind(is_beh
     clock = NodeClock().with_dots([Dot(ReplicaId(2), 1)])
     swap = ClockSwap(NodeClock(), is_behind=is_behind)
     swap.record_undelivered_push()
-    assert swap.part_to_adopt(ClockShared(1, 1, 1, encode_clock(clock), 0)) == (None if is_behind else clock)
+    swap.handle_response(ClockShared(1, 1, 1, encode_clock(clock), 0))
+    assert swap.clock_to_adopt == (None if is_behind else clock)
 
 
 @pytest.mark.parametrize("is_full", [False, True])
