@@ -24,8 +24,8 @@ class Case:
     has_history: bool = False
     is_pinned: bool = False
     """True runs the seed as when the seeds of mutants were recorded: with the mechanism ``log``, and
-    without reads with ``copies``, checks during the workload, overlapping absences and
-    ``handle_reconnected``."""
+    without reads with ``copies``, checks during the workload, overlapping absences,
+    ``handle_reconnected`` and the final history of missed horizons."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,3 +84,5 @@ class Report:
     """Convergence checks that passed with different roots, and that ``ChecksPassTruly`` judged."""
     partial_round_count: int = 0
     """Completed GC rounds that left a member out."""
+    missed_horizon_count: int = 0
+    """The different outdated GC horizons with which nodes returned in the last phase."""

@@ -11,6 +11,8 @@ from kvgossip.config import Tuning
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, Kind, make_key
+from kvgossip.protocol.anti_entropy.delta_scan import DELTA_DOTS_MIN
+from kvgossip.sim.checkers.collected_deletes import HorizonsCoverDeletes
 from kvgossip.sim.experiments.result import ResultError
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.cluster import Cluster, Trace
@@ -40,16 +42,25 @@ class Harness:
         wan_link: WanLink | None = None,
         checkers: Sequence[type[Checker]] = (),
         warmup_ms: int = WARMUP_MS,
+        snapshot_rows_min: int = 0,
+        delta_dots_min: int = DELTA_DOTS_MIN,
+        trace: Trace | None = None,
     ) -> None:
-        """``zones`` optionally gives each node's zone, and ``wan_link`` connects any two zones."""
+        """``zones`` optionally gives each node's zone, and ``wan_link`` connects any two zones.
+
+        ``HorizonsCoverDeletes`` always runs, in addition to ``checkers``.
+        """
         self._seed = seed
         self._tuning = tuning or Tuning()
+        self._snapshot_rows_min = snapshot_rows_min
+        self._delta_dots_min = delta_dots_min
         self.rng = self._make_rng("experiment")
         self.scheduler = Scheduler()
         self.injected: FaultCounts = FaultCounts()
         self._secret = ClusterSecret.derive("lab", b"a secret of the lab")
-        self.cluster = Cluster(self.scheduler, Trace(None), self.injected, self._make_rng("network"))
-        self.cluster.checkers += [checker(self.cluster.history, self.cluster.oracle) for checker in checkers]
+        self.cluster = Cluster(self.scheduler, trace or Trace(), self.injected, self._make_rng("network"))
+        for checker in (*checkers, HorizonsCoverDeletes):
+            self.cluster.checkers.append(checker(self.cluster.history, self.cluster.oracle))
         self.network = self.cluster.network
         self.network.wan_link = wan_link
         for number in range(node_count):
@@ -134,6 +145,8 @@ class Harness:
             disk,
             rng,
             zone=zone,
+            snapshot_rows_min=self._snapshot_rows_min,
+            delta_dots_min=self._delta_dots_min,
         )
 
     # -- internals

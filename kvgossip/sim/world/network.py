@@ -111,6 +111,8 @@ class SimNetwork:
         self.zones: dict[Address, str] = {}
         self.wan_link: WanLink | None = None
         """None if zones are as close to each other as the nodes of one zone."""
+        self.link_delays_us: dict[Link, int] = {}
+        """The delays of single links, in addition to that of ``quality``."""
         self.byte_count = 0
         self.on_frame: OnFrame | None = None
         """Called with every frame while a run is recorded."""
@@ -189,6 +191,11 @@ class SimNetwork:
             faults.remove(fault)
             if not faults:
                 del self._blocked[link]
+
+    def stall(self, link: Link, duration_us: int) -> None:
+        """Hold up the frames that are sent on ``link`` from now on, as a TCP retransmission does."""
+        until_us = self._scheduler.now_us + duration_us
+        self._last_arrival_us[link] = max(until_us, self._last_arrival_us.get(link, 0))
 
     def blocked_links(self) -> list[Link]:
         return sorted(self._blocked)
@@ -290,7 +297,8 @@ class SimNetwork:
         quality, rng = self.quality, self._rng
         zones = self._zone_pair(frame)
         at_us = self._scheduler.now_us if zones is None else self._send_over_wan(frame, zones)
-        at_us += rng.randrange(*quality.delay_us)
+        link = (frame.source, frame.target)
+        at_us += rng.randrange(*quality.delay_us) + self.link_delays_us.get(link, 0)
         if quality.tail and rng.random() < quality.tail:
             self._injected[Fault.DELAY] += 1
             min_us, max_us = quality.tail_us
@@ -298,7 +306,6 @@ class SimNetwork:
         if quality.reorder and rng.random() < quality.reorder:
             self._injected[Fault.REORDER] += 1
             return at_us + rng.randrange(50 * MS)
-        link = (frame.source, frame.target)
         # Keep the link in order: no frame overtakes an earlier one, except that a control frame may overtake
         # bulk frames that are queued for the WAN link.
         at_us = max(at_us, self._last_arrival_us.get(link, 0))

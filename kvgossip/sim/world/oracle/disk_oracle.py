@@ -63,6 +63,10 @@ class DurableBatch(NamedTuple):
     new_clock: NodeClock
     history_rows: Sequence[tuple[Key, LwwRegister | None]] = ()
     """The version-history rows that were written, or removed (None). They are encoded as LWW registers."""
+    keys: Sequence[Key] = ()
+    """The keys of all rows that were written or removed, of any type."""
+    removed_rows: Sequence[tuple[Key, Entry]] = ()
+    """The rows of any type that were removed."""
 
 
 class DiskOracle:
@@ -107,6 +111,8 @@ class DiskOracle:
         """Record that ``batch`` has become durable on ``node``, and return its changes."""
         disk = self.disks[node]
         changes, removals = [], []
+        keys = [change.key for change in batch.changes]
+        removed_rows = [(c.key, row) for c in batch.changes if c.data is None and (row := disk.row(c.key))]
         for change in batch.changes:
             key = change.key
             if is_non_register(key):
@@ -125,7 +131,7 @@ class DiskOracle:
         for removal in removals:
             self.gc_log.add_register(removal.key, removal.old, disk.clock)
         changes = [self._account_for_coalesced_gc(disk, change) for change in changes]
-        return DurableBatch(node, changes, removals, old_clock, disk.clock, history)
+        return DurableBatch(node, changes, removals, old_clock, disk.clock, history, keys, removed_rows)
 
     def _account_for_coalesced_gc(self, disk: DiskView, change: RowChange) -> RowChange:
         """Log an ``mv`` tombstone that was collected in the same batch that recreated its key.

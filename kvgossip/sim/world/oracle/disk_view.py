@@ -27,6 +27,8 @@ A node that rebuilds its node clock after data loss does so while it indexes its
 """
 GC_HORIZON_RECORD = "frontier"
 """Metadata key of the GC horizon that is in effect on a node."""
+LATEST_HORIZON_RECORD = "frontier-heard"
+"""Metadata key of the latest GC horizon that a node has heard of."""
 CORRECTION_RECORD = "clock-correction"
 """Metadata key of the offset that a node last added to its wrong wall clock, saved for its next start."""
 
@@ -78,6 +80,8 @@ class DiskView:
     They were acknowledged on this disk, or on the disk from which it was copied.
     """
     gc_horizon: GcHorizon = INITIAL_HORIZON
+    latest_horizon: GcHorizon = INITIAL_HORIZON
+    """Later than ``gc_horizon`` while the node is behind."""
     is_rebuilding_clock: bool = False
     """True during the rebuild after data loss, when the clock may not yet cover all stored rows."""
     has_saved_clock_correction: bool = False
@@ -91,6 +95,9 @@ class DiskView:
     def history_row(self, key: Key) -> LwwRegister | None:
         row = self.non_registers.get(key)
         return row if isinstance(row, LwwRegister) else None
+
+    def row(self, key: Key) -> Entry | None:
+        return self.rows[key] if key in self.rows else self.non_registers.get(key)
 
     def has_row(self, key: Key) -> bool:
         return key in self.rows or key in self.non_registers
@@ -117,6 +124,10 @@ class DiskView:
             self.is_rebuilding_clock = False
         if encoded_horizon := meta.get(GC_HORIZON_RECORD):
             self.gc_horizon = GcHorizon.decode(encoded_horizon)
+        if encoded_horizon := meta.get(LATEST_HORIZON_RECORD):
+            self.latest_horizon = GcHorizon.decode(encoded_horizon)
+        if self.latest_horizon.id < self.gc_horizon.id:
+            self.latest_horizon = self.gc_horizon
         if CORRECTION_RECORD in meta:
             self.has_saved_clock_correction = meta[CORRECTION_RECORD] is not None
 
