@@ -4,15 +4,12 @@ The first node of cluster A is given a link to the first node of cluster B. Swap
 other direction. The last release runs in this process too, from its own copy of the package.
 """
 
-import importlib
-import sys
 from dataclasses import dataclass
 from itertools import product
-from types import ModuleType
 
 import pytest
 
-from tests.releases.nodes import Code
+from tests.releases.in_process import Version
 from tests.releases.release import CURRENT, LAST
 
 WEEK_MS = 7 * 86_400_000
@@ -53,42 +50,6 @@ def should_merge(a: Side, link: str, b: Side) -> bool:
         return True
     are_both_young = a.is_young and b.is_young and b.kind != "restored"
     return are_both_young and (link == "shared seed" or b.is_looking())
-
-
-class Version:
-    """``manual_replica``, imported against one version of the package."""
-
-    def __init__(self, code: Code) -> None:
-        self.harness = self._import(code)
-
-    def node(self, name: str, **options):
-        return self.harness.ManualReplica(name, seeds=["unresolved"], **options)
-
-    def set_seeds(self, node, names: dict[str, list[str]]) -> None:
-        addresses = dict.fromkeys(address for resolved in names.values() for address in resolved)
-        seeds = [address for address in addresses if address != node.address]
-        node.replica.handle_seeds(seeds, node.now, names)
-        node.seeds = names
-        for seed in seeds:
-            node.replica.handle_connected(seed, node.now)
-        node.pump()
-
-    @staticmethod
-    def _import(code: Code) -> ModuleType:
-        def is_affected(name: str) -> bool:
-            return name.partition(".")[0] == "kvgossip" or name == "tests.node.manual_replica"
-
-        saved = {name: sys.modules.pop(name) for name in list(sys.modules) if is_affected(name)}
-        sys.path.insert(0, str(code.directory))
-        try:
-            assert importlib.import_module("kvgossip").__file__.startswith(str(code.directory))
-            return importlib.import_module("tests.node.manual_replica")
-        finally:
-            del sys.path[0]
-            for name in [name for name in sys.modules if is_affected(name)]:
-                del sys.modules[name]
-            sys.modules.update(saved)
-            vars(sys.modules["tests.node"]).pop("manual_replica", None)
 
 
 def build(version: Version, side: Side, prefix: str) -> list:

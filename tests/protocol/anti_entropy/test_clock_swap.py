@@ -6,7 +6,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.protocol.anti_entropy.clock_swap import ClockSwap, PeerClocks
+from kvgossip.protocol.anti_entropy.clock_swap import CLOCK_PART_REPLICAS, ClockSwap, PeerClocks
 from kvgossip.wire.messages import ClockShared
 from tests.protocol.stores import ExchangePeer, exchange_once, synced_pair
 
@@ -18,6 +18,29 @@ def test_undelivered_push_prevents_adoption_only_on_a_node_that_is_behind(is_beh
     swap.record_undelivered_push()
     swap.handle_response(ClockShared(1, 1, 1, encode_clock(clock), 0))
     assert swap.clock_to_adopt == (None if is_behind else clock)
+
+
+class AdoptingPeer(ExchangePeer):
+    """Records the number of writers in its node clock after each message."""
+
+    def __init__(self, replica: int) -> None:
+        super().__init__(replica)
+        self.writer_counts = set()
+
+    def receive(self, sender: Address, frame: bytes, now_ms: int) -> None:
+        super().receive(sender, frame, now_ms)
+        self.writer_counts.add(len(self.clock.ranges))
+
+
+@pytest.mark.parametrize("writer_count", [CLOCK_PART_REPLICAS + 1, 2 * CLOCK_PART_REPLICAS])
+@pytest.mark.parametrize("adopter_initiates", [False, True])
+def test_a_clock_in_several_parts_is_adopted_only_as_a_whole(
+    writer_count: int, adopter_initiates: bool
+) -> None:
+    source, adopter = ExchangePeer(1), AdoptingPeer(2)
+    source.clock = NodeClock().with_dots([Dot(ReplicaId(10 + i), 1) for i in range(writer_count)])
+    exchange_once(*((adopter, source) if adopter_initiates else (source, adopter)))
+    assert adopter.writer_counts == {0, writer_count}
 
 
 @pytest.mark.parametrize("is_full", [False, True])
