@@ -118,8 +118,8 @@ def test_warning_names_the_ca(tmp_path: Path) -> None:
     cert = save(tmp_path / "n1.pem", LEAF, ISSUING, POLICY, key=LEAF)
     files = CertificateFiles(cert, ca=save(tmp_path / "ca.pem", ENDING_ROOT))
     tls = ReloadableTls("nodes", files, is_required=True, report=lambda _, fields: events.append(fields))
-    tls.check_expiry(time.time())
-    assert "depends on the CA CN=Root, and it expires in 48.0 hours" in str(events[0]["reason"])
+    tls.check_expiry(ENDING_ROOT.certificate.not_valid_after_utc.timestamp() - 47 * 3_600)
+    assert "depends on the CA CN=Root, and it expires in 47.0 hours" in str(events[0]["reason"])
 
 
 @pytest.mark.parametrize("has_ca", [False, True])
