@@ -165,6 +165,8 @@ async def write_each(
     caller: Caller, changes: Sequence[Change], replicas: ReplicaWait | None = None
 ) -> list[WriteOutcome]:
     """``begin_writes`` for coroutines. Prepare ``replicas`` before, and await its ``confirm`` after."""
+    if caller.wait_for_disk is not None:
+        await caller.wait_for_disk()
     future: asyncio.Future[list[WriteOutcome]] = asyncio.get_running_loop().create_future()
     begin_writes(
         caller, changes, partial(_resolve, future), None if caller.origin else CoroutineOrigin(future)
@@ -209,6 +211,8 @@ async def write_all(
         await replicas.prepare_writes(writes)
     results: list[Written | None] = []
     groups = await _group_into_commits(caller, writes)
+    if caller.wait_for_disk is not None:
+        await caller.wait_for_disk()  # an overloaded node would fail the next check
     rejection = caller.node.replica.put_rejection()
     if rejection is not None and any(write.value is not None for write in writes):
         # A full disk rejects values but accepts deletes. Reject the entire request, because otherwise only

@@ -151,6 +151,8 @@ class Pipeline(Generic[R]):
 
     async def flush(self) -> None:
         """Start all operations that were added."""
+        if self._caller.wait_for_disk is not None and self._run and not self._run[0].is_read:
+            await self._caller.wait_for_disk()
         run, self._run = self._run, []
         if run and run[0].is_read:
             await self._read_run(run)

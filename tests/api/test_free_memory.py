@@ -7,16 +7,20 @@ from contextlib import ExitStack
 
 import pytest
 
-from kvgossip.api.http import body
+from kvgossip.api import fast_path
+from kvgossip.api.collections import bulk
+from kvgossip.api.http import body, upload
 from kvgossip.api.http_server import connection, response_writer
 from kvgossip.config import Tuning
 from kvgossip.runtime import memory_limit
 from kvgossip.runtime import node as node_module
+from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.streams import stream_budget
 from kvgossip.service import ranges
+from kvgossip.service.replica_wait import ReplicaWait
 from tests.api.server import RunningServer, memory_node, serving
 from tests.api.test_large_responses import LISTING, exhausted, get, read, wait_for_waiters
-from tests.api.test_large_uploads import PUT, UPLOADS, VALUE, budget_of, head, start
+from tests.api.test_large_uploads import BATCH, LINE, PUT, UPLOADS, VALUE, budget_of, head, start
 from tests.api.test_slow_readers import HUGE, request_huge
 from tests.kernel import needs_unsent_limit
 from tests.waiting import until
@@ -105,6 +109,71 @@ def test_a_burst_of_uploads_waits_for_the_disk(monkeypatch, name):
         until(lambda: budget_of(server).reserved_bytes == 60 * len(rest))
         server.in_loop(lambda: [client.sendall(rest[-1:]) for client in clients])
         assert not [result for status, result in map(read, clients) if status >= 300 or b"problem" in result]
+
+
+@pytest.mark.parametrize(
+    ("line", "data", "owner", "step"),
+    [
+        (BATCH, LINE, stream_budget.TimeSlices, "take"),
+        (BATCH, LINE[:-1], stream_budget.TimeSlices, "take"),
+        (BATCH, b'{"key": "k", "value": "%s"}\n' % VALUE[:5_000] * 16, stream_budget.TimeSlices, "take"),
+        ("PATCH /v1/map/m", b'{"field": "%s"}' % VALUE, bulk, "_yield_if_large"),
+        (f"{PUT}?copies=1", VALUE, ReplicaWait, "prepare_write"),
+    ],
+    ids=["batch", "batch without a newline", "batch of short lines", "map", "put with copies"],
+)
+def test_uploads_that_resume_together_wait_for_the_disk(monkeypatch, line, data, owner, step):
+    """Each is suspended in ``step`` while the disk is idle, as on a busy host, and all resume at once."""
+    suspended, all_suspended = [], asyncio.Event()
+
+    async def suspend(*_):
+        suspended.append(None)
+        if len(suspended) == 20:
+            all_suspended.set()
+        await all_suspended.wait()
+
+    monkeypatch.setattr(body, "BODY_TIMEOUT_S", 3_600.0)
+    with serving(memory_node(tuning=Tuning(staged_bytes_max=512 << 10))) as server:
+        monkeypatch.setattr(owner, step, suspend)
+        clients = [start(server, head(line, len(data))) for _ in range(20)]
+        until(lambda: budget_of(server).reserved_bytes == 20 * len(data))
+        for client in clients:
+            client.sendall(data)
+        assert not [result for status, result in map(read, clients) if status >= 300 or b"problem" in result]
+        assert all_suspended.is_set()
+
+
+@pytest.mark.parametrize("is_behind", [False, True])
+def test_a_large_put_that_arrives_with_its_headers_waits_only_for_a_busy_disk(server, monkeypatch, is_behind):
+    monkeypatch.setattr(upload, "DISK_WAIT_S_MAX", 3_600.0)
+    monkeypatch.setattr(Engine, "backlog_bytes", Tuning().staged_bytes_max * is_behind)
+    for module in (body, upload, fast_path):  # the kernel might split a body that is really large
+        monkeypatch.setattr(module, "SMALL_BODY_BYTES_MAX", 4)
+    client = server.open_with(head(PUT, 5) + b"large")
+    if is_behind:
+        until(lambda: budget_of(server).disk_queue.locked() or server.get("/v1/kv/big").status == 200)
+        assert server.get("/v1/kv/big").status == 404
+        monkeypatch.setattr(Engine, "backlog_bytes", 0)
+    assert read(client)[0] < 300
+
+
+@pytest.mark.parametrize(
+    ("line", "data"),
+    [
+        (PUT, b"v"),
+        (BATCH, b'{"key": "k", "value": "v"}\n'),
+        (BATCH, b'{"op": "get", "key": "big/a"}%s\n' % (b" " * 70_000)),
+    ],
+    ids=["small put", "small batch", "large batch that only reads"],
+)
+def test_only_the_writes_of_a_large_body_wait_for_the_disk(server, monkeypatch, line, data):
+    monkeypatch.setattr(upload, "DISK_WAIT_S_MAX", 3_600.0)
+    budget_of(server).is_disk_behind = lambda: True
+    client = start(server, head(line, len(data)))
+    server.get("/livez")  # the body must not arrive with the headers
+    client.sendall(data)
+    status, result = read(client)
+    assert (status < 300, b"problem" in result) == (True, False)
 
 
 @pytest.mark.linux
