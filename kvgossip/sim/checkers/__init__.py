@@ -25,6 +25,9 @@ cannot determine:
 * ``NoResurrection`` and ``ChangesAddUp`` skip a value that only a forgotten node had. Such a value counts as
   later than a delete whose tombstone has been garbage-collected.
   Neither they nor ``TtlsHold`` excuse a member that was only left out (``GcLog.protects_all_nodes``).
+* ``HorizonsCoverDeletes`` skips a write that was missing from any horizon under which its tombstone was
+  collected. It judges clients' deletes of keys and elements, but not expiry, the row that hides a deleted set
+  or map, or the version history.
 * ``ChangesAddUp`` also skips:
   * a run in which a disk lost rows, or that ends with a second cluster present;
   * a key if the last disk that held one of its changes was replaced;

@@ -1,19 +1,27 @@
 """A three-node cluster with instant commits and links, which can be partitioned.
 
 Time advances only when the caller advances it, so a scenario can predict exactly what each node returns.
+``HorizonsCoverDeletes`` judges every commit.
 """
 
 from collections.abc import Callable, Collection
 
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Key, is_element
 from kvgossip.node.interface.results import NoChange, Rejected, WriteOutcomes, Written
 from kvgossip.node.read_path.range_delete import CollectionDelete, PrefixDelete
 from kvgossip.node.read_path.scan import Scan
 from kvgossip.node.read_path.view import read_view
 from kvgossip.node.write_path.operations import Change
+from kvgossip.sim.checkers.collected_deletes import HorizonsCoverDeletes
+from kvgossip.sim.world.history import History
 from kvgossip.sim.world.instant_cluster import InstantCluster, InstantNode
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
+from kvgossip.sim.world.oracle.disk_view import DiskView
+from kvgossip.store.interface import Batch
+from kvgossip.store.memory import MemoryStore
 
 TUNING = Tuning(expired_kept_ms=10_000, frontier_interval_ms=6_000, clock_drift_ms_max=500)
 """Expired values are kept only briefly and the GC horizon advances often, so garbage is collected quickly."""
@@ -32,6 +40,8 @@ class ThreeNodeCluster(InstantCluster):
 
     def __init__(self, seed: int, *, skews_ms: Collection[int] = (0, 0, 0), tuning: Tuning = TUNING) -> None:
         super().__init__("trio", seed, tuning, frames_at_once_max=FRAMES_AT_ONCE_MAX)
+        self._oracle = DiskOracle(tracks_registers=False)
+        self._checker = HorizonsCoverDeletes(History(), self._oracle)
         self.isolated: frozenset[InstantNode] = frozenset()
         """The nodes that are partitioned from the rest, in both directions."""
         self.dropped: list[tuple[InstantNode, InstantNode, bytes]] = []
@@ -44,6 +54,23 @@ class ThreeNodeCluster(InstantCluster):
 
     def wall_ms(self, node: InstantNode) -> int:
         return node.replica.wall_ms(self.now(node))
+
+    # -- disks
+
+    def commit(self, node: InstantNode, batch: Batch) -> None:
+        super().commit(node, batch)
+        name = node.profile.name
+        if name not in self._oracle.disks:
+            self._oracle.add_node(name)
+        self._checker.on_durable(self._oracle.apply(name, batch))
+
+    def restore(self, node: InstantNode, store: MemoryStore) -> None:
+        rows = store.scan(Key(b""), None, rows_max=store.tree.root.row_count, bytes_max=1 << 30)
+        view = DiskView(non_registers={key: decode_entry(key, data) for key, data in rows})
+        view.apply_metadata(dict(store.scan_meta("")))
+        self._oracle.replace(node.profile.name, view)
+        self._checker.on_disk_replaced(node.profile.name)
+        super().restore(node, store)
 
     # -- clients
 

@@ -14,6 +14,7 @@ from kvgossip.sim.mutants.absences import ABSENCE_MUTANTS
 from kvgossip.sim.mutants.bootstrap import BOOTSTRAP_MUTANTS
 from kvgossip.sim.mutants.convergence_checks import CHECK_MUTANTS
 from kvgossip.sim.mutants.core import CORE_MUTANTS
+from kvgossip.sim.mutants.missed_horizons import MISSED_HORIZON_MUTANTS
 from kvgossip.sim.mutants.reads import READ_MUTANTS
 from kvgossip.sim.mutants.rejoins import REJOIN_MUTANTS
 from kvgossip.sim.spread.mutants import SPREAD_MUTANTS
@@ -28,6 +29,7 @@ MUTANTS: tuple[Mutant, ...] = (
     *CHECK_MUTANTS,
     *READ_MUTANTS,
     *REJOIN_MUTANTS,
+    *MISSED_HORIZON_MUTANTS,
     *ABSENCE_MUTANTS,
     *BOOTSTRAP_MUTANTS,
     *SPREAD_MUTANTS,

@@ -9,7 +9,7 @@ REJOIN_MUTANTS = (
         "node/commit_handler.py",
         "            self._abort_exchange_if_removals_lost(pending)\n",
         "",
-        "NoResurrection",
+        "HorizonsCoverDeletes",
         "delete_survives_failed_removal",
     ),
     # A node that is behind adopts the clock of a peer that has not checked all its entries.
@@ -18,7 +18,7 @@ REJOIN_MUTANTS = (
         "protocol/anti_entropy/clock_swap.py",
         "if self._is_behind:",
         "if False:",
-        "NoResurrection",
+        "HorizonsCoverDeletes",
         "delete_survives_rejected_push",
     ),
     # An entry that the peer has rejected counts as checked.
@@ -27,7 +27,7 @@ REJOIN_MUTANTS = (
         "protocol/anti_entropy/repair_phase.py",
         "if response.rejected_count:",
         "if False:",
-        "NoResurrection",
+        "HorizonsCoverDeletes",
         "delete_survives_rejected_push",
     ),
     # An entry that was withheld from a full disk counts as checked.
@@ -36,7 +36,7 @@ REJOIN_MUTANTS = (
         "protocol/anti_entropy/repair_phase.py",
         "if self._full_disk_filter.has_withheld:",
         "if False:",
-        "NoResurrection",
+        "HorizonsCoverDeletes",
         "delete_survives_withheld_push",
     ),
 )

@@ -55,6 +55,10 @@ class InstantCluster:
         """Whether a frame arrives. An experiment overrides this to count frames or to lose them."""
         return True
 
+    def commit(self, node: InstantNode, batch: Batch) -> None:
+        """Make a batch durable. An experiment overrides this to observe it."""
+        node.store.write(batch)
+
     def add_node(self, *, joins: bool, skew_ms: int = 0) -> InstantNode:
         """Start a node on an empty store. If it ``joins``, the first node is its seed."""
         secret, name = self._secret, f"n{len(self.nodes)}"
@@ -139,7 +143,7 @@ class InstantCluster:
                     case Send(to, data):
                         self._frames.append((node, to, data))
                     case Commit(batch):
-                        node.store.write(batch)
+                        self.commit(node, batch)
                         node.replica.handle_committed(batch, self.now(node))
                     case Done(ticket, result):
                         node.results[ticket] = result

@@ -4,6 +4,7 @@ import pytest
 
 from kvgossip.sim.experiment_runner import run_experiment
 from kvgossip.sim.mutants import MUTANTS
+from kvgossip.sim.scenarios.horizon_races import RACES
 
 SCENARIOS = [
     "resets",
@@ -58,6 +59,8 @@ SCENARIOS = [
     "delete_survives_failed_removal",
     "delete_survives_rejected_push",
     "delete_survives_withheld_push",
+    "missed_horizons",
+    *(race.__name__ for race in RACES),
     "only_overdue_garbage_goes",
     "left_out_member_keeps_its_writes",
     "horizon_precedes_late_writes",

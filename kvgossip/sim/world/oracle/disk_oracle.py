@@ -70,7 +70,9 @@ class DurableBatch(NamedTuple):
 
 
 class DiskOracle:
-    def __init__(self) -> None:
+    def __init__(self, *, tracks_registers: bool = True) -> None:
+        """Without ``tracks_registers``, every row is a non-register, so a client may increment any key."""
+        self._tracks_registers = tracks_registers
         self.zones: dict[str, str] = {}
         """The zone of each node; empty in a run without zones."""
         self.disks: dict[str, DiskView] = {}
@@ -115,7 +117,7 @@ class DiskOracle:
         removed_rows = [(c.key, row) for c in batch.changes if c.data is None and (row := disk.row(c.key))]
         for change in batch.changes:
             key = change.key
-            if is_non_register(key):
+            if is_non_register(key) or not self._tracks_registers:
                 self._apply_non_register(disk, key, change.data)
             elif change.data is None:
                 removals.append(Removal(key, disk.rows.pop(key), self.gc_log.collected_tombstone(key)))

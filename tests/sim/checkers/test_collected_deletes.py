@@ -1,0 +1,79 @@
+"""``HorizonsCoverDeletes`` on scripted histories, in which n1 deletes a write and collects the tombstone."""
+
+import pytest
+
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.gc.horizon import GcHorizon
+from kvgossip.sim.checkers.collected_deletes import HorizonsCoverDeletes
+from kvgossip.sim.world.checker import Violation
+from kvgossip.sim.world.oracle.disk_view import GC_HORIZON_RECORD, LATEST_HORIZON_RECORD
+from kvgossip.store.interface import Batch, RowChange
+from tests.sim.scripted_history import KV, ScriptedHistory, clock, dot, kv
+
+WRITE, DELETE = dot(3, 1), dot(1, 1)
+VALUE, TOMBSTONE = kv(WRITE, 1, b"v"), kv(DELETE, 2, None)
+
+
+def horizon(number: int, *dots: Dot) -> GcHorizon:
+    return GcHorizon(number, clock(*dots), Stamp(9))
+
+
+def commit(run: ScriptedHistory, node: int, batch: Batch) -> None:
+    run.checker.on_durable(run.oracle.apply(f"n{node}", batch))
+
+
+def hear(run: ScriptedHistory, node: int, latest: GcHorizon) -> None:
+    commit(run, node, Batch(meta={LATEST_HORIZON_RECORD: latest.encode()}))
+
+
+def deleted() -> ScriptedHistory:
+    run = ScriptedHistory(HorizonsCoverDeletes)
+    run.persist(3, {KV: VALUE}, WRITE)
+    run.persist(1, {KV: TOMBSTONE}, DELETE)
+    return run
+
+
+def collect(run: ScriptedHistory, *seen: Dot) -> ScriptedHistory:
+    removal = RowChange(KV, 0, None, None, 0)
+    commit(run, 1, Batch([removal], meta={GC_HORIZON_RECORD: horizon(2, *seen).encode()}))
+    return run
+
+
+def test_a_clock_without_its_horizon_is_reported() -> None:
+    with pytest.raises(Violation, match=r"n2 covers .* nor its latest horizon"):
+        collect(deleted(), WRITE, DELETE).persist(2, {}, WRITE, DELETE)
+
+
+def test_a_node_that_has_only_heard_of_the_horizon_may_cover_the_delete() -> None:
+    run = collect(deleted(), WRITE, DELETE)
+    hear(run, 2, horizon(2, WRITE, DELETE))
+    run.persist(2, {}, WRITE, DELETE)
+    with pytest.raises(Violation, match="nor its latest horizon 3"):
+        hear(run, 2, horizon(3))
+
+
+def test_a_node_with_the_tombstone_or_a_later_write_need_not_know_the_horizon() -> None:
+    run = collect(deleted(), WRITE, DELETE)
+    run.persist(2, {KV: TOMBSTONE}, DELETE)
+    run.persist(2, {KV: kv(dot(2, 1), 3, b"new")}, dot(2, 1))
+
+
+def test_a_deleted_write_is_reported_once_the_clock_covers_the_delete() -> None:
+    run = collect(deleted(), WRITE, DELETE)
+    hear(run, 3, horizon(2, WRITE, DELETE))
+    with pytest.raises(Violation, match=r"n3 covers .* holds the deleted write"):
+        run.persist(3, {}, DELETE)
+
+
+def test_a_collection_is_checked_against_the_other_nodes() -> None:
+    run = deleted()
+    run.persist(3, {}, DELETE)
+    with pytest.raises(Violation, match=r"n3 covers .* holds the deleted write"):
+        collect(run, WRITE, DELETE)
+
+
+def test_a_write_that_the_horizon_lacks_counts_as_new() -> None:
+    collect(deleted(), DELETE).persist(1, {KV: VALUE}, WRITE)
+    with pytest.raises(Violation, match=r"n1 covers .* holds the deleted write"):
+        collect(deleted(), WRITE, DELETE).persist(1, {KV: VALUE}, WRITE)

@@ -1,0 +1,16 @@
+"""The histories in which nodes miss GC horizons contain what they are meant to test."""
+
+import pytest
+
+from kvgossip.sim.scenarios import missed_horizons
+
+SEEDS = (3, 5, 16)
+"""If a change moves these histories, take others from the output of ``kvgossip sim datatypes``."""
+
+
+@pytest.mark.long
+def test_everything_occurs_in_a_history_in_which_nodes_miss_different_horizons() -> None:
+    histories = [missed_horizons.run(seed) for seed in SEEDS]
+    assert all(counts["missed_horizons"] >= 2 for counts in histories)
+    for name in missed_horizons.COUNTS:
+        assert any(counts[name] >= (2 if name == "zones" else 1) for counts in histories), name
