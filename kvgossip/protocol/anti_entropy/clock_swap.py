@@ -70,6 +70,13 @@ class ClockSwap:
         """
         self._may_send_clock = False
 
+    def record_missed_tombstone(self) -> None:
+        """Keep the local clock from a peer that is behind, because GC removed a row before it was pushed.
+
+        That may have been the tombstone which this node had recreated for one of the peer's stale rows.
+        """
+        self._may_send_clock = False
+
     def record_undelivered_push(self) -> None:
         """Record that the peer did not merge an entry from this node, and so lacks that write."""
         self._may_send_clock = False
