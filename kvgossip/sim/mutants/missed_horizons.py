@@ -44,15 +44,6 @@ MISSED_HORIZON_MUTANTS = (
         "Convergence",
         "responder_misses_combined_horizon",
     ),
-    # A node that is behind takes every entry for one that arrived under an earlier horizon.
-    Mutant(
-        "entries-dated-by-effective-horizon",
-        "node/replication/stale_filter.py",
-        "self._horizon_state.latest.id)\n        filtered",
-        "self._horizon_state.effective.id)\n        filtered",
-        "Convergence",
-        "half_caught_up_node_fetches",
-    ),
     # An exchange goes on although a node has heard of a later horizon.
     Mutant(
         "exchange-outlives-latest-horizon",

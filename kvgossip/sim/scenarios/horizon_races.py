@@ -33,7 +33,7 @@ TUNING = Tuning(
 )
 COMMIT_MS = 20
 ATTEMPT_MS = 5_000
-"""How long the script waits for an exchange that may be declined."""
+"""How long the script waits for an exchange that a correct node declines."""
 SLOW_SYNC_US = (2_000 * MS, 2_001 * MS)
 
 _DELAYED = messages.RumorPush | messages.ExchangeMessage | messages.GcMessage | messages.Chunk
@@ -161,7 +161,7 @@ def half_caught_up_node_fetches(seed: int) -> None:
     race.combine_horizons(first, holder)
     race.exchange_until(node, first, messages.ClockShared)()
     race.harness.run(COMMIT_MS)
-    race.finish(race.try_exchange_until(node, holder, messages.ClockShared))
+    race.finish(race.exchange_until(node, holder, messages.ClockShared))
 
 
 def tombstone_precedes_its_value(seed: int) -> None:
@@ -283,7 +283,7 @@ class _Race(Script):
         return delivery
 
     def try_exchange_until(self, initiator: SimNode, responder: SimNode, kind: type) -> Action:
-        """Likewise, but if the exchange is declined or fails, the result does nothing."""
+        """Likewise for an exchange that the responder should decline. If it does, the result does nothing."""
         return self._run_exchange(initiator, responder, kind, ATTEMPT_MS) or (lambda: None)
 
     def overtake_clock(self, initiator: SimNode, responder: SimNode, deliver_value: Action) -> None:
