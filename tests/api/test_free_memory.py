@@ -17,6 +17,7 @@ from kvgossip.runtime import node as node_module
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.streams import stream_budget
 from kvgossip.service import ranges
+from kvgossip.service.caller import Caller
 from kvgossip.service.replica_wait import ReplicaWait
 from tests.api.server import RunningServer, memory_node, serving
 from tests.api.test_large_responses import LISTING, exhausted, get, read, wait_for_waiters
@@ -155,6 +156,28 @@ def test_a_large_put_that_arrives_with_its_headers_waits_only_for_a_busy_disk(se
         assert server.get("/v1/kv/big").status == 404
         monkeypatch.setattr(Engine, "backlog_bytes", 0)
     assert read(client)[0] < 300
+
+
+@pytest.mark.parametrize(
+    ("line", "data"),
+    [(f"{PUT}?ttl=60s", VALUE), (BATCH, b'{"key": "big", "ttl": 60, "value": "%s"}\n' % VALUE)],
+    ids=["put", "batch"],
+)
+def test_a_ttl_starts_after_the_wait_for_the_disk(server, monkeypatch, line, data):
+    monkeypatch.setattr(upload, "DISK_WAIT_S_MAX", 3_600.0)
+    budget, wall_ms = budget_of(server), Caller.wall_ms
+    budget.is_disk_behind = lambda: True
+    # To the request, the wait seems to begin an hour ago.
+    monkeypatch.setattr(
+        Caller, "wall_ms", lambda caller: wall_ms(caller) - 3_600_000 * budget.is_disk_behind()
+    )
+    client = start(server, head(line, len(data)))
+    server.get("/livez")  # the body must not arrive with the headers
+    client.sendall(data)
+    until(budget.disk_queue.locked)
+    budget.is_disk_behind = lambda: False
+    assert read(client)[0] < 300
+    assert server.get("/v1/kv/big").status == 200
 
 
 @pytest.mark.parametrize(
