@@ -12,9 +12,9 @@ cannot determine:
 
 * ``AckedWritesSurvive`` and ``Convergence`` skip a write that existed only on a disk that an operator has
   replaced.
-* ``Convergence`` and ``DurableBeforeSeen`` accept a tombstone that no client wrote if it replaces a value
-  whose delete has already been garbage-collected. A node creates one when it fetches such a value from a peer
-  that missed the delete.
+* ``Convergence``, ``DurableBeforeSeen`` and ``LiveValuesStay`` accept a tombstone that no client wrote if it
+  replaces a value whose delete has already been garbage-collected. A node creates one when it fetches such a
+  value from a peer that missed the delete.
 * ``Convergence`` does not require separate clusters to merge by themselves. When the workload ends, the
   operator joins two nodes if they have settled in different clusters, one of which has a wiped node, and
   neither knows the other as a member. From then on, it also joins any node that logs ``cluster-differs``.

@@ -123,16 +123,18 @@ def _covered_by(delete: ClientWrite) -> VersionVector:
 class LiveValuesStay(Checker):
     """Garbage collection never removes a live value.
 
-    A value may be replaced by a tombstone only once it has expired by the true time, and a row may be removed
-    only if it was deleted or has expired. A node with a wrong clock may hide a value from reads, because
-    correcting the clock undoes that. Removal is permanent, so the value must have expired for all nodes.
+    A value may be replaced by a tombstone only once it has expired by the true time, or its delete has been
+    collected. A row may be removed only if it was deleted or has expired. A node with a wrong clock may hide
+    a value from reads, because correcting the clock undoes that. Removal is permanent, so the value must have
+    expired for all nodes.
     """
 
     def on_durable(self, durable: DurableBatch) -> None:
         for change in durable.changes:
             for write in writes_in(change.key, change.stored_after):
                 value = self._oracle.expired_value(write)
-                if value is not None and not value.is_expired(self._history.wall_ms()):
+                is_live = value is not None and not value.is_expired(self._history.wall_ms())
+                if is_live and not self._oracle.is_recreated_tombstone(write):
                     raise self.fail(f"{durable.node} took {value} of {change.key!r} for expired")
         for key, old, collected_earlier in durable.removals:
             # The key's collected tombstones must account for every write that the removed row held. The GC

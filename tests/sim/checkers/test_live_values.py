@@ -51,3 +51,13 @@ def test_unexpired_value_may_be_removed_after_its_delete_was_collected(key: Key)
     script.persist(2, {key: tombstone}, A1, B1)
     remove(script, "n2", key)
     remove(script, "n1", key)
+
+
+def test_unexpired_value_may_become_a_tombstone_only_after_its_delete_was_collected(key: Key) -> None:
+    recreated = kv(A1, 1, None) if key == KV else mv([A1], (A1, None))
+    with pytest.raises(Violation, match="for expired"):
+        history_with_value(key, NOW_MS + 1).persist(2, {key: recreated}, A1)
+    script = history_with_value(key, NOW_MS + 1)
+    script.persist(2, {key: kv(B1, 2, None) if key == KV else mv([A1, B1], (B1, None))}, A1, B1)
+    remove(script, "n2", key)
+    script.persist(2, {key: recreated})
