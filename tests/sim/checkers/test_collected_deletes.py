@@ -7,7 +7,8 @@ from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.sim.checkers.collected_deletes import HorizonsCoverDeletes
 from kvgossip.sim.world.checker import Violation
-from kvgossip.sim.world.oracle.disk_view import GC_HORIZON_RECORD, LATEST_HORIZON_RECORD
+from kvgossip.sim.world.oracle.disk_view import GC_HORIZON_RECORD, LATEST_HORIZON_RECORD, writes_in
+from kvgossip.sim.world.oracle.gc_log import GcLog
 from kvgossip.store.interface import Batch, RowChange
 from tests.sim.scripted_history import KV, ScriptedHistory, clock, dot, kv
 
@@ -77,3 +78,11 @@ def test_a_write_that_the_horizon_lacks_counts_as_new() -> None:
     collect(deleted(), DELETE).persist(1, {KV: VALUE}, WRITE)
     with pytest.raises(Violation, match=r"n1 covers .* holds the deleted write"):
         collect(deleted(), WRITE, DELETE).persist(1, {KV: VALUE}, WRITE)
+
+
+@pytest.mark.parametrize("is_unseen", [False, True])
+def test_one_node_that_collects_without_the_write_suffices_to_make_it_new(is_unseen: bool) -> None:
+    log = GcLog()
+    log.add_register(KV, TOMBSTONE, clock(DELETE) if is_unseen else clock(WRITE, DELETE))
+    log.add_register(KV, TOMBSTONE, clock(WRITE, DELETE))
+    assert log.was_unseen_at_gc(WRITE, *writes_in(KV, TOMBSTONE)) == is_unseen

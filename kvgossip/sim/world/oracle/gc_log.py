@@ -27,7 +27,7 @@ class CollectedRow(NamedTuple):
 class _CollectedTombstone(NamedTuple):
     tombstone: Register
     seen: NodeClock
-    """The union of the dots that each node had applied when it removed this tombstone."""
+    """The dots that every node had applied when it removed this tombstone."""
 
 
 class GcLog:
@@ -55,7 +55,7 @@ class GcLog:
         collected = self._tombstones.setdefault(key, [])
         for index, earlier in enumerate(collected):
             if earlier.tombstone == tombstone:
-                collected[index] = _CollectedTombstone(tombstone, earlier.seen.join(seen))
+                collected[index] = _CollectedTombstone(tombstone, earlier.seen.intersection(seen))
                 return
         collected.append(_CollectedTombstone(tombstone, seen))
 
@@ -82,7 +82,7 @@ class GcLog:
         return collected is not None and merge_registers(collected, entry) is collected
 
     def was_unseen_at_gc(self, dot: Dot, earlier: DiskWrite) -> bool:
-        """Return True if ``earlier`` was deleted and garbage-collected by nodes that had not seen ``dot``.
+        """Return True if ``earlier`` was deleted and garbage-collected by a node that had not seen ``dot``.
 
         For example, node A accepts the write ``dot`` during a partition and is removed from the cluster. The
         other nodes delete the key and collect the tombstone. When A returns, they cannot distinguish its
