@@ -263,8 +263,9 @@ class Simulation:
             self._sent_bytes += len(data)
 
     def _disable_recording(self) -> None:
-        """Skip the trace, the disk oracle and the reads of changed keys, which only checkers need."""
+        """Skip the checkers, and the trace, the disk oracle and the reads of changed keys that they need."""
         cluster = self._harness.cluster
+        cluster.checkers.clear()
         for owner, method in (
             (cluster.trace, "record"),
             (cluster.oracle, "apply"),
