@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.counter import EMPTY_COUNTER, CounterEntry, Register, as_counter
-from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.entry import Entry, merge_entries
 from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
@@ -28,6 +28,8 @@ ROW_DELETED = 1
 """The sender must drop its entry, and nothing replaces it."""
 ROW_REPLACED = 2
 """The sender must drop all or part of its entry, and fetch the replacement."""
+ROW_OUTDATED = 3
+"""The sender must fetch the receiver's entry, whose merge removes an old value. Ignored up to 0.15.0."""
 
 
 # -- finding deleted writes
@@ -62,6 +64,21 @@ def find_deleted_dots(
         if has_seen(shard.dot) or (include_partly_deleted and has_seen(shard.first_dot)):
             deleted.add(shard.dot)
     return frozenset(deleted)
+
+
+def find_replaced_dots(local: Entry, remote: Register | CounterEntry) -> set[Dot]:
+    """Return the values in ``remote`` that do not survive its merge with ``local``."""
+    return _live_dots(remote) - _live_dots(merge_entries(local, remote))
+
+
+def _live_dots(entry: Entry) -> set[Dot]:
+    counter = counter_or_empty(entry)
+    dots = {shard.dot for shard in counter.shards if not shard.is_reset}
+    if isinstance(counter.register, MvRegister):
+        dots.update(sibling.dot for sibling in counter.register.siblings if sibling.value is not None)
+    elif counter.register is not None and not counter.register.is_tombstone:
+        dots.add(counter.register.dot)
+    return dots
 
 
 def counter_or_empty(entry: Entry | None) -> CounterEntry:
