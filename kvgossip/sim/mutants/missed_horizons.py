@@ -142,6 +142,15 @@ MISSED_HORIZON_MUTANTS = (
         "HorizonsCoverDeletes",
         "ttl_precedes_verdict",
     ),
+    # A node that is behind is not told that the responder has replaced the value that it pushed.
+    Mutant(
+        "replaced-value-not-reported",
+        "node/replication/stale_filter.py",
+        "job.stale_results[index] = ROW_OUTDATED",
+        "pass",
+        "HorizonsCoverDeletes",
+        "rewrite_precedes_push",
+    ),
     # A node that is behind is told to drop a tombstone, although the deleted write may yet arrive.
     Mutant(
         "tombstone-reported-as-stale",

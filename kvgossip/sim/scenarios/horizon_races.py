@@ -189,6 +189,19 @@ def ttl_precedes_verdict(seed: int) -> None:
     _change_before_verdict(seed, Kind.KV, lambda key: Touch(key, EPOCH_MS + HOUR_MS))
 
 
+def rewrite_precedes_push(seed: int) -> None:
+    """The collector gets a new value after the comparison, so the pushed one seems merely overwritten."""
+    race = _Race(seed, 2)
+    collector, holder = race.nodes
+    race.write_unseen(collector, holder)()
+    race.delete_alone(collector)
+    race.tell_horizon(collector, holder)
+    push = race.exchange_until(holder, collector, messages.Give)
+    race.put(collector)
+    push()
+    race.finish(race.take(collector, holder, messages.Given))
+
+
 def _change_before_verdict(seed: int, kind: Kind, make_change: Callable[[Key], Change]) -> None:
     race = _Race(seed, 2, kind)
     collector, holder = race.nodes
@@ -361,4 +374,5 @@ RACES = (
     tombstone_precedes_its_value,
     sibling_precedes_verdict,
     ttl_precedes_verdict,
+    rewrite_precedes_push,
 )
