@@ -199,7 +199,7 @@ def rewrite_precedes_push(seed: int) -> None:
     push = race.exchange_until(holder, collector, messages.Give)
     race.put(collector)
     push()
-    race.finish(race.take(collector, holder, messages.Given))
+    race.finish(race.exchange_until(holder, collector, messages.ClockShared))
 
 
 def _change_before_verdict(seed: int, kind: Kind, make_change: Callable[[Key], Change]) -> None:
