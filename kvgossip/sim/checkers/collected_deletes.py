@@ -40,6 +40,9 @@ class HorizonsCoverDeletes(Checker):
     A node that still stores the tombstone, or a later write, need not have heard of the horizon yet. A write
     counts as deleted only if every horizon that collected the tombstone covers it. Otherwise, some node has
     collected the tombstone without ever seeing the write, and must take it for a new one.
+
+    An expired counter that the latest horizon allows to be collected holds no value, like a tombstone. It is
+    judged again if its TTL changes.
     """
 
     def __init__(self, history: History, oracle: DiskOracle) -> None:
@@ -102,7 +105,7 @@ class HorizonsCoverDeletes(Checker):
             if key not in self._collected:
                 continue
             row = disk.row(key)
-            held = _value_dots(row)
+            held = [] if row is None or latest.can_collect(row) else _value_dots(row)
             for delete in self._collected[key]:
                 if not disk.clock.covers(delete.dot):
                     continue

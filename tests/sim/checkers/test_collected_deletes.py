@@ -4,8 +4,12 @@ import pytest
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.crdt.counter import CounterEntry
+from kvgossip.model.crdt.counter_shards import CounterShard
+from kvgossip.model.crdt.expiry import Expiry
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.sim.checkers.collected_deletes import HorizonsCoverDeletes
+from kvgossip.sim.clients.counter_clients import COUNTER_KEYS
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.oracle.disk_view import GC_HORIZON_RECORD, LATEST_HORIZON_RECORD, writes_in
 from kvgossip.sim.world.oracle.gc_log import GcLog
@@ -65,6 +69,20 @@ def test_a_deleted_write_is_reported_once_the_clock_covers_the_delete() -> None:
     hear(run, 3, horizon(2, WRITE, DELETE))
     with pytest.raises(Violation, match=r"n3 covers .* holds the deleted write"):
         run.persist(3, {}, DELETE)
+
+
+def test_a_deleted_counter_that_has_expired_is_reported_only_if_its_ttl_is_extended() -> None:
+    key, shard = COUNTER_KEYS[0], CounterShard(WRITE.writer, WRITE.counter, 1, Stamp(1), 0, 0, ())
+    latest = GcHorizon(2, clock(WRITE, DELETE), Stamp(9), expired_ms=5)
+    run = ScriptedHistory(HorizonsCoverDeletes)
+    run.persist(3, {key: CounterEntry(None, (shard,), Expiry(WRITE, Stamp(1), 4, Stamp(0)))}, WRITE)
+    run.persist(1, {key: CounterEntry(TOMBSTONE, (shard.after_reset(),), None)}, DELETE)
+    commit(run, 1, Batch([RowChange(key, 0, None, None, 0)], meta={GC_HORIZON_RECORD: latest.encode()}))
+    hear(run, 3, latest)
+    run.persist(3, {}, DELETE)
+    extended = CounterEntry(None, (shard,), Expiry(dot(3, 2), Stamp(1), 6, Stamp(0)))
+    with pytest.raises(Violation, match=r"n3 covers .* holds the deleted write"):
+        run.persist(3, {key: extended}, dot(3, 2))
 
 
 def test_a_collection_is_checked_against_the_other_nodes() -> None:
