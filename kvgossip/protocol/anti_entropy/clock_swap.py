@@ -139,7 +139,7 @@ class ReceivedClock:
             return None  # a duplicate
         self._clock = self._clock.join(part)
         self._part_count += 1
-        if len(part.ranges) < CLOCK_PART_REPLICAS:
+        if len(part.ranges) != CLOCK_PART_REPLICAS:  # only such a part can be followed by another
             return self._clock
         return (
             self._clock if bytes_digest(digest_seed, encode_clock(self._clock)) == self._clock_hash else None
