@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from kvgossip.model.health import (
+    ADDRESS_CONFLICT_REMEDY,
     DESCRIPTIONS,
     NO_MAJORITY_SYMPTOM,
     ClockStep,
@@ -11,6 +12,9 @@ from kvgossip.model.health import (
     Reaction,
     Verdict,
 )
+from kvgossip.model.ids import format_id
+from kvgossip.model.member import Member
+from kvgossip.protocol.swim.address_conflicts import AddressConflict
 from kvgossip.runtime.node import Node
 
 STARTUP_PROBES = 10
@@ -99,6 +103,8 @@ def _find_peer_problems(node: Node) -> Iterator[Finding]:
         yield Finding(cause, DESCRIPTIONS[cause], _STEERING if keeps_clients else Reaction.WARNS)
     if replica.is_merge_refused(node.now()):
         yield _finding(HealthProblem.MERGE_REFUSED)
+    if conflicts := replica.address_conflicts(node.now()):
+        yield Finding(HealthProblem.ADDRESS_CONFLICT, "; it also ".join(map(_describe_conflict, conflicts)))
     has_fault_rules = faults is not None and bool(faults.dropping_to or faults.dropping_from)
     if not replica.has_live_majority and not _is_starting(node):
         # The usual remedy would remove healthy members if the cause lies with this node.
@@ -114,6 +120,22 @@ def _find_peer_problems(node: Node) -> Iterator[Finding]:
         yield _finding(HealthProblem.ISOLATED)._replace(waived=waived)
     if replica.stalls:
         yield _finding(HealthProblem.REPLICATION_STALLED)
+
+
+def _describe_conflict(conflict: AddressConflict) -> str:
+    refused = _describe_process(conflict.refused, unknown="a process")
+    holder = _describe_process(conflict.holder, unknown="another process")
+    return (
+        f"refuses {refused}, which is running and connects from {conflict.refused_ip}, because {holder}"
+        f" also advertises {conflict.address}: {ADDRESS_CONFLICT_REMEDY}"
+    )
+
+
+def _describe_process(member: Member | None, *, unknown: str) -> str:
+    if member is None:
+        return unknown
+    api = f", API {member.api}" if member.api else ""
+    return f"{member.name} (replica {format_id(member.replica)}{api})"
 
 
 def _is_starting(node: Node) -> bool:

@@ -178,6 +178,7 @@ class Handshake:
         is_new = self._address_book.handle_hello(sender, hello, local)
         if is_new:
             self._membership.handle_handshake(sender, hello.sender.replica)
+            self._membership.conflicts.handle_admitted(sender, hello.sender)
         # The address book responds only if the sender asks for it. An admitted sender with another cluster ID
         # must get a Hello in any case, so that it can adopt this node's ID.
         if hello.cluster != self._cluster.identity.id and not needs_response(hello, local):

@@ -44,6 +44,8 @@ class TransportHandlers:
     """Called with the address that an inbound peer reports having dialed."""
     handle_address_conflict: Callable[[], None] = lambda: None
     """Called when another node advertises this node's address."""
+    handle_address_refused: Callable[[Address, str], None] = lambda advertised, source_ip: None
+    """Called when this node refuses an authenticated process, because another has its address."""
     handle_advertised: Callable[[Address, Address], None] = lambda dialed, advertised: None
     """Called with a dialed address and the different address that the node there advertises."""
     handle_no_longer_self: Callable[[], None] = lambda: None
