@@ -160,8 +160,12 @@ def test_a_large_put_that_arrives_with_its_headers_waits_only_for_a_busy_disk(se
 
 @pytest.mark.parametrize(
     ("line", "data"),
-    [(f"{PUT}?ttl=60s", VALUE), (BATCH, b'{"key": "big", "ttl": 60, "value": "%s"}\n' % VALUE)],
-    ids=["put", "batch"],
+    [
+        (f"{PUT}?ttl=60s", VALUE),
+        (BATCH, b'{"key": "big", "ttl": 60, "value": "%s"}\n' % VALUE),
+        (BATCH, b'{"key": "big", "ttl": 60, "value": "v"}\n' + b"\n" * 70_000),
+    ],
+    ids=["put", "batch", "short line of a large batch"],
 )
 def test_a_ttl_starts_after_the_wait_for_the_disk(server, monkeypatch, line, data):
     monkeypatch.setattr(upload, "DISK_WAIT_S_MAX", 3_600.0)
