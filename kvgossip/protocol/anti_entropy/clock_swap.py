@@ -136,7 +136,7 @@ class ReceivedClock:
         """Return the whole clock if this is its last part. Raises ``EncodingError``."""
         part = decode_clock(request.clock)
         if request.index != self._part_count or request.index >= CLOCK_PARTS_MAX:
-            return None  # a duplicate
+            return None  # a duplicate, out of order, or over the limit
         self._clock = self._clock.join(part)
         self._part_count += 1
         if len(part.ranges) != CLOCK_PART_REPLICAS:  # only such a part can be followed by another

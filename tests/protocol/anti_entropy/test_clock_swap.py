@@ -6,8 +6,14 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.protocol.anti_entropy.clock_swap import CLOCK_PART_REPLICAS, ClockSwap, PeerClocks
-from kvgossip.wire.messages import ClockShared
+from kvgossip.protocol.anti_entropy import clock_swap
+from kvgossip.protocol.anti_entropy.clock_swap import (
+    CLOCK_PART_REPLICAS,
+    ClockSwap,
+    PeerClocks,
+    ReceivedClock,
+)
+from kvgossip.wire.messages import ClockShare, ClockShared
 from tests.protocol.stores import ExchangePeer, exchange_once, synced_pair
 
 
@@ -41,6 +47,18 @@ def test_a_clock_in_several_parts_is_adopted_only_as_a_whole(
     source.clock = NodeClock().with_dots([Dot(ReplicaId(10 + i), 1) for i in range(writer_count)])
     exchange_once(*((adopter, source) if adopter_initiates else (source, adopter)))
     assert adopter.writer_counts == {0, writer_count}
+
+
+def test_a_responder_ignores_repeated_and_surplus_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    def receive_all(*indexes: int) -> NodeClock | None:
+        received, parts = ReceivedClock(0), clock.split(CLOCK_PART_REPLICAS)
+        return [received.add_part(ClockShare(1, 1, i, encode_clock(parts[i]), 0), 0) for i in indexes][-1]
+
+    clock = NodeClock().with_dots([Dot(ReplicaId(10 + i), 1) for i in range(CLOCK_PART_REPLICAS + 1)])
+    assert receive_all(0, 0, 1) == clock
+    assert receive_all(1) is None
+    monkeypatch.setattr(clock_swap, "CLOCK_PARTS_MAX", 1)
+    assert receive_all(0, 1) is None
 
 
 @pytest.mark.parametrize("is_full", [False, True])
