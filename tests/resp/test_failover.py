@@ -28,7 +28,11 @@ ASK = "sentinel get-master-addr-by-name"
 
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch):
-    """A busy host must not move the master."""
+    """A busy host must not move the master, or close a connection before it has asked.
+
+    A silent connection thus stays open if the node was already unfit when it accepted it. ``connect`` returns
+    before the node accepts, so a test must get a reply on the connection before it makes the node unfit.
+    """
     monkeypatch.setattr("kvgossip.runtime.pause_detector.PAUSE_MS", 1 << 40)
     monkeypatch.setattr("kvgossip.resp.failover.coordinator.HANDSHAKE_S", 1e6)
 
@@ -77,7 +81,16 @@ def wait_for_roles(ports):
             len(ports) - 1
         )
 
-    until(lambda: all(map(has_one_master, ports)), "all nodes know all roles")
+    def offers_known_to(port):
+        statuses = port.http.in_loop(lambda: port.node.replica.members(port.node.now()))
+        return {status.member.name: status.member.redis for status in statuses}
+
+    def have_settled():
+        """One master is not enough, because a node may still see the roles from before the last change."""
+        first, *others = map(offers_known_to, ports)
+        return all(offers == first for offers in others) and all(map(has_one_master, ports))
+
+    until(have_settled, "all nodes know all roles")
 
 
 def listen(port):
@@ -198,6 +211,7 @@ def test_a_node_closes_the_clients_that_another_node_has_sent(make_unfit, monkey
             assert next_switch(early, "shop") == (second.port, first.port)
         wait_for_roles([first, second])
         sent, ordinary = first.connect(), connect_from(first, "127.0.0.2")
+        assert sent("ping") == ordinary("ping") == "PONG"  # the node has accepted them while it was fit
         until(lambda: "127.0.0.1" in failover_of(first).discoveries.hosts_sent_here.times_s)
         with make_unfit(second), make_unfit(first):
             until(lambda: named_by(first) is None, "the zone has no fit member")

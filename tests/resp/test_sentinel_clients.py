@@ -42,7 +42,6 @@ def agreed_master(sentinels, ports, service):
 
 def settled_master(ports, mode):
     """Wait until the nodes know each other's roles, and return the one that the first of them names."""
-    sentinels = [port.connect() for port in ports]
 
     def roles_seen_by(port):
         return sorted(
@@ -51,6 +50,7 @@ def settled_master(ports, mode):
 
     settled = ["master"] + (len(ports) - 1) * ["standby"]
     until(lambda: all(roles_seen_by(port) == settled for port in ports), "the nodes have chosen a master")
+    sentinels = [port.connect() for port in ports]  # earlier, a node that yields the role would close them
     return until(lambda: agreed_master(sentinels if mode == "shared" else sentinels[:1], ports, "mymaster"))
 
 
