@@ -15,9 +15,13 @@ _TAG_BYTES_MAX = TEXT_BYTES_MAX // 2
 class EphemeralNode(runtime.Node):
     """A node that adds ``EPHEMERAL_TAG`` to its initial tags, and to any that replace them."""
 
-    def __init__(self, settings: Settings, *, log: Log, api_bound: Endpoint | None) -> None:
+    def __init__(
+        self, settings: Settings, *, log: Log, api_bound: Endpoint | None, scans_local_ports: bool = False
+    ) -> None:
         tag = tuple(f"{key}={value}" for key, value in _with_default(settings.tags))
-        super().__init__(replace(settings, tag=tag), log=log, api_bound=api_bound)
+        super().__init__(
+            replace(settings, tag=tag), log=log, api_bound=api_bound, scans_local_ports=scans_local_ports
+        )
 
     def set_tags(self, tags: tuple[tuple[str, str], ...]) -> None:
         super().set_tags(_with_default(tags))

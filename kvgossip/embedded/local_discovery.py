@@ -20,12 +20,18 @@ def expand_seeds(seeds: Iterable[str]) -> Iterator[str]:
     Raises ``EndpointError`` for an invalid address.
     """
     for seed in seeds:
-        endpoint = Endpoint.parse_seed(seed)
-        # Parsing adds the default port, so the text differs if the seed had no port.
-        if endpoint.is_loopback and str(endpoint) != seed.strip():
-            yield from (str(Endpoint(endpoint.host, port)) for port in DISCOVERY_PORTS)
+        if is_port_range(seed):
+            host = Endpoint.parse_seed(seed).host
+            yield from (str(Endpoint(host, port)) for port in DISCOVERY_PORTS)
         else:
             yield seed
+
+
+def is_port_range(seed: str) -> bool:
+    """Return whether ``seed`` stands for all ``DISCOVERY_PORTS``. Raises ``EndpointError``."""
+    endpoint = Endpoint.parse_seed(seed)
+    # Parsing adds the default port, so the text differs if the seed had no port.
+    return endpoint.is_loopback and str(endpoint) != seed.strip()
 
 
 def is_discovery_address(address: str) -> bool:

@@ -53,6 +53,7 @@ class ManualReplica:
         tags: tuple[tuple[str, str], ...] = (),
         ms: int = 0,
         delta_dots_min: int | None = None,
+        scans_local_ports: bool = False,
     ) -> None:
         """``name`` is the host name, and also the node name unless ``display_name`` is given."""
         self.display_name = display_name
@@ -80,8 +81,9 @@ class ManualReplica:
                 tags=tags,
                 announces_arrivals=announces_arrivals,
                 wait_for_seeds_ms=wait_for_seeds_ms,
-                # The last release, which also runs on this harness, has no such field.
+                # The last release, which also runs on this harness, has no such fields.
                 **({} if delta_dots_min is None else {"delta_dots_min": delta_dots_min}),
+                **({"scans_local_ports": True} if scans_local_ports else {}),
             ),
             store=self.store,
             secret=SECRET,

@@ -57,6 +57,8 @@ class NodeProfile:
     """
     delta_dots_min: int = DELTA_DOTS_MIN
     """The threshold of a delta transfer. Only the simulator and tests lower it."""
+    scans_local_ports: bool = False
+    """True if all seeds are the local discovery ports of embedded nodes, at which no node need ever run."""
 
 
 @dataclass(frozen=True, slots=True)
