@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from os import urandom
 from random import Random
 from types import TracebackType
@@ -40,6 +40,7 @@ class LoopbackPeer:
         port: int = 0,
         tls: PortTls | None = None,
         policy: LinkPolicy | None = None,
+        stopped: Collection[Address] = (),
     ) -> None:
         self.sock = bind(Endpoint("127.0.0.1", port))
         self.port: int = self.sock.getsockname()[1]
@@ -59,7 +60,13 @@ class LoopbackPeer:
         self.transport = Transport(
             hello,
             TransportConfig(
-                keys, Random(self.port), DnsResolver(), self.faults, tls, policy=policy or LinkPolicy()
+                keys,
+                Random(self.port),
+                DnsResolver(),
+                self.faults,
+                tls,
+                policy=policy or LinkPolicy(),
+                is_stopped=stopped.__contains__,
             ),
             TransportHandlers(
                 receive=lambda sender, data: self.on_frame(sender, data),

@@ -22,5 +22,6 @@ exchanges the Hellos, ``seed_list`` tracks where the seeds lead, and ``seed_disc
 settles. ``cluster_check`` admits a peer, rejects it by the ``merge_rule`` or decides to adopt its identity,
 and ``local_cluster`` carries out an adoption. ``member_views`` derives answers from the member table, and
 ``member_events`` describes its changes. ``node/peer_events.py`` passes them on to the other components.
-``outdated_peers`` tracks the peers that are refused for their release.
+``absent_members`` forgets the members that stay away, and ``outdated_peers`` tracks the peers that are
+refused for their release.
 """

@@ -257,5 +257,10 @@ class Handshake:
         return self._with_cluster_info(to, hello)
 
     def _with_cluster_info(self, to: Address, hello: messages.Hello) -> messages.Hello:
-        hello = replace(hello, requires_accounts=self._local_member.account_mode.is_replicated)
+        hello = replace(
+            hello,
+            requires_accounts=self._local_member.account_mode.is_replicated,
+            seeks_stopped_member=self._membership.is_stopped_address(to)
+            and not self._cluster_check.is_contact(to),
+        )
         return self._cluster_check.add_cluster_info(hello, to, self._address_book.replica_at(to))

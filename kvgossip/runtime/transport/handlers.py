@@ -28,6 +28,8 @@ class TransportConfig:
     policy: LinkPolicy = field(default_factory=LinkPolicy)
     must_keep_link: Callable[[Address], bool] = lambda peer: False
     """Tells whether losing a frame would cost more than waiting for TCP, as during a snapshot transfer."""
+    is_stopped: Callable[[Address], bool] = lambda peer: False
+    """Tells whether nobody is expected at an address. It is dialed once, and a failure is not logged."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -87,8 +87,12 @@ class PeerState:
         wait_s = QUEUE_TIMEOUT_S + QUEUE_TIMEOUT_LAG_FACTOR * lag_s
         return self.waiting_since_s is not None and now_s >= self.waiting_since_s + wait_s
 
+    def is_expected(self, now_s: float) -> bool:
+        """Return False if no recent frame was addressed to the peer, or only as a stopped member."""
+        return now_s < self.needed_until_s
+
     def is_needed(self, now_s: float) -> bool:
-        return bool(self.queue) or now_s < self.needed_until_s
+        return bool(self.queue) or self.is_expected(now_s)
 
     def is_due(self, now_s: float) -> bool:
         return self.link is None and not self.is_dialing and now_s >= self.next_dial_s

@@ -87,7 +87,7 @@ class MemberNode:
 
     def take_changes(self) -> list[MemberChange]:
         # Nothing is persisted here, so the list of dropped members is only drained.
-        self.membership.table.take_dropped()
+        self.membership.table.take_unsaved()
         return self.membership.table.take_changes()
 
     # -- queries
