@@ -108,7 +108,7 @@ def _find_peer_problems(node: Node) -> Iterator[Finding]:
     has_fault_rules = faults is not None and bool(faults.dropping_to or faults.dropping_from)
     if not replica.has_live_majority and not _is_starting(node):
         # The usual remedy would remove healthy members if the cause lies with this node.
-        is_own_fault = has_fault_rules or node.refused_because is not None
+        is_own_fault = has_fault_rules or bool(conflicts) or node.refused_because is not None
         yield _finding(HealthProblem.NO_MAJORITY, NO_MAJORITY_SYMPTOM if is_own_fault else None)
     if has_fault_rules:
         yield _finding(HealthProblem.FAULT_RULES)

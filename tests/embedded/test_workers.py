@@ -6,6 +6,7 @@ import logging
 import socket
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -15,9 +16,13 @@ from kvgossip.embedded import local_discovery
 from kvgossip.embedded import node as embedded
 from kvgossip.embedded.log import EmbeddedLog
 from kvgossip.errors import KvGossipError
+from kvgossip.model.health import Reaction
 from kvgossip.node.interface.effects import Event
 from kvgossip.runtime import node as runtime
 from kvgossip.runtime.addresses.endpoint import Endpoint
+from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
+from kvgossip.runtime.addresses.seeds import SeedState
+from kvgossip.runtime.health import assess
 from tests.suites import long
 from tests.waiting import until, until_async
 
@@ -109,3 +114,28 @@ def test_an_unreachable_seed_is_a_warning_and_an_unused_port_of_the_range_is_not
 
     asyncio.run(main())
     assert set(levels(records, "peer-unreachable")) == {level}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("other_seed", ["", "127.0.0.1:{port}", "seed.invalid"], ids=["none", "port", "name"])
+def test_a_lone_worker_waits_only_if_it_has_a_seed_besides_the_local_ports(
+    other_seed: str, ports: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(DnsResolver, "resolve", AsyncMock(side_effect=LookupFailedError("no such name")))
+    seeds = ["127.0.0.1", *filter(None, [other_seed.format(port=ports[-1])])]
+
+    async def scenario() -> None:
+        async with Node(seeds=seeds) as worker:
+            node = worker._node
+            assert node is not None
+            await until_async(
+                lambda: all(seed.result.state is not SeedState.UNTRIED for seed in node.seeds())
+            )
+            if other_seed:
+                assert not node.has_joined
+                assert node.replica.awaited_contacts().seeds
+            else:
+                await until_async(lambda: not any(node.replica.awaited_contacts()))
+                assert assess(node).find(Reaction.FAILS_STATUS) is None
+
+    asyncio.run(scenario())

@@ -18,7 +18,7 @@ def gc_status_json(node: Node) -> dict[str, Json]:
     status = node.replica.gc_status()
     now = node.now()
     wall_ms = node.replica.wall_ms(now)
-    blockage = status.blockage
+    blockage, awaited = status.blockage, node.replica.awaited_contacts()
     blockers: list[Json] = [_blocker_json(node, peer, status) for peer in status.blocked_by]
     return {
         # These two fields are constant. Clients still read them, because a 0.2.0 node may delay GC.
@@ -31,6 +31,9 @@ def gc_status_json(node: Node) -> dict[str, Json]:
         # True if this node may still hold values whose tombstones the other nodes have collected.
         "is_behind": status.is_behind,
         "held_up_by": blockers,
+        # A node that knows no members collects nothing while it waits for one of these.
+        "awaited_seeds": list(awaited.seeds),
+        "awaited_join_targets": list(awaited.join_targets),
         # True if enough members are up to collect without those that are down.
         "has_majority": status.has_majority,
         # These two also cover the members that blocked GC before the current ones.
@@ -40,6 +43,7 @@ def gc_status_json(node: Node) -> dict[str, Json]:
 
 
 def _blocker_json(node: Node, peer: TrackedMember, status: GcStatus) -> Json:
+    is_refused = node.replica.is_address_refused(peer.member.replica, node.now())
     return {
         "name": peer.member.name,
         "replica": format_id(peer.member.replica),
@@ -52,4 +56,5 @@ def _blocker_json(node: Node, peer: TrackedMember, status: GcStatus) -> Json:
         # The age at which a tombstone stops waiting for this member, or None if there is no such limit.
         "hold_ms": status.hold_ms.get(peer.member.replica) if status.has_majority else None,
         **({"has_fault_rule": True} if peer.member.peer in blocked_peers(node) else {}),
+        **({"has_address_conflict": True} if is_refused else {}),
     }

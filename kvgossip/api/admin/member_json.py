@@ -107,10 +107,19 @@ def stopped_names(statuses: Sequence[MemberStatus]) -> list[Json]:
     ]
 
 
-def reused_names(statuses: Sequence[MemberStatus]) -> list[Json]:
-    """Return the names of the stopped or down members that a live one has too, and may have replaced."""
+def reused_names(node: Node, statuses: Sequence[MemberStatus]) -> list[Json]:
+    """Return the names of the stopped or down members that a live one has too, and may have replaced.
+
+    A member that is refused because of an address conflict is still running, and so was not replaced.
+    """
+    now = node.now()
     live = {status.member.name for status in statuses if status.state in ("alive", "suspect")}
-    absent = {status.member.name for status in statuses if status.is_stopped or status.state == "down"}
+    absent = {
+        status.member.name
+        for status in statuses
+        if (status.is_stopped or status.state == "down")
+        and not node.replica.is_address_refused(status.member.replica, now)
+    }
     return [*sorted(live & absent)]
 
 

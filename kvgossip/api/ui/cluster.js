@@ -17,8 +17,7 @@ function clusterScreen(main) {
     const status = await requestJson("/v1/status");
     if (!facts.isConnected) return;
     for (const member of members) member.warnings = member.is_self ? warningsOf(status) : [];
-    const running = new Set(members.filter(({ state }) => state === "alive").map(({ name }) => name));
-    for (const member of members) member.isNameReused = (member.is_stopped || member.state === "down") && running.has(member.name);
+    for (const member of members) member.isNameReused = (member.is_stopped || member.state === "down") && status.members.reused_names.includes(member.name);
     members.sort((a, b) => healthOf(a).rank - healthOf(b).rank);
     rememberMembers(members);
     addSample(status);

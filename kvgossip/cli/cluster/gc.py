@@ -14,8 +14,8 @@ GcStatusJson: TypeAlias = dict[str, Any]
 
 ``waiting`` is the number of tombstones, and ``held_up_by`` lists the members that block their removal.
 ``oldest_ms_ahead`` is nonzero if even the oldest tombstone has a timestamp in the future. Older releases
-omit ``held_up_ms_ago``, ``has_majority``, and each member's ``is_ephemeral``, ``down_ms_ago`` and
-``hold_ms``.
+omit ``held_up_ms_ago``, ``has_majority``, ``awaited_seeds``, ``awaited_join_targets``, and each member's
+``is_ephemeral``, ``down_ms_ago`` and ``hold_ms``.
 """
 PATH = "/v1/cluster/retirement"
 
@@ -46,7 +46,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if arguments.output == "json":
         print_json(gc_status)
     else:
-        for line in describe_gc_status(gc_status):
+        for line in (*describe_gc_status(gc_status), *describe_awaited(gc_status)):
             print(escape(line))
     return ExitCode.OK
 
@@ -69,6 +69,21 @@ def describe_gc_status(gc_status: GcStatusJson) -> Iterator[str]:
         yield from blocker_advice(gc_status)
 
 
+def describe_awaited(gc_status: GcStatusJson) -> Iterator[str]:
+    """Say for which seeds and join targets a node without members waits, and how to end the wait."""
+    waits = "this node collects no garbage and confirms no majority until it has joined its cluster through"
+    if seeds := gc_status.get("awaited_seeds"):
+        yield (
+            f"{waits} a seed ({', '.join(seeds)}): start one or, if this node is meant to be alone, restart"
+            " it without --seeds"
+        )
+    if targets := gc_status.get("awaited_join_targets"):
+        yield (
+            f"{waits} the target of `kvgossip join` ({', '.join(targets)}): start that node, or restart this"
+            " one to cancel the join"
+        )
+
+
 def blocker_advice(gc_status: GcStatusJson) -> Iterator[str]:
     if (held_up_ms := gc_status.get("held_up_ms_ago")) and gc_status["held_up_by"]:
         yield f"blocked for at least {format_duration(held_up_ms)}"
@@ -77,7 +92,9 @@ def blocker_advice(gc_status: GcStatusJson) -> Iterator[str]:
         name = member["name"]
         if member["reason"] == "disk":
             continue
-        if member["state"] == "down":
+        if member.get("has_address_conflict"):
+            yield f"waiting for {name}, which is running, but is refused because of an address conflict"
+        elif member["state"] == "down":
             yield "; ".join(_describe_down_member(member, gc_status))
         elif member.get("has_fault_rule"):
             yield f"waiting for {name}, which this node's fault rules block"

@@ -4,7 +4,7 @@ import argparse
 import json
 from typing import Any
 
-from kvgossip.cli.cluster.gc import describe_gc_status
+from kvgossip.cli.cluster.gc import describe_awaited, describe_gc_status
 from kvgossip.cli.cluster.status_format import (
     describe_seed,
     explain_not_joined,
@@ -122,7 +122,8 @@ def _rows(status: dict[str, Any]) -> list[tuple[str, str]]:
     """One row for each value, with the clock and the counters last."""
     seeds = {f"seed {seed['seed']}": describe_seed(seed) for seed in status["seeds"]}
     status.pop("seeds")
-    status["deleted"] = "; ".join(describe_gc_status(status.pop("retirement")))
+    gc_status = status.pop("retirement")
+    status["deleted"] = "; ".join((*describe_gc_status(gc_status), *describe_awaited(gc_status)))
     if "health" in status:
         status["health"] = [finding["problem"] for finding in status["health"]]
     clock, counters = status.pop("clock"), status.pop("counters")

@@ -1,5 +1,6 @@
 """Tracks whether a node has joined its cluster, from the DNS and dial results of its seeds."""
 
+from dataclasses import replace
 from shlex import quote
 
 from kvgossip.model.ids import Address
@@ -14,6 +15,7 @@ from kvgossip.runtime.transport.transport import Transport
 OTHER_CLUSTER = (
     "it belongs to another cluster with the same name; remove it from --seeds, or run kvgossip join"
 )
+LOST_SEED_REMEDY = "if it is gone for good, remove it from --seeds, because this node is the only member"
 
 
 class JoinTracker:
@@ -31,9 +33,11 @@ class JoinTracker:
         self._replica = replica
 
     def statuses(self) -> list[SeedStatus]:
-        lookups = self.seeds.lookups()
+        seeds = seed_statuses(self.seeds.lookups(), self._last_dial_result)
+        if self._replica.is_only_member and not self._replica.is_only_local_node:
+            seeds = [_advise_removal(seed) for seed in seeds]
         join_targets = [(address, (address,), "") for address in self._join_targets]
-        return seed_statuses([*lookups, *join_targets], self._last_dial_result)
+        return [*seeds, *seed_statuses(join_targets, self._last_dial_result)]
 
     def unreached_seeds(self) -> list[str]:
         """The configured seeds, other than this node, at which no peer has been reached since the start."""
@@ -92,7 +96,7 @@ class JoinTracker:
         if SeedState.REFUSED in states and not self._transport.connected_peers():
             return False
         # ``states`` is empty if the node has no seed but itself, and so has nothing to join.
-        return self._has_seen_member or not states
+        return self._has_seen_member or not states or self._replica.is_only_local_node
 
     def _last_dial_result(self, address: Address) -> DialResult:
         result = self._transport.last_dial_result(address)
@@ -106,3 +110,10 @@ class JoinTracker:
     def _on_member_alive(self, event: MemberEvent) -> None:
         """Only a peer can report a live member, so this event proves that the node has joined."""
         self._has_seen_member = True
+
+
+def _advise_removal(seed: SeedStatus) -> SeedStatus:
+    result = seed.result
+    if result.state not in (SeedState.UNREACHABLE, SeedState.UNRESOLVED):
+        return seed
+    return replace(seed, result=replace(result, reason=f"{result.reason}; {LOST_SEED_REMEDY}"))

@@ -13,7 +13,7 @@ from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.cluster.test_cluster_warnings import reactions
-from tests.cli.cluster.test_fault_rules import members, output
+from tests.cli.cluster.test_fault_rules import TUNING, members, output
 from tests.waiting import until
 
 
@@ -54,6 +54,26 @@ def test_status_and_check_name_both_processes_until_one_stops() -> None:
             assert output(first, "status", "--local")[0] == ExitCode.OK
             assert first.get("/readyz").status == 200
         until(lambda: "address-conflict" not in reactions(first))
+
+
+@pytest.mark.long
+def test_no_command_advises_forgetting_the_refused_member() -> None:
+    with (
+        serving(memory_node("first", tuning=TUNING)) as first,
+        serving(memory_node("owner", seeds=(str(first.node.peer_bound),), tuning=TUNING)) as owner,
+    ):
+        until(lambda: members(first)["alive"] == 2 and first.put("/v1/kv/a", b"1").status < 300)
+        with serving(advertising(str(owner.node.peer_bound), first)) as copy:
+            until(lambda: "owner down" in output(first, "members")[1])
+            until(lambda: "address-conflict" in reactions(first))
+            first.call("DELETE", "/v1/kv/a")
+            for command in (["status"], ["check"], ["check", "--output", "plain"]):
+                code, text = output(first, *command)
+                assert code == ExitCode.UNHEALTHY
+                assert replica_id(owner) in text
+                assert replica_id(copy) in text
+                assert "forget" not in text
+            assert "refused because of an address conflict" in output(first, "gc")[1]
 
 
 def test_a_node_reports_a_process_that_advertises_its_own_address() -> None:

@@ -193,6 +193,8 @@ STATUS_SCHEMAS: Mapping[str, Json] = {
             "oldest_ms_ahead": described(INTEGER, "Positive if a fast clock wrote the oldest tombstone"),
             "is_behind": described(FLAG, "True if it may hold values whose tombstones others have collected"),
             "held_up_by": array(ref("RetirementBlocker")),
+            "awaited_seeds": described(STRINGS, "The seeds for which a node without members waits"),
+            "awaited_join_targets": described(STRINGS, "The join targets for which it waits"),
             "has_majority": described(FLAG, "True if enough members are up to collect without the others"),
             "held_up_ms_ago": OPTIONAL_INTEGER,
             "ephemeral_failures": INTEGER,
@@ -209,5 +211,6 @@ STATUS_SCHEMAS: Mapping[str, Json] = {
             "hold_ms": described(OPTIONAL_INTEGER, "The age at which a tombstone stops waiting for it"),
         },
         has_fault_rule=FLAG,
+        has_address_conflict=FLAG,
     ),
 }
