@@ -25,7 +25,7 @@ class Case:
     is_pinned: bool = False
     """True runs the seed as when the seeds of mutants were recorded: with the mechanism ``log``, and
     without reads with ``copies``, checks during the workload, overlapping absences,
-    ``handle_reconnected`` and the final history of missed horizons."""
+    ``handle_reconnected`` and the final histories in new clusters."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,4 +85,6 @@ class Report:
     partial_round_count: int = 0
     """Completed GC rounds that left a member out."""
     missed_horizon_count: int = 0
-    """The different outdated GC horizons with which nodes returned in the last phase."""
+    """The different outdated GC horizons with which nodes returned in the sixth phase."""
+    operator_step_count: int = 0
+    """The steps of the operator history that took effect."""

@@ -1,11 +1,14 @@
 """Convergence after a heal (guarantee 1), and availability until then (guarantee 7)."""
 
+from collections.abc import Sequence
+
 from kvgossip.config import SIBLINGS_MAX
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.node.interface.results import RejectReason
 from kvgossip.sim.world.checker import Checker, NodeState
 from kvgossip.sim.world.history import ClientWrite, WriteOutcome
+from kvgossip.sim.world.members import Group
 from kvgossip.sim.world.oracle.disk_oracle import DurableBatch
 from kvgossip.sim.world.oracle.disk_view import DiskWrite, writes_in
 from kvgossip.sim.world.registers import entry_rank, kv_rank
@@ -49,6 +52,13 @@ class Convergence(Checker):
         for key, entry in first.rows.items():
             for write in writes_in(key, entry):
                 self._check_origin(first.node, write)
+
+    def on_recovered(self, groups: Sequence[Group]) -> None:
+        """If nodes stay away or apart, those that are in contact must still agree."""
+        for group in groups:
+            roots = {condition.process.node: condition.root for condition in group.conditions}
+            if len(set(roots.values())) > 1:
+                raise self.fail(f"nodes that are in contact keep different Merkle roots: {roots}")
 
     def _check_same(self, first: NodeState, second: NodeState) -> None:
         for key in sorted({*first.rows, *second.rows}):

@@ -6,6 +6,7 @@ is not a bug in the node.
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import permutations
 from random import Random
 
@@ -15,6 +16,7 @@ from kvgossip.node.interface.results import LeaveResult
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.node.write_path.writer_id import META_WRITER
 from kvgossip.sim.world.cluster import Cluster
+from kvgossip.sim.world.members import Decider
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.oracle.disk_view import DiskView
 from kvgossip.sim.world.scheduler import Action
@@ -79,7 +81,9 @@ class Operator:
         """Remove a member through ``node``. Return False if the member is live or unknown there."""
         # ``feed`` returns no result, so the callback leaves it in this list.
         results: list[bool] = []
-        self._cluster.feed(node, lambda local, now: results.append(local.forget(replica, now)))
+        self._cluster.feed(
+            node, lambda local, now: results.append(local.forget(replica, now)), Decider.OPERATOR
+        )
         return any(results)
 
     def take_over_address(self, node: SimNode) -> Action:
@@ -171,7 +175,7 @@ class Operator:
 
         With ``will_return``, it is stopped as by a signal, and otherwise removed as by ``kvgossip leave``.
         """
-        start_count = node.start_count
+        start_count, runtime = node.start_count, self._cluster.runtime
 
         def stop(left: LeaveResult) -> None:
             # Do nothing if another fault has stopped or restarted the node in the meantime.
@@ -184,7 +188,15 @@ class Operator:
                 self._cluster.crash(node, is_power_loss=False)
                 on_stopped()
 
-        self._cluster.requests.leave(node, stop, will_return=will_return)
+        def finish(left: LeaveResult) -> None:
+            if runtime is None:
+                stop(left)
+            else:
+                runtime.exit_soon(partial(stop, left))
+
+        if runtime is not None:
+            runtime.announce_stop(node)
+        self._cluster.requests.leave(node, finish, will_return=will_return)
 
     def _must_reject(self, node: SimNode, peer: SimNode) -> bool:
         """Return True if ``node`` has settled in another cluster, and does not know ``peer`` as a member."""
@@ -202,6 +214,7 @@ class Operator:
         """Report that the disk now holds ``view``, or nothing, and mark the writes that this has erased."""
         cluster = self._cluster
         node.disk.has_lost_rows = False
+        cluster.has_lost_disk = True
         cluster.log(node, description)
         cluster.oracle.replace(node.name, view)
         for operation in cluster.history.acked():

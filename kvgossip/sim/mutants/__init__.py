@@ -16,6 +16,7 @@ from kvgossip.sim.mutants.convergence_checks import CHECK_MUTANTS
 from kvgossip.sim.mutants.core import CORE_MUTANTS
 from kvgossip.sim.mutants.missed_horizons import MISSED_HORIZON_MUTANTS
 from kvgossip.sim.mutants.reads import READ_MUTANTS
+from kvgossip.sim.mutants.recovery import RECOVERY_MUTANTS
 from kvgossip.sim.mutants.rejoins import REJOIN_MUTANTS
 from kvgossip.sim.spread.mutants import SPREAD_MUTANTS
 from kvgossip.sim.swim.mutants import MEMBER_MUTANTS
@@ -30,6 +31,7 @@ MUTANTS: tuple[Mutant, ...] = (
     *READ_MUTANTS,
     *REJOIN_MUTANTS,
     *MISSED_HORIZON_MUTANTS,
+    *RECOVERY_MUTANTS,
     *ABSENCE_MUTANTS,
     *BOOTSTRAP_MUTANTS,
     *SPREAD_MUTANTS,

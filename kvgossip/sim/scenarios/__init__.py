@@ -7,5 +7,6 @@ and the other modules are grouped by subject::
     Replication         replication, journal, progress, faults
     Client guarantees   acks, reads, sessions, convergence_checks, history
     Deletes and GC      deletes, counter_resets, absences, rejoins
+    Membership          recovery, operator_histories
     New nodes           joins, bootstrap, bootstrap_faults
 """

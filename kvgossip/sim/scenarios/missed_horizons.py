@@ -13,7 +13,7 @@ Every seed of ``sim check`` ends with one, in a cluster of its own. A history ha
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from itertools import combinations, permutations
+from itertools import combinations
 from random import Random
 
 from kvgossip.config import Tuning
@@ -49,7 +49,6 @@ WAN_LINK = WanLink(5 * MS, 12_500_000)
 STEP_MS = 100
 STEP_MS_MAX = 30_000
 """How long to wait for a collection, or for a member to be declared down."""
-JOIN_INTERVAL_MS = 15_000
 SETTLE_MS_MAX = 120_000
 
 COUNTS = (
@@ -150,14 +149,9 @@ class _History:
         self._links.heal()
         for node in self._nodes:
             self._cluster.start(node)
-        for _ in range(SETTLE_MS_MAX // JOIN_INTERVAL_MS):
-            if self._wait(lambda: self._harness.all_alive() and self._is_collected(), JOIN_INTERVAL_MS):
-                self._harness.run_and_check(0)
-                return
-            # Nodes that have forgotten each other stay apart until an operator joins them.
-            for node, peer in permutations(self._nodes, 2):
-                if peer.name not in self._members(node, "alive"):
-                    self._cluster.join_clusters(node, peer.address)
+        if self._wait(lambda: self._harness.all_alive() and self._is_collected(), SETTLE_MS_MAX):
+            self._harness.run_and_check(0)
+            return
         statuses = {node.name: node.running.gc_status() for node in self._nodes}
         raise Violation("Convergence", f"the nodes did not catch up and collect all tombstones: {statuses}")
 

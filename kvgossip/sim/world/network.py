@@ -114,6 +114,7 @@ class SimNetwork:
         self.link_delays_us: dict[Link, int] = {}
         """The delays of single links, in addition to that of ``quality``."""
         self.byte_count = 0
+        self.in_flight_count = 0
         self.on_frame: OnFrame | None = None
         """Called with every frame while a run is recorded."""
         self.intercept: Callable[[Address, Address, bytes], bytes | None] | None = None
@@ -318,6 +319,7 @@ class SimNetwork:
 
     def _schedule_arrival(self, source: Address, target: Address, data: bytes, at_us: int) -> None:
         self._notify_recorder(source, target, data, at_us)
+        self.in_flight_count += 1
         self._scheduler.at(at_us, partial(self._arrive, source, target, data))
 
     def _notify_recorder(self, source: Address, target: Address, data: bytes, at_us: int | None) -> None:
@@ -325,6 +327,7 @@ class SimNetwork:
             self.on_frame(source, target, data, at_us)
 
     def _arrive(self, source: Address, target: Address, data: bytes) -> None:
+        self.in_flight_count -= 1
         if not self._is_dropped(source, target):
             self._deliver(source, target, data)
 

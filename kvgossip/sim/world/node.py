@@ -12,11 +12,13 @@ from kvgossip.model.ids import Address, Key, StartNumber
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Ticket
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
+from kvgossip.node.membership.seed_list import SeedNames
 from kvgossip.node.replica import NodeProfile, Replica
 from kvgossip.protocol.anti_entropy.delta_scan import DELTA_DOTS_MIN
 from kvgossip.sim.world.checker import BootstrapState, ClockSample, NodeState
 from kvgossip.sim.world.disk import SimDisk
 from kvgossip.sim.world.history import ClientWrite
+from kvgossip.sim.world.members import Process, Row
 from kvgossip.sim.world.oracle.disk_view import CLOCK_RECORD, IDLE_WRITERS_RECORD, combine_clock_records
 from kvgossip.sim.world.registers import as_register
 from kvgossip.sim.world.scheduler import MS, Action
@@ -101,10 +103,18 @@ class SimNode:
     zone: str = ""
     snapshot_rows_min: int = 0
     delta_dots_min: int = DELTA_DOTS_MIN
+    tags: tuple[tuple[str, str], ...] = ()
+    seed_names: SeedNames | None = None
+    """The configured seeds with their addresses, which may include this node's own."""
+    scans_local_ports: bool = False
+    copied_address: Address | None = None
+    """Another node's address, which this one advertises by mistake."""
     replica: Replica | None = None
     start_count: int = 0
     is_started: bool = False
     """True once the first commit since the last start has completed."""
+    has_joined_empty: bool = False
+    """True if this process was given a ``join`` before it had any data."""
     is_bootstrapping: bool = False
     """True while the node must not serve clients, because it may be missing data."""
     bootstrap_state: BootstrapState | None = None
@@ -128,6 +138,10 @@ class SimNode:
         return self.replica is not None
 
     @property
+    def advertised(self) -> Address:
+        return self.copied_address or self.address
+
+    @property
     def running(self) -> Replica:
         assert self.replica is not None, f"{self.name} is down"
         return self.replica
@@ -142,15 +156,17 @@ class SimNode:
         self.clock.restart(now_us, self.rng.randrange(1 << 40))
         profile = NodeProfile(
             self.display_name or self.name,
-            self.address,
+            self.advertised,
             f"{self.name}:7700",
             self.seeds,
             self.tuning,
             zone=self.zone,
+            tags=self.tags,
             # Report the keys that each commit makes readable, so that the checkers can read them at once.
             announces_visible=True,
             snapshot_rows_min=self.snapshot_rows_min,
             delta_dots_min=self.delta_dots_min,
+            scans_local_ports=self.scans_local_ports,
         )
         self.replica = Replica(
             profile,
@@ -161,13 +177,15 @@ class SimNode:
             now=self.now(now_us),
             lost_rows=self.disk.has_lost_rows,
         )
+        if self.seed_names is not None:
+            self.replica.handle_seeds(self.seeds, self.now(now_us), self.seed_names)
         return self.replica
 
     def crash(self, *, is_power_loss: bool) -> list[ClientWrite]:
         """Kill the process, and return the operations that were still pending."""
         self.disk.crash(is_power_loss=is_power_loss)
         self.replica = None
-        self.is_started = self.is_frozen = self.is_bootstrapping = False
+        self.is_started = self.is_frozen = self.is_bootstrapping = self.has_joined_empty = False
         self.deadline_ms = self.timer_us = self.bootstrap_state = None
         self.backlog.clear()
         self.tickets.clear()
@@ -186,6 +204,23 @@ class SimNode:
         status = replica.status()
         rows = {key: as_register(entry) for key in keys if (entry := replica.get(key)) is not None}
         return NodeState(self.name, status.root, status.clock, rows, status.replica, replica.writer)
+
+    def read_process(self, now_us: int, reachable: frozenset[str], refused_ms: int) -> Process:
+        replica = self.running
+        table = replica._peers.membership.table  # ``members`` is too slow to call every second
+        rows = [Row(table.local_member, table.claim, is_live=True)]
+        rows += (Row(peer.member, peer.claim, peer.is_live) for peer in table.counted_members())
+        return Process(
+            self.name,
+            table.local_member,
+            {row.member.replica: row for row in rows},
+            self.tuning,
+            self.seeds,
+            replica.cluster_id,
+            reachable,
+            refused_ms,
+            reports_conflict=bool(replica.address_conflicts(self.now(now_us))),
+        )
 
     def sample_clock(self, now_us: int) -> ClockSample:
         now = self.now(now_us)

@@ -128,7 +128,7 @@ CAUGHT_BY: dict[Mutant, Callable[[], None]] = {
     ): false_alarms.test_final_check_waits_for_the_history_cleanup_after_the_last_collection,
     Mutant(
         "late-timeout-closes-the-new-connection",
-        "sim/world/cluster.py",
+        "sim/world/connections.py",
         "self._failing[link] = False",
         "pass",
         "not one reconnection",

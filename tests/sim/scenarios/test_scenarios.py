@@ -5,6 +5,7 @@ import pytest
 from kvgossip.sim.experiment_runner import run_experiment
 from kvgossip.sim.mutants import MUTANTS
 from kvgossip.sim.scenarios.horizon_races import RACES
+from kvgossip.sim.scenarios.recovery import SCENARIOS as RECOVERIES
 
 SCENARIOS = [
     "resets",
@@ -61,6 +62,7 @@ SCENARIOS = [
     "delete_survives_withheld_push",
     "missed_horizons",
     *(race.__name__ for race in RACES),
+    *(scenario.__name__ for scenario in RECOVERIES),
     "only_overdue_garbage_goes",
     "left_out_member_keeps_its_writes",
     "horizon_precedes_late_writes",
