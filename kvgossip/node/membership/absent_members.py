@@ -6,8 +6,8 @@ bring it back. Then it is *dropped*, which deletes that tombstone. An ephemeral 
 Invariants:
 
 * Every member that is not present has a departure time, which changes only when its claim does.
-* A timer forgets a member only at a node that has been part of a running majority for some time. Any other
-  node may be the one that was cut off, and its table may list running members as long gone.
+* A timer forgets a member only at a node that is part of a running majority. After a restart or a partition,
+  that majority must last for some time, because the node's table may list running members as long gone.
 """
 
 from collections.abc import Sequence
@@ -40,6 +40,8 @@ class AbsentMembers:
         """The claim to which each of those times belongs."""
         self._reported_gone_since_ms: dict[ReplicaId, int] = {}
         """The departure times reported by a peer, for members that this node has only just learned of."""
+        self._has_been_away = bool(rows)
+        """False only for a new member that has never been in a minority, and so has missed no change."""
         self._majority_since_ms: int | None = None
         """The monotonic time since which most members have been running, or None if they are not."""
 
@@ -86,9 +88,13 @@ class AbsentMembers:
 
     def _has_steady_majority(self, now_ms: int) -> bool:
         """Return True once most members have been running for long enough to correct this node's table."""
-        if not self._membership.table.has_running_majority:
+        table = self._membership.table
+        self._has_been_away |= not table.has_majority
+        if not table.has_running_majority:
             self._majority_since_ms = None
             return False
+        if not self._has_been_away:
+            return True  # otherwise a cluster of short-lived nodes would never forget anyone
         if self._majority_since_ms is None:
             self._majority_since_ms = now_ms
         return now_ms >= self._majority_since_ms + self._short_wait_ms

@@ -161,7 +161,12 @@ class Handshake:
         member = self._local_member
         is_quarantined = hello.requires_accounts and member.has_unconfirmed_backup
         is_admitted = self._cluster_check.admit(
-            sender, hello, local.start_number, now, is_quarantined=is_quarantined
+            sender,
+            hello,
+            local.start_number,
+            now,
+            is_quarantined=is_quarantined,
+            is_at_stopped_address=self._membership.is_stopped_address(sender),
         )
         if hello.requires_accounts and sender not in self._cluster_check.foreign_nodes.addresses:
             member.set_account_mode(max(member.account_mode, AccountMode.SUSPENDED), member.suspension_cause)

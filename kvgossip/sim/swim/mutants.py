@@ -55,10 +55,8 @@ MEMBER_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "digest-that-forgets-the-generation",
         path="protocol/swim/state_sync.py",
-        old="        remote_version = (digest.claim.generation, digest.version)\n"
-        "        if remote_version > local_version:\n",
-        new="        remote_version = (row.member.generation, digest.version)\n"
-        "        if remote_version > local_version:\n",
+        old="remote_version = (digest.claim.generation, digest.version)\n        sends_record",
+        new="remote_version = (row.member.generation, digest.version)\n        sends_record",
         invariant="TablesAgree",
         experiment="hearsay",
     ),

@@ -6,7 +6,7 @@ from kvgossip.model.member import EPHEMERAL_TAG, MemberState
 from kvgossip.node.health import Vitals
 from kvgossip.protocol.swim.member_rows import NO_REPLICA
 from kvgossip.wire.messages import Claim, MemberNews
-from tests.node.manual_replica import ManualReplica, run, with_tuning
+from tests.node.manual_replica import WALL_MS, ManualReplica, run, with_tuning
 from tests.node.membership.test_members import cluster, states, table_of
 from tests.node.membership.test_stopped_members import counted, depart
 
@@ -117,3 +117,20 @@ def test_a_node_that_regains_a_majority_does_not_forget_a_member_that_it_has_yet
     assert states(n1) == {"n1": "alive", "n2": "alive", "n3": "down"}
     run(nodes, 40_000)
     assert "member-forgotten" not in [event.name for node in nodes for event in node.events]
+
+
+def test_ephemeral_nodes_that_each_run_for_less_than_the_wait_still_forget_their_predecessors() -> None:
+    nodes: list[ManualReplica] = []
+    for number in range(1, 13):
+        seeds = [node.address.split(":")[0] for node in nodes]
+        wall_ms = nodes[0].now.wall_ms if nodes else WALL_MS
+        nodes.append(
+            ManualReplica(f"w{number}", seeds=seeds, start=number, tags=(EPHEMERAL_TAG,), wall_ms=wall_ms)
+        )
+        run(nodes, 7_000)
+        if number == 3:
+            del nodes[0]  # it is killed
+        elif number > 3:
+            depart(nodes.pop(0), nodes, will_return=False)
+    assert counted(nodes[0]) == ["w12"]
+    assert not {"w1", "w2", "w3"} & set(states(nodes[0]))

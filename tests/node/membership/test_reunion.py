@@ -85,7 +85,7 @@ def test_an_unrelated_node_at_the_address_of_a_stopped_member_is_not_disturbed()
         run([*nodes, stranger], 5_000)
         assert not any(node.replica.is_merge_refused(node.now) for node in (*nodes, stranger))
     assert any(stranger.replica.is_foreign_node(node.address) for node in nodes), "it was contacted"
-    assert "cluster-differs" not in names_of_events(stranger)
+    assert not any("cluster-differs" in names_of_events(node) for node in (*nodes, stranger))
     assert (stranger.bodies(kv("ours")), nodes[0].bodies(kv("theirs"))) == ([], [])
     assert list(states(stranger)) == ["other"]
 
