@@ -5,7 +5,8 @@ oracle, which ``sim/world`` describes. Class names appear in the output of ``kvg
 definitions of mutants, so they must stay stable. Numbered guarantees are in docs/reference/limits.md.
 
 ``durability``, ``convergence``, ``writes``, ``deletes`` and ``sessions`` cover the main guarantees for
-registers, and ``counter_semantics`` covers the other types. Each remaining module checks one mechanism.
+registers, and ``counter_semantics`` covers the other types. ``recovery`` and ``forgetting`` cover membership.
+Each remaining module checks one mechanism.
 
 Some checkers, including those in ``sim/expiry`` and ``sim/history``, skip cases whose correct outcome they
 cannot determine:
@@ -67,6 +68,10 @@ cannot determine:
 * ``HistoryIsBounded`` skips a record whose write or policy was lost with its only disk. ``HistoryIsComplete``
   checks the retention of ``mv`` and counter records, and of all records once a policy was switched off, only
   against the time of their write.
+* The checkers of ``recovery`` judge each group of connected nodes by itself. ``NodesAreHealthy`` and
+  ``SpaceComesBack`` skip a group without a complete copy if a disk is lost or away, and a lone node that may
+  still have a cluster. The first also skips a minority, and the second a group with a member that is down.
+* ``OnlyMajoritiesForget`` and ``ForgettingWaits`` skip a member if a live one has the same name.
 * ``WholeBeforeServing`` skips:
   * a node that has not learned that the cluster holds data;
   * keys that a copy lacks after a member was forgotten or a disk was replaced, if the node has lost its

@@ -37,12 +37,13 @@ class OnlyMajoritiesForget(Checker):
     def on_members_sampled(self, processes: Sequence[Process], now_ms: int) -> None:
         self._now_ms = now_ms
         for process in processes:
-            if process.reaches_majority_of(processes):
+            if process.reaches_majority:
                 self._last_majority_ms[process.node] = now_ms
 
     def on_member_forgotten(self, forgetting: Forgetting) -> None:
         node, last_ms = forgetting.process.node, self._last_majority_ms.get(forgetting.process.node)
-        has_majority = last_ms is not None and self._now_ms <= last_ms + DETECTION_MS_MAX
+        is_loss_recent = last_ms is not None and self._now_ms <= last_ms + DETECTION_MS_MAX
+        has_majority = forgetting.had_majority or is_loss_recent
         if forgetting.decider is Decider.TIMER and not forgetting.is_replacement and not has_majority:
             raise self.fail(f"{node} forgets {describe(forgetting.member)} without a running majority")
 
@@ -97,11 +98,13 @@ class RunningMembersStay(Checker):
         super().__init__(history, oracle)
         self._contacts = Contacts()
         self._last_minority_ms: dict[str, int] = {}
+        """When each node was last without a majority, and had noticed that."""
 
     def on_members_sampled(self, processes: Sequence[Process], now_ms: int) -> None:
         self._contacts.record(processes, now_ms)
         for process in processes:
-            if not process.reaches_majority_of(processes):
+            sees_majority = 2 * sum(row.is_live for row in process.counted.values()) > len(process.counted)
+            if not sees_majority and not process.reaches_majority:
                 self._last_minority_ms[process.node] = now_ms
 
     def on_member_forgotten(self, forgetting: Forgetting) -> None:

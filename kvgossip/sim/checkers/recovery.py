@@ -12,7 +12,7 @@ from kvgossip.model.ids import ReplicaId
 from kvgossip.model.member import EPHEMERAL_TAG, MemberClaim, MemberState
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.history import History
-from kvgossip.sim.world.members import Condition, Group, IdlePeriod, Process, Row, describe
+from kvgossip.sim.world.members import Condition, Forgetting, Group, IdlePeriod, Process, Row, describe
 from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 
 IDLE_BYTES_PER_S_MAX = 500
@@ -71,6 +71,10 @@ class DepartedMembersAreForgotten(Checker):
                 pair = (process.member.replica, replica)
                 if pair not in self._absences or self._absences[pair][0] != row.claim:
                     self._absences[pair] = (row.claim, wall_ms)
+
+    def on_member_forgotten(self, forgetting: Forgetting) -> None:
+        """If the member comes back from an outdated table, its absence begins anew."""
+        self._absences.pop((forgetting.process.member.replica, forgetting.member.replica), None)
 
     def on_recovered(self, groups: Sequence[Group]) -> None:
         for group in groups:

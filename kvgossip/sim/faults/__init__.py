@@ -8,4 +8,6 @@ been healed, after which delayed steps must do nothing.
 The injectors are in ``network``, ``nodes`` and ``operator_faults``, which acts through ``operator``.
 ``partial_heal`` is the first phase of the recovery: a connected *core* of nodes must converge while the
 others are kept away.
+
+Operator histories use no windows. ``operator_plan`` draws a sequence of steps, which act on a ``deployment``.
 """

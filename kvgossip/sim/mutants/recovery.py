@@ -41,8 +41,8 @@ RECOVERY_MUTANTS = (
     Mutant(
         "search-for-stopped-member-alarms-stranger",
         "node/membership/cluster_check.py",
-        "is_incidental=hello.seeks_stopped_member and",
-        "is_incidental=False and",
+        "hello.seeks_stopped_member",
+        "False",
         "NodesAreHealthy",
         "stranger_at_stopped_address_is_healthy",
     ),

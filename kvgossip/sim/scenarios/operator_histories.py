@@ -104,13 +104,8 @@ def copy_address(deployment: Deployment, owner: SimNode) -> bool:
     """Run a copy of ``owner`` for a while, provided that a peer is there to notice the conflict."""
     groups = read_groups(deployment.cluster)
     is_steady = len(groups) == 1 and len(groups[0].conditions) > 1 and not groups[0].awaits_data
-    if (
-        deployment.is_split
-        or not is_steady
-        or not all(map(deployment.is_serving, deployment.cluster.up_nodes()))
-    ):
-        return False
-    if not owner.is_up:
+    are_serving = all(map(deployment.is_serving, (owner, *deployment.cluster.up_nodes())))
+    if deployment.is_split or not is_steady or not are_serving:
         return False
     copy = deployment.start_copy(owner)
     deployment.harness.run(CONFLICT_MS)

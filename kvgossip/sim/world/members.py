@@ -31,21 +31,26 @@ class Process:
     tuning: Tuning
     seeds: tuple[Address, ...]
     cluster_id: bytes
-    reachable: frozenset[str]
-    """The other running nodes from which no partition separates it."""
+    reachable: frozenset[ReplicaId]
+    """The other running processes from which no partition separates it."""
     refused_ms: int
     """For how long its transport has kept refusing a process because of an address conflict."""
     reports_conflict: bool
 
     def is_in_touch_with(self, other: "Process") -> bool:
         """True if ``other`` is a member that counts, and is reachable at the address that this node has."""
-        row = self.counted.get(other.member.replica)
-        return row is not None and row.member.peer == other.member.peer and other.node in self.reachable
+        replica = other.member.replica
+        row = self.counted.get(replica)
+        return row is not None and row.member.peer == other.member.peer and replica in self.reachable
 
-    def reaches_majority_of(self, processes: Iterable["Process"]) -> bool:
-        """True if most of its members are among the running ``processes``, and are reachable."""
-        peers = {other.member.replica for other in processes if other.node in self.reachable}
-        return 2 * (1 + len(peers & self.counted.keys())) > len(self.counted)
+    @property
+    def running_count(self) -> int:
+        """How many of the counted members are really running and reachable, including itself."""
+        return 1 + len(self.reachable & self.counted.keys())
+
+    @property
+    def reaches_majority(self) -> bool:
+        return 2 * self.running_count > len(self.counted)
 
     def describe_table(self) -> str:
         rows = (f"{describe(row.member)} {row.claim.state.name.lower()}" for row in self.counted.values())
@@ -142,6 +147,11 @@ class Forgetting(NamedTuple):
     member: Member
     claim: MemberClaim
     decider: Decider
+
+    @property
+    def had_majority(self) -> bool:
+        """True if the node reaches a majority, even if the member still counts as an absent one."""
+        return 2 * self.process.running_count > len(self.process.counted) + 1
 
     @property
     def is_replacement(self) -> bool:

@@ -8,7 +8,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.encoding.entries import decode_clock
-from kvgossip.model.ids import Address, Key, StartNumber
+from kvgossip.model.ids import Address, Key, ReplicaId, StartNumber
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Ticket
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
@@ -199,13 +199,17 @@ class SimNode:
         """True if the node has recorded on disk that its seeds can no longer lead it into another cluster."""
         return self.disk.store.get_meta(META_DISCOVERY) == DiscoveryRecord.SETTLED.value
 
+    @property
+    def replica_id(self) -> ReplicaId:
+        return self.running._peers.membership.table.local_member.replica
+
     def read_state(self, keys: Iterable[Key]) -> NodeState:
         replica = self.running
         status = replica.status()
         rows = {key: as_register(entry) for key in keys if (entry := replica.get(key)) is not None}
         return NodeState(self.name, status.root, status.clock, rows, status.replica, replica.writer)
 
-    def read_process(self, now_us: int, reachable: frozenset[str], refused_ms: int) -> Process:
+    def read_process(self, now_us: int, reachable: frozenset[ReplicaId], refused_ms: int) -> Process:
         replica = self.running
         table = replica._peers.membership.table  # ``members`` is too slow to call every second
         rows = [Row(table.local_member, table.claim, is_live=True)]

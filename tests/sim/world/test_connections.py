@@ -4,6 +4,7 @@ import pytest
 
 from kvgossip.node.replica import Replica
 from kvgossip.sim.experiments.harness import Harness
+from kvgossip.sim.faults.deployment import Deployment, Seeds, Storage
 
 
 @pytest.mark.parametrize(("fault", "count"), [("partition", 2), ("restart", 0)])
@@ -37,3 +38,19 @@ def test_a_late_timeout_spares_the_connection_that_replaced_the_failed_one() -> 
         harness.write(first, f"k{number}")
         harness.run(10)
     assert sum(event.startswith("reconnected") for event in events) == 1, "not one reconnection"
+
+
+def test_a_displaced_process_is_refused_only_while_the_newer_one_runs() -> None:
+    deployment = Deployment(0, [Storage.DURABLE] * 2, Seeds.FIRST, checkers=())
+    peer, owner = deployment.nodes
+    deployment.start(peer)
+    deployment.start(owner)
+    deployment.harness.run(3_000)
+    copy = deployment.start_copy(owner)
+    deployment.harness.run(3_000)
+    key = deployment.harness.write(owner, "key")
+    deployment.harness.run(12_000)
+    assert deployment.cluster.read_process(peer).refused_ms > 10_000
+    assert not deployment.harness.has_key(peer, key)
+    deployment.crash(copy)
+    assert deployment.harness.wait(lambda: deployment.harness.has_key(peer, key), 20_000) is not None

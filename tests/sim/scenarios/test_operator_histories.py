@@ -1,0 +1,63 @@
+"""The operator histories contain what they are meant to test, and each of their checkers can fail."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvgossip.sim.checkers.convergence import Convergence
+from kvgossip.sim.clients.recovery import read_groups
+from kvgossip.sim.faults.deployment import Deployment, Seeds, Storage
+from kvgossip.sim.faults.operator_plan import Act, Plan, Step, draw_plan
+from kvgossip.sim.mutants import MUTANTS
+from kvgossip.sim.scenarios import operator_histories
+from kvgossip.sim.world.checker import Violation
+from tests.docs.markdown import read, rows, section
+
+SEEDS = (4, 10, 15)
+"""If a change moves these histories, take others from the output of ``kvgossip sim datatypes``."""
+
+
+def test_every_checker_has_a_mutant_and_is_listed() -> None:
+    names = [checker.__name__ for checker in operator_histories.MEMBERSHIP_CHECKERS]
+    assert set(names) <= {mutant.invariant for mutant in MUTANTS}
+    listed = rows(section(read("docs/internals/testing.md"), "Operator histories"))
+    assert [row[0].strip("`") for row in listed] == names
+
+
+def test_plans_have_every_kind_of_node_and_seed_list_and_leave_nodes_away() -> None:
+    plans = [draw_plan(seed) for seed in range(40)]
+    assert {plan.seeds for plan in plans} == set(Seeds)
+    assert {storage for plan in plans for storage in plan.storages} == set(Storage)
+    assert any(plan.away for plan in plans)
+
+
+@pytest.mark.long
+def test_every_kind_of_step_takes_effect() -> None:
+    histories = [operator_histories.run(seed) for seed in SEEDS]
+    assert [act for act in Act if not any(counts[act] for counts in histories)] == []
+
+
+def test_a_member_that_leaves_just_before_a_week_passes_may_be_forgotten() -> None:
+    starts = (Step(500, Act.START, (0,)), Step(500, Act.START, (1,)))
+    steps = (*starts, Step(40_200, Act.LEAVE, (1,)), Step(100, Act.WEEK))
+    counts = operator_histories.run_plan(Plan(0, (Storage.DURABLE,) * 2, Seeds.FIRST, steps, away=(1,)))
+    assert counts[Act.LEAVE] == 1
+
+
+def test_a_new_node_that_completes_a_majority_may_forget_at_once() -> None:
+    starts = (Step(500, Act.START, (0,)), Step(500, Act.START, (1,)))
+    steps = (*starts, Step(8_000, Act.STOP, (1,)), Step(8_000, Act.WEEK))
+    counts = operator_histories.run_plan(Plan(0, (Storage.DURABLE,) * 4, Seeds.FIRST, steps, away=(1,)))
+    assert counts[Act.STOP] == 1
+
+
+def test_nodes_in_contact_must_have_equal_roots() -> None:
+    deployment = Deployment(0, [Storage.DURABLE] * 2, Seeds.FIRST, [Convergence])
+    for node in deployment.nodes:
+        deployment.start(node)
+    deployment.harness.run(3_000)
+    checker, (group,) = deployment.cluster.checkers[0], read_groups(deployment.cluster)
+    checker.on_recovered([group])
+    first, second = group.conditions
+    with pytest.raises(Violation, match="different Merkle roots"):
+        checker.on_recovered([replace(group, conditions=[first, second._replace(root="another")])])
