@@ -120,12 +120,10 @@ class ChangesAddUp(Checker):
         This requires that no reset is newer than the tombstone, and that the node which collected it had not
         applied ``put`` by then (see ``GcLog.was_unseen_at_gc``).
         """
-        if self._oracle.gc_log.protects_all_nodes:
-            return False
-        latest = max(self._timestamp(reset) for reset in resets)
+        log, latest = self._oracle.gc_log, max(self._timestamp(reset) for reset in resets)
         return any(
-            row.is_tombstone and row.last_stamp >= latest and not seen.covers(put.dot)
-            for row, seen in self._oracle.gc_log.non_registers.get(put.key, ())
+            each.row.is_tombstone and each.row.last_stamp >= latest and log.counts_as_later(put.dot, each)
+            for each in log.non_registers.get(put.key, ())
         )
 
 

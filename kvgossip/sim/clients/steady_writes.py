@@ -19,6 +19,8 @@ PAUSE_US = 400 * MS
 
 def write_steadily(cluster: Cluster, keys: Sequence[Key], rng: Random) -> None:
     scheduler = cluster.scheduler
+    if cluster.reports_reconnections:  # a write that caused a reconnection would be sent again
+        cluster.redial_lost_connections()
     scheduler.run_until(scheduler.now_us + RECOVERY_US)
     lww_keys = [key for key in keys if kind_of(key) is Kind.KV]
     for number in range(WRITE_COUNT):

@@ -99,6 +99,11 @@ class Connections:
             self._feed(receiver, lambda replica, now: replica.handle_reconnected(sender.advertised, now))
         return True
 
+    def was_lost(self, first: SimNode, second: SimNode) -> bool:
+        """Return True if the connection between these two processes has failed, and has not been replaced."""
+        pair, start_counts = _connection_id(first, second)
+        return self._lost.get(pair) == start_counts
+
     def refuse(self, sender: SimNode, address: Address, receiver: SimNode | None) -> None:
         """Report soon that nothing listens at ``address``. ``receiver`` is the node that has it, if any."""
         self._fail_later(sender, address, receiver, REFUSED_US)

@@ -100,7 +100,7 @@ def test_a_write_that_the_horizon_lacks_counts_as_new() -> None:
 
 @pytest.mark.parametrize("is_unseen", [False, True])
 def test_one_node_that_collects_without_the_write_suffices_to_make_it_new(is_unseen: bool) -> None:
-    log = GcLog()
+    log = GcLog(clock)
     log.add_register(KV, TOMBSTONE, clock(DELETE) if is_unseen else clock(WRITE, DELETE))
     log.add_register(KV, TOMBSTONE, clock(WRITE, DELETE))
     assert log.was_unseen_at_gc(WRITE, *writes_in(KV, TOMBSTONE)) == is_unseen

@@ -1,5 +1,7 @@
 """Rare but valid histories that the checkers must accept, each with the closest one that they must reject."""
 
+from contextlib import nullcontext
+
 import pytest
 
 from kvgossip.model.causality.dot import Dot
@@ -9,6 +11,7 @@ from kvgossip.node.interface.effects import Event
 from kvgossip.sim.checkers.bootstrap import BOOTSTRAP_STARTED, WholeBeforeServing
 from kvgossip.sim.checkers.convergence import Convergence
 from kvgossip.sim.checkers.counter_semantics import ChangesAddUp
+from kvgossip.sim.checkers.deletes import NoResurrection
 from kvgossip.sim.checkers.durability import AckedWritesSurvive, DurableBeforeSeen
 from kvgossip.sim.world.checker import Checker, Violation
 from kvgossip.sim.world.history import COUNTER_PREFIX, CounterOperation, Op
@@ -156,3 +159,19 @@ def test_the_higher_writer_wins_between_resets_with_one_timestamp() -> None:
     settle_without_value(put=A1, delete=B1)
     with pytest.raises(Violation):
         settle_without_value(put=B1, delete=A1)
+
+
+@pytest.mark.parametrize("is_written_afterward", [True, False])
+def test_only_a_write_made_after_the_collection_may_have_an_older_timestamp(
+    is_written_afterward: bool,
+) -> None:
+    """With a clock that is years behind, a new write is dated before a tombstone that no longer exists."""
+    script = ScriptedHistory(NoResurrection)
+    script.oracle.gc_log.protects_all_nodes = True
+    slow = kv(B1, 5, b"b")
+    if not is_written_afterward:
+        script.write(2, KV, b"b", slow)
+    script.write(1, KV, None, kv(A1, 20, None))
+    script.oracle.gc_log.add_register(KV, kv(A1, 20, None), clock(A1))
+    with nullcontext() if is_written_afterward else pytest.raises(Violation, match="again"):
+        script.persist(1, {KV: slow}, A1, B1)

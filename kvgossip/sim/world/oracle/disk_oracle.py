@@ -80,7 +80,7 @@ class DiskOracle:
         """Each write as it first became durable on the node that issued it."""
         self.erased: set[Dot] = set()
         self.foreign = ForeignCluster()
-        self.gc_log = GcLog()
+        self.gc_log = GcLog(lambda: self._issued)
         self._writes_by_key: dict[Key, list[DiskWrite]] = {}
         self._node_by_writer: dict[ReplicaId, str] = {}
         """Maps each writer ID to the first node that used it."""

@@ -5,6 +5,7 @@ checkers tell the two apart with this log. Most of them treat collected tombston
 (``with_collected``), because deleted data must stay deleted.
 """
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 from kvgossip.model.causality.dot import Dot
@@ -22,16 +23,21 @@ class CollectedRow(NamedTuple):
     row: Entry
     seen: NodeClock
     """The dots that the node had applied before it removed the row."""
+    issued: NodeClock
+    """The dots that had been issued anywhere by then."""
 
 
 class _CollectedTombstone(NamedTuple):
     tombstone: Register
     seen: NodeClock
     """The dots that every node had applied when it removed this tombstone."""
+    issued: NodeClock
+    """The dots that had been issued anywhere when the first node removed it."""
 
 
 class GcLog:
-    def __init__(self) -> None:
+    def __init__(self, read_issued: Callable[[], NodeClock]) -> None:
+        self._read_issued = read_issued
         self.protects_all_nodes = False
         """True if no disk is ever replaced, and every node was a member at every horizon so far.
 
@@ -43,7 +49,7 @@ class GcLog:
         self._merged_tombstones: dict[Key, Register] = {}
 
     def add_non_register(self, key: Key, row: Entry, seen: NodeClock) -> None:
-        self.non_registers.setdefault(key, []).append(CollectedRow(row, seen))
+        self.non_registers.setdefault(key, []).append(CollectedRow(row, seen, self._read_issued()))
 
     def add_register(self, key: Key, row: Register, seen: NodeClock) -> None:
         """Remember a removed row as a tombstone. ``seen`` is the clock of the node that removed it."""
@@ -55,9 +61,9 @@ class GcLog:
         collected = self._tombstones.setdefault(key, [])
         for index, earlier in enumerate(collected):
             if earlier.tombstone == tombstone:
-                collected[index] = _CollectedTombstone(tombstone, earlier.seen.intersection(seen))
+                collected[index] = earlier._replace(seen=earlier.seen.intersection(seen))
                 return
-        collected.append(_CollectedTombstone(tombstone, seen))
+        collected.append(_CollectedTombstone(tombstone, seen, self._read_issued()))
 
     def collected_tombstone(self, key: Key) -> Register | None:
         return self._merged_tombstones.get(key)
@@ -72,7 +78,7 @@ class GcLog:
         """Return True if some collected tombstone is ``write`` or supersedes it."""
         return any(
             contains_or_supersedes(tombstone, write.dot, write.stamp, write.value)
-            for tombstone, _ in self._tombstones.get(write.key, ())
+            for tombstone, _, _ in self._tombstones.get(write.key, ())
         )
 
     def is_collected(self, key: Key, entry: Register) -> bool:
@@ -88,9 +94,14 @@ class GcLog:
         other nodes delete the key and collect the tombstone. When A returns, they cannot distinguish its
         write from a new one. The write therefore counts as later than ``earlier``, regardless of timestamps.
         """
-        if self.protects_all_nodes:
-            return False
-        for tombstone, seen in self._tombstones.get(earlier.key, ()):
-            if contains_or_supersedes(tombstone, earlier.dot, earlier.stamp, earlier.value):
-                return not seen.covers(dot)  # the first tombstone that superseded it decides
+        for collected in self._tombstones.get(earlier.key, ()):
+            if contains_or_supersedes(collected.tombstone, earlier.dot, earlier.stamp, earlier.value):
+                return self.counts_as_later(dot, collected)  # the first tombstone that superseded it decides
         return False
+
+    def counts_as_later(self, dot: Dot, collected: CollectedRow | _CollectedTombstone) -> bool:
+        """Return True if the write ``dot`` is new to a collected tombstone, whatever their timestamps.
+
+        With ``protects_all_nodes``, that holds only if it was made after the removal, as with a slow clock.
+        """
+        return not (collected.issued if self.protects_all_nodes else collected.seen).covers(dot)
