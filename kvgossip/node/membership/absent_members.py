@@ -90,7 +90,8 @@ class AbsentMembers:
         """Return True once most members have been running for long enough to correct this node's table."""
         table = self._membership.table
         self._has_been_away |= not table.has_majority
-        if not table.has_running_majority:
+        # A node that is cut off from all others takes up to a minute to declare most of them down.
+        if not table.has_running_majority or self._membership.hears_no_peer(now_ms):
             self._majority_since_ms = None
             return False
         if not self._has_been_away:

@@ -134,3 +134,12 @@ def test_ephemeral_nodes_that_each_run_for_less_than_the_wait_still_forget_their
             depart(nodes.pop(0), nodes, will_return=False)
     assert counted(nodes[0]) == ["w12"]
     assert not {"w1", "w2", "w3"} & set(states(nodes[0]))
+
+
+def test_a_node_that_is_cut_off_forgets_nobody_while_it_still_lists_a_majority() -> None:
+    *nodes, retired = cluster(7, TUNING)
+    depart(retired, nodes)
+    run(nodes, FORGET_MS - 8_000)
+    run(nodes[:1], 10_000)
+    assert table_of(nodes[0]).has_live_majority
+    assert len(counted(nodes[0])) == 6
