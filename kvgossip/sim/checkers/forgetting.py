@@ -7,7 +7,8 @@ need a cluster with a runtime (``world/runtime.py``).
 from collections.abc import Sequence
 
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.member import EPHEMERAL_TAG
+from kvgossip.model.member import EPHEMERAL_TAG, MemberClaim, MemberState
+from kvgossip.node.interface.effects import Event, MemberEvent
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.history import History
 from kvgossip.sim.world.members import Contacts, Decider, Forgetting, Process, describe
@@ -30,6 +31,12 @@ class OnlyMajoritiesForget(Checker):
         super().__init__(history, oracle)
         self._now_ms = 0
         self._last_majority_ms: dict[str, int] = {}
+        self._last_claims: dict[tuple[str, ReplicaId], MemberClaim] = {}
+        """What each node last reported about each member, before it forgot that member."""
+
+    def on_event(self, node: str, event: Event) -> None:
+        if isinstance(event, MemberEvent) and event.standing.state is not MemberState.FORGOTTEN:
+            self._last_claims[node, event.member.replica] = event.standing
 
     def on_started(self, node: str) -> None:
         self._last_majority_ms.pop(node, None)
@@ -43,7 +50,10 @@ class OnlyMajoritiesForget(Checker):
     def on_member_forgotten(self, forgetting: Forgetting) -> None:
         node, last_ms = forgetting.process.node, self._last_majority_ms.get(forgetting.process.node)
         is_loss_recent = last_ms is not None and self._now_ms <= last_ms + DETECTION_MS_MAX
-        has_majority = forgetting.had_majority or is_loss_recent
+        claim = self._last_claims.get((node, forgetting.member.replica))
+        has_majority = is_loss_recent or forgetting.had_majority(
+            was_counted=claim is None or claim.is_counted
+        )
         if forgetting.decider is Decider.TIMER and not forgetting.is_replacement and not has_majority:
             raise self.fail(f"{node} forgets {describe(forgetting.member)} without a running majority")
 

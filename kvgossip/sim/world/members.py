@@ -148,10 +148,9 @@ class Forgetting(NamedTuple):
     claim: MemberClaim
     decider: Decider
 
-    @property
-    def had_majority(self) -> bool:
-        """True if the node reaches a majority, even if the member still counts as an absent one."""
-        return 2 * self.process.running_count > len(self.process.counted) + 1
+    def had_majority(self, *, was_counted: bool) -> bool:
+        """Return True if the node reached a majority of the members that counted before this decision."""
+        return 2 * self.process.running_count > len(self.process.counted) + was_counted
 
     @property
     def is_replacement(self) -> bool:
