@@ -7,7 +7,7 @@ consistency on any node. A logout *revokes* the ID: besides deleting the session
 keeps the session from loading even if a concurrent save on another node wins over the delete.
 ``kvgossip.client.web_session`` has the details.
 
-Cookies and ``Vary`` follow Flask's ``SecureCookieSessionInterface``, with four differences:
+Cookies and ``Vary`` follow Flask's ``SecureCookieSessionInterface``, with five differences:
 
 * A session is loaded on first use, so a request that does not use it needs no node.
 * ``session.clear()`` revokes the ID. What the request stores afterwards, such as a flashed message, goes
@@ -16,7 +16,9 @@ Cookies and ``Vary`` follow Flask's ``SecureCookieSessionInterface``, with four 
   login that another request has removed with ``session.pop``.
 * Removing the last item keeps the ID in the cookie, because an overlapping request may store an item under
   it, and either response may reach the browser last. A marker hides the removed items. A later request
-  deletes the cookie if nothing is left, and stores any change under a new ID.
+  stores any change under a new ID.
+* A request that finds the session empty and leaves it so does not delete the cookie, which may by then be
+  that of an overlapping login. Only ``clear`` and ``regenerate`` do.
 """
 
 import math
@@ -150,13 +152,8 @@ class Sessions(SessionInterface):
         elif session._is_cleared:
             self._revoke(app, session)
             self._delete_cookie(app, response)
-        elif session._visitor is not None and self._decode(session._entry):
-            if session.modified:
-                self._remove_last_items(app, session, session._visitor, response)
-        elif session.modified or session._was_emptied:
-            if not session._was_emptied:
-                self._revoke(app, session)
-            self._delete_cookie(app, response)
+        elif session.modified and session._visitor is not None and self._decode(session._entry):
+            self._remove_last_items(app, session, session._visitor, response)
 
     def regenerate(self, session: SessionMixin) -> None:
         """Give the session a new ID and revoke the old one. Call it at login, against session fixation.
@@ -170,7 +167,7 @@ class Sessions(SessionInterface):
         if session._visitor is not None and not session._is_cleared:
             self._rebase(session, self._read(session._visitor))
         self._revoke(current_app if has_app_context() else None, session)
-        session.modified = True
+        session.modified = session._is_cleared = True  # if no items follow, the revoked cookie is deleted
 
     def _load(self, session: Session, id_: str, token: str) -> None:
         web_session = self._open_web_session(id_, token)

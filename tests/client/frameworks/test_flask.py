@@ -177,10 +177,38 @@ def test_removing_the_last_item_does_not_replace_a_revocation(site, store):
     assert site.read(stolen) == {}
 
 
-def test_the_request_after_the_last_removal_deletes_the_cookie(site):
+UNCHANGING_REQUESTS = {
+    "reads": lambda session: None,
+    "marks as modified": SLOW_REQUESTS["marks as modified"],
+    "shows its own message": lambda session: (flask.flash("hello"), flask.get_flashed_messages()),
+}
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+@pytest.mark.parametrize("slow", UNCHANGING_REQUESTS)
+def test_a_request_that_changes_nothing_keeps_the_cookie_of_a_new_login(site, store, slow, has_expired):
     site.login()
     site.request(pop_user)
-    assert site.read() == {}
+    if has_expired:
+        store.delete(only_entry(store).key)
+
+    def view(session):
+        assert not session
+        site.login()
+        UNCHANGING_REQUESTS[slow](session)
+
+    assert "Set-Cookie" not in site.request(view, site.other_tab()).headers
+    assert site.read() == {"user": "ada"}
+
+
+@pytest.mark.parametrize("is_emptied", [False, True])
+@pytest.mark.parametrize("steps", [["clear"], ["regenerates"], ["clear", "regenerates"]], ids=str)
+def test_revoking_a_session_without_items_deletes_the_cookie(site, steps, is_emptied):
+    site.login()
+    if is_emptied:
+        site.request(pop_user)
+    views = LOGOUTS | SLOW_REQUESTS
+    site.request(lambda session: [views[step](session) for step in ["pop all", *steps]])
     assert site.browser.get_cookie("session") is None
 
 
