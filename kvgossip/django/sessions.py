@@ -25,7 +25,6 @@ from typing import Any
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.contrib.sessions.backends.base import VALID_KEY_CHARS, CreateError, SessionBase, UpdateError
-from django.core.exceptions import AppRegistryNotReady
 from django.utils.crypto import get_random_string
 from django.utils.module_loading import import_string
 
@@ -249,7 +248,7 @@ def _has_own_middleware(paths: tuple[str, ...]) -> bool:
     """Return whether one of ``paths`` names kvgossip's middleware or a subclass of it."""
     for path in paths:
         # A process that serves no requests may be unable to import some of the project's middleware.
-        with suppress(ImportError, AppRegistryNotReady):
+        with suppress(Exception):
             if getattr(import_string(path), "adds_token_to_cookie", False):
                 return True
     return False

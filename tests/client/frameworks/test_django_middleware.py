@@ -164,6 +164,18 @@ def test_middleware_that_cannot_be_imported_does_not_break_a_script(configure):
     assert len(session.session_key) == 32
 
 
+@pytest.mark.parametrize("sessions", [OURS, DJANGOS])
+def test_middleware_that_raises_on_import_does_not_break_a_worker(configure, sessions, tmp_path, monkeypatch):
+    (tmp_path / "web_only.py").write_text("raise KeyError('CAPTCHA_KEY')")
+    monkeypatch.syspath_prepend(tmp_path)
+    configure(MIDDLEWARE=["web_only.captcha", sessions])
+    session = SessionStore()
+    session["report"] = "ready"
+    session.save()
+    assert SessionStore(session.session_key)["report"] == "ready"
+    assert ("." in session.session_key) == (sessions == DJANGOS)
+
+
 def test_listing_both_middlewares_is_refused(configure):
     configure(MIDDLEWARE=[DJANGOS, OURS])
     with pytest.raises(ImproperlyConfigured, match="remove the latter from MIDDLEWARE"):
