@@ -114,3 +114,18 @@ def test_a_snapshot_of_the_first_release_is_read_and_replaced(
     assert dict(mapping) == {"old": 1}
     save(mapping)
     assert (list(load(file)), list(file.parent.iterdir()), caplog.text) == (["new"], [file], "")
+
+
+@pytest.mark.parametrize(("mode", "is_replaced"), [(0o600, True), (0o640, False), (0o400, False)])
+def test_an_unreadable_file_is_replaced_only_if_it_has_a_snapshots_mode(file, mode, is_replaced, monkeypatch):
+    def open_as_another_user(name, *args, **kwargs):
+        if name == str(file):
+            raise PermissionError
+        return open(name, *args, **kwargs)
+
+    file.write_bytes(FIRST_RELEASE)
+    file.chmod(mode)
+    with monkeypatch.context() as patch:
+        patch.setattr(snapshot_file, "open", open_as_another_user, raising=False)
+        save(load(file))
+    assert list(load(file)) == ["new" if is_replaced else "old"]

@@ -2,8 +2,9 @@
 
 The path may name a file of the user's by mistake, so every write first checks what is there. A file is *ours*
 if it starts as the snapshots of all releases do, or has all their fields. So is what a crash can leave of
-one: a part of that start, an empty file, or only zero bytes. Anything else is *foreign*, and is never
-changed. A symbolic link stays, and the same rules apply to its target.
+one: a part of that start, an empty file, or only zero bytes. A file that we may not read is ours if it
+has a snapshot's mode, as after a run as root. Anything else is *foreign*, and is never changed. A symbolic
+link stays, and the same rules apply to its target.
 """
 
 import json
@@ -20,6 +21,7 @@ from kvgossip.client.entry import Entry
 from kvgossip.client.following.subscription import StreamSource
 
 FORMAT_VERSION = 1
+_MODE = 0o600
 _FIELDS = {"format", "prefix", "token", "heard_ms", "items"}
 _START = re.compile(rb'\{"format": \d+, "prefix": "(?:[^"\\]|\\.)*", "token": "')
 _START_BYTES_MAX = 16 << 10
@@ -69,7 +71,7 @@ def write_snapshot(path: str, prefix: str, snapshot: FollowerSnapshot) -> None:
         _check_is_ours(path)  # before anything is created next to a foreign file
     target = os.path.realpath(path)
     temporary_path = f"{target}.{os.urandom(8).hex()}"  # followers may share the snapshot file
-    descriptor = os.open(temporary_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    descriptor = os.open(temporary_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _MODE)
     try:
         with open(descriptor, "w", encoding="utf-8") as stream:
             stream.write(json.dumps(document))
@@ -108,14 +110,20 @@ def read_snapshot(path: str, prefix: str) -> FollowerSnapshot | None:
 
 
 def _check_is_ours(path: str) -> None:
-    """Raise ``ForeignFileError`` unless the file is ours, or ``OSError`` if it cannot be read."""
-    if not stat.S_ISREG(os.stat(path).st_mode):  # opening a pipe could block forever
+    """Raise ``ForeignFileError`` unless the file is ours, or ``OSError`` if that is unknown."""
+    mode = os.stat(path).st_mode
+    if not stat.S_ISREG(mode):  # opening a pipe could block forever
         raise ForeignFileError
-    with open(path, "rb") as stream:
-        content = stream.read(_START_BYTES_MAX)
-        if _START.match(content):
+    try:
+        with open(path, "rb") as stream:
+            content = stream.read(_START_BYTES_MAX)
+            if _START.match(content):
+                return
+            content += stream.read()
+    except PermissionError:
+        if stat.S_IMODE(mode) == _MODE:
             return
-        content += stream.read()
+        raise
     if not (_is_cut_short(content.rstrip(b"\0")) or _has_all_fields(content)):
         raise ForeignFileError
 
