@@ -60,6 +60,16 @@ def test_the_read_cache_keeps_databases_apart(port):
     assert client("get @kvgossip-db/1/k") is None
 
 
+def test_client_info_has_the_numbers_that_python_clients_require(port):
+    client = port.connect()
+    client("select 3")
+    required = "id age idle db sub psub multi qbuf qbuf-free obl argv-mem oll omem tot-mem"
+    for command in ("client info", "client list"):
+        fields = dict(field.split("=") for field in client(command).decode().splitlines()[-1].split())
+        numbers = {name: int(fields[name]) for name in required.split()}
+        assert (numbers["db"], numbers["multi"], numbers["tot-mem"]) == (3, -1, 0)
+
+
 def test_only_database_0_needs_the_flush_setting(port):
     client = port.connect()
     for database in (0, 10, 1):

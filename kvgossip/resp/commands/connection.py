@@ -259,6 +259,8 @@ def _describe(client: RedisClient) -> str:
         "ssub": len(client.topics[TopicKind.SHARD_CHANNEL]),
         "multi": -1 if client.queue is None else len(client.queue.commands),
         "watch": len(client.watched),
+        # These buffer sizes are not measured, but Python clients fail without them.
+        **dict.fromkeys(("qbuf", "qbuf-free", "argv-mem", "obl", "oll", "omem", "tot-mem"), 0),
         "cmd": client.last_command,
         "user": client.keyspace.caller.permit.account_name or "default",
         "resp": client.protocol,
