@@ -16,6 +16,7 @@ _KNOWN_FORMAT = (
     r"-----BEGIN|PRIVATE KEY-----"  # PEM, even with escaped line breaks
     rf"|{_TOKEN}"
     r"|(?<![\w/-])[0-9a-fA-F]{40}@"  # an invitation
+    r"|\w:/\S*\?\S"  # a URL with a query, such as a signed link
     r"|\S\s*\n\s*\S"  # several lines, such as a list of secrets or accounts
 )
 _BASE64 = r"[A-Za-z0-9+/=]{32,}"
@@ -28,8 +29,9 @@ T = TypeVar("T")
 def is_inline_secret(name: object) -> bool:
     """Whether ``name`` is no existing file, and is a key, token or secret, or ``HIDDEN`` in place of one.
 
-    Text counts as a secret if it has 32 or more Base64 characters and no others, and does not start in an
-    existing directory. The root directory does not count, because one secret in 64 starts with a slash.
+    Text counts as a secret if it has 32 or more Base64 characters and no others, unless it starts in an
+    existing directory, or is a path with capital letters only at the start of its parts. The root directory
+    does not count, because one secret in 64 starts with a slash.
     """
     if not isinstance(name, str | bytes | os.PathLike) or os.path.lexists(name):
         return False
@@ -37,7 +39,7 @@ def is_inline_secret(name: object) -> bool:
     if os.path.basename(text) == HIDDEN or re.search(_KNOWN_FORMAT, text):
         return True
     first_directory = re.match(r"/*[^/]+/", text)
-    if first_directory and os.path.isdir(first_directory[0]):
+    if first_directory and (os.path.isdir(first_directory[0]) or not re.search("[^/][A-Z]", text)):
         return False
     return re.fullmatch(_BASE64, re.sub(_LINE_BREAK, "", text)) is not None
 

@@ -34,6 +34,8 @@ SECRETS = {
     "wrapped and escaped": f"{LINE}\\n{MARK}==",
     "folded": f"{LINE} {MARK}==",
     "quoted": f'"{LINE}"',
+    "slashes and one capital letter": f"/{MARK}/{MARK}Z/{MARK}/{MARK}",
+    "signed link": f"https://vault.example/secret?signature={MARK}",
     "too long for a name": LINE * 100,
     "list": f"kvgossip-secrets\n{MARK}-a-passphrase\n",
     "token": f"{make_token()[:4]}{MARK}-".ljust(len(make_token()), "x"),  # the same in each worker
@@ -45,6 +47,9 @@ PATHS = (
     f"./{LINE}.pem",
     "certs/production/cluster/secretfile",
     "/usr/kvgossip/production/clustersecret",
+    "/unmounted/kvgossip/production/secret",
+    "/Unmounted/Kvgossip/Production2/secret",
+    "deploy/production/secrets/admintoken",
     "my-production-cluster-secret-file-name",
     "my company files/production cluster secret",
 )
