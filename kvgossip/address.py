@@ -35,6 +35,14 @@ def format_address(host: str, port: int) -> str:
     return f"{format_host(host)}:{port}"
 
 
+def hide_query(url: str) -> str:
+    """Replace the query, which may hold a token, by ``***`` for a message."""
+    start, _, query = url.partition("?")
+    if "@" in query:  # the ? may be in a password, or the @ in a query, so both sides are hidden
+        return f"{''.join(start.rpartition('://')[:2])}***@***"
+    return f"{start}?***" if query else url
+
+
 def without_zone(host: str) -> str:
     return host.partition("%")[0] if ":" in host else host
 

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from kvgossip.cli.flags.arguments import header_text
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.client.nodes.node_url import redact_secrets
 
 _JSON_BYTES_PER_BYTE = 8
 """An upper bound on the size of one value byte in JSON."""
@@ -108,7 +109,7 @@ def _read(name: str, bytes_max: int) -> bytes:
                 body = file.read(bytes_max + 1)
     except OSError as error:
         kind = NoSuchFileError if error.errno in (ENOENT, ENAMETOOLONG) else CommandError
-        raise kind(f"{name}: {error.strerror}") from None
+        raise kind(f"{redact_secrets(name)}: {error.strerror}") from None
     if len(body) > bytes_max:
         raise CommandError(f"{name} exceeds the size limit of {bytes_max:,} bytes")
     return body

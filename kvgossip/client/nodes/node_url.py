@@ -1,21 +1,25 @@
 """Parses comma-separated node URLs, and redacts the credentials in them.
 
 A URL may point to a proxy in front of a node, so it can have ``https``, a path, and ``user:password@``, which
-is sent as Basic authentication (RFC 7617). Messages show ``***`` in place of both the user name and the
-password.
+is sent as Basic authentication (RFC 7617). Messages show ``***`` in place of the user name, the password
+and a query, which may hold a token.
 """
 
 import re
 from typing import NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 
-from kvgossip.address import HOST_AND_PORT, decode_zone, is_host_and_port
+from kvgossip.address import HOST_AND_PORT, decode_zone, hide_query, is_host_and_port
 from kvgossip.client.errors import SettingError, warn_caller
 
 _SECRET = re.compile(r"(?<=://)(?:(?!,\s*\w+://).)*@")
 """Matches from a scheme to the last @ before the next URL, since a password may have an unescaped @ or /."""
 _SECRET_WITHOUT_SCHEME = re.compile(r"(?<![^\s,='\"/])[\w.%+~-]+:(?!//)\S+@")
 """Matches ``user:password@`` in a URL whose scheme was omitted."""
+_URL_WITH_QUERY = re.compile(
+    r"(?:://|(?<!\w)\w+:(?=\d))(?:(?!,\w+://)[^\s?])*\?\S+?(?=,\w+://|['\".,\]]*(?:\s|$))"
+)
+"""Matches from a scheme or a port to the end of a query, without the punctuation of a message around it."""
 _INVITATION_KEY = re.compile(r"(?<=\b[0-9a-fA-F]{8})[0-9a-fA-F]{32}(?=@)")
 """Matches the secret in a code from ``kvgossip invite``: the last 32 of 40 hex digits before the @."""
 _URL_SEPARATOR = re.compile(rf",(?=\s*(?:\w+://|{HOST_AND_PORT}\s*(?:,|$)))|,\s*$")
@@ -48,14 +52,20 @@ def parse_urls(text: str, scheme: str = "http", *, setting: str = "url") -> list
 
 
 def redact_secrets(text: str) -> str:
-    """Replace invitation keys, and ``user:password`` in URLs with or without a scheme, by ``***``."""
+    """Replace invitation keys, and the ``user:password`` and query of each URL in ``text``, by ``***``."""
+    text = _URL_WITH_QUERY.sub(lambda url: hide_query(url[0]), text)
     return _INVITATION_KEY.sub("***", _SECRET_WITHOUT_SCHEME.sub("***@", _SECRET.sub("***@", text)))
+
+
+def redact_url(url: str) -> str:
+    """Like ``redact_secrets``, for text that is meant to be one URL, even a relative or malformed one."""
+    return redact_secrets(hide_query(url))
 
 
 def _parse(url: str, scheme: str, setting: str) -> NodeUrl:
     if is_host_and_port(url):
         url = f"{scheme}://{url}"
-    redacted = redact_secrets(url)
+    redacted = redact_url(url)
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port

@@ -11,7 +11,7 @@ from ipaddress import ip_address, ip_network
 from socket import NI_NUMERICHOST, NI_NUMERICSERV, getnameinfo, socket
 from typing import NamedTuple
 
-from kvgossip.address import format_address, split_address
+from kvgossip.address import format_address, hide_query, split_address
 from kvgossip.errors import LocalError
 from kvgossip.model.ids import Address
 from kvgossip.model.member import ADDRESS_CHARS_MAX
@@ -161,6 +161,8 @@ def _is_subnet(host: str) -> bool:
 
 def _check_single_address(text: str) -> None:
     """Raise ``EndpointError`` if ``text`` is a URL, or several addresses."""
+    if "?" in text:
+        raise EndpointError(f"{hide_query(text)!r} has a query: write only host:port, such as 127.0.0.1:7701")
     scheme, is_url, rest = text.partition("://")
     if is_url:
         authority = rest.partition("/")[0] or "127.0.0.1:7701"

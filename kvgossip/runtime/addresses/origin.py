@@ -10,7 +10,7 @@ import re
 from ipaddress import ip_address
 from typing import NamedTuple
 
-from kvgossip.address import format_host
+from kvgossip.address import format_host, hide_query
 from kvgossip.errors import LocalError
 from kvgossip.runtime.addresses.endpoint import PORT_MAX, Endpoint
 
@@ -81,13 +81,13 @@ class Origin(NamedTuple):
         host = Host.parse(match[2]) if match else None
         if match is None or host is None:
             raise OriginError(
-                f"{text!r} is not an origin: write scheme://host or scheme://host:port, such as"
+                f"{hide_query(text)!r} is not an origin: write scheme://host or scheme://host:port, such as"
                 " https://app.example"
             )
         scheme = match[1].lower()
         origin = Origin(scheme, host.name, _DEFAULT_PORTS.get(scheme) if host.port is None else host.port)
         if match[3]:
-            raise OriginError(f"{text!r} contains more than an origin: write {origin}")
+            raise OriginError(f"{hide_query(text)!r} contains more than an origin: write {origin}")
         return origin
 
     def matches_host(self, host: Host) -> bool:
