@@ -1,34 +1,35 @@
 """Finds the certificate that limits the validity of a chain.
 
 A *path* leads from a node's certificate through its issuers to a root, and is valid while all of them are. A
-CA that was renewed or cross-signed offers several paths, of which one is enough. The search is Dijkstra's
-algorithm for the widest path, so it visits each certificate once, even if CAs have signed each other.
+CA that was renewed or cross-signed offers several paths, but OpenSSL builds only one, and never backtracks:
+
+* It looks for an issuer in the CA file first, and takes even an expired one over one that the node presents.
+* Once it has reached the CA file, it ignores the presented certificates.
+* Within a file, it takes the first issuer that is valid at the time, or else the last to expire.
 
 The result is only reported, and OpenSSL alone decides whom to trust. An unreadable certificate is skipped.
 
-Source: RFC 4158 (certification path building).
+Source: openssl-verification-options(1), "Certification Path Building".
 """
 
 import ssl
-import warnings
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property
+from itertools import pairwise
 from pathlib import Path
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
-from kvgossip.security.tls.certificate_authority import der_certificates, has_issued
+from kvgossip.security.tls.certificate_authority import der_certificates, find_extension, has_issued
 
 CANDIDATES_MAX = 256
 """The most certificates that are tried as issuers in one chain, which bounds the signature checks."""
 
 CertificatePath = tuple[x509.Certificate, ...]
-
-# Some public roots have the serial number 0, which users cannot change. ``catch_warnings`` is not
-# thread-safe, so the filter is permanent, and applies only to this module.
-warnings.filterwarnings("ignore", "Parsed a .*serial number", module=__name__)
+_MALFORMED_EXTENSION = (ValueError, TypeError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
 
 
 class Chain:
@@ -38,61 +39,75 @@ class Chain:
         self.leaf = leaf
         self._presented = der_certificates(presented)
         self._trusted = der_certificates(trusted)
-        self._issuers: dict[x509.Certificate, list[x509.Certificate]] = {}
+        self._issuers: dict[tuple[x509.Certificate, bool], list[x509.Certificate]] = {}
         self._candidates_left = CANDIDATES_MAX
 
     def first_to_expire(self) -> x509.Certificate:
-        """Return the certificate with the earliest end on the longest-lived path."""
-        return min(self.longest_lived_path(), key=_end_s)
+        """Return the certificate whose end makes the chain invalid."""
+        return min(self.final_path(), key=_end_s)
 
     def last_to_start(self) -> x509.Certificate:
-        """Return the certificate with the latest start on the path that becomes valid first."""
-        return min(self._best_path(_earliness), key=_earliness)
+        """Return the certificate with the latest start on the current path."""
+        return max(self._path_at(time.time()), key=_start_s)
 
-    def longest_lived_path(self) -> CertificatePath:
-        """Return a path from the leaf to a trusted root, or else as far as the files lead."""
-        return self._best_path(_end_s)
+    def final_path(self) -> CertificatePath:
+        """Return the path in use when the chain expires. It leads to a trusted root, or as far as it can."""
+        now_s = time.time()
+        path = self._path_at(now_s)
+        while True:
+            then_s = max(now_s, min(map(_end_s, path)) + 1)
+            successor = self._path_at(then_s)
+            loses_root = self._is_trusted_root(path[-1]) and not self._is_trusted_root(successor[-1])
+            if loses_root or not all(_is_valid(certificate, then_s) for certificate in successor):
+                return path
+            path = successor
 
     def is_in_ca_file(self, certificate: x509.Certificate) -> bool:
         return any(certificate.tbs_certificate_bytes in der for der in self._trusted)
 
-    def _best_path(self, score: Callable[[x509.Certificate], float]) -> CertificatePath:
-        """Return the path whose lowest score is highest."""
-        for path in self._paths(score):
-            if is_root(path[-1]) and self.is_in_ca_file(path[-1]):
-                return path
-        for path in self._paths(score):
-            if self._may_end_at(path[-1]):
-                break
-        return path
+    def is_presented(self, certificate: x509.Certificate) -> bool:
+        return any(certificate.tbs_certificate_bytes in der for der in self._presented)
 
-    def _paths(self, score: Callable[[x509.Certificate], float]) -> Iterator[CertificatePath]:
-        """Yield the best path to each certificate above the leaf, best first."""
-        pending: list[CertificatePath] = [(self.leaf,)]
-        seen = {self.leaf}
-        while pending:
-            path = max(pending, key=lambda path: min(map(score, path)))
-            pending.remove(path)
-            yield path
-            for issuer in self._issuers_of(path[-1]):
-                # Clients ignore a root that the node presents, and their own copy may have been renewed.
-                if issuer not in seen and (not is_root(issuer) or self.is_in_ca_file(issuer)):
-                    seen.add(issuer)
-                    pending.append((*path, issuer))
+    def bound_to(self, ca: x509.Certificate) -> x509.Certificate | None:
+        """Return the certificate that names the serial number of ``ca``, and so cannot use a renewed one."""
+        below = (child for child, issuer in pairwise(self.final_path()) if issuer == ca)
+        return next((child for child in below if issuer_serial_number(child) is not None), None)
+
+    def _is_trusted_root(self, certificate: x509.Certificate) -> bool:
+        return is_root(certificate) and self.is_in_ca_file(certificate)
+
+    def _path_at(self, time_s: float) -> CertificatePath:
+        path, has_reached_ca_file = [self.leaf], False
+        while True:
+            issuers = self._issuers_of(path[-1], in_ca_file=True)
+            has_reached_ca_file |= bool(issuers)
+            if not has_reached_ca_file:
+                issuers = self._issuers_of(path[-1], in_ca_file=False)
+            if not (issuers := [issuer for issuer in issuers if issuer not in path]):
+                break
+            valid = (issuer for issuer in issuers if _is_valid(issuer, time_s))
+            path.append(next(valid, max(issuers, key=_end_s)))
+        if not self._is_trusted_root(path[-1]):
+            for length, certificate in enumerate(path[:-1], 1):
+                if self._may_end_at(certificate):
+                    return tuple(path[:length])
+        return tuple(path)
 
     def _may_end_at(self, certificate: x509.Certificate) -> bool:
         """Return True if clients need nothing above ``certificate`` but a root of their own."""
-        issuers = self._issuers_of(certificate)
-        if not issuers or any(map(is_root, issuers)):
+        # Clients ignore a root that the node presents, and their own copy may have been renewed.
+        if any(map(is_root, self._issuers_of(certificate, in_ca_file=False))):
             return True
         # A public CA appends a cross-signed copy of its root, which only outdated clients need.
         return certificate != self.leaf and any(map(is_root, self._find_issuers(certificate, self._system)))
 
-    def _issuers_of(self, certificate: x509.Certificate) -> list[x509.Certificate]:
-        if certificate not in self._issuers:
-            candidates = [] if is_root(certificate) else [*self._trusted, *self._presented]
-            self._issuers[certificate] = list(self._find_issuers(certificate, candidates))
-        return self._issuers[certificate]
+    def _issuers_of(self, certificate: x509.Certificate, *, in_ca_file: bool) -> list[x509.Certificate]:
+        if (key := (certificate, in_ca_file)) not in self._issuers:
+            candidates = self._trusted if in_ca_file else self._presented
+            self._issuers[key] = (
+                [] if is_root(certificate) else [*self._find_issuers(certificate, candidates)]
+            )
+        return self._issuers[key]
 
     def _find_issuers(self, certificate: x509.Certificate, ders: list[bytes]) -> Iterator[x509.Certificate]:
         """Parse only the certificates that contain the issuer's name, which few in a large bundle do."""
@@ -101,7 +116,7 @@ class Chain:
             for der in dict.fromkeys(ders):
                 if name in der and self._candidates_left > 0:
                     self._candidates_left -= 1
-                    if (issuer := parse_certificate(der)) and has_issued(issuer, certificate):
+                    if (issuer := parse_certificate(der)) and _is_issuer(issuer, certificate):
                         yield issuer
 
     @cached_property
@@ -148,9 +163,33 @@ def name_of(certificate: x509.Certificate, *, issuer: bool = False) -> str:
     return f"{'the issuer of ' if issuer else ''}serial number {certificate.serial_number:X}"
 
 
+def issuer_serial_number(certificate: x509.Certificate) -> int | None:
+    """Return the serial number in the authority key identifier, where Easy-RSA, for one, puts it."""
+    with suppress(*_MALFORMED_EXTENSION):
+        if identifier := find_extension(certificate, x509.AuthorityKeyIdentifier):
+            return identifier.authority_cert_serial_number
+    return None
+
+
+def _is_issuer(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    """Return True if ``issuer`` has signed ``certificate``, and matches its authority key identifier."""
+    with suppress(*_MALFORMED_EXTENSION):
+        wanted = find_extension(certificate, x509.AuthorityKeyIdentifier)
+        actual = find_extension(issuer, x509.SubjectKeyIdentifier)
+        if wanted and actual and wanted.key_identifier not in (None, actual.key_identifier):
+            return False
+    return issuer_serial_number(certificate) in (None, issuer.serial_number) and has_issued(
+        issuer, certificate
+    )
+
+
+def _is_valid(certificate: x509.Certificate, time_s: float) -> bool:
+    return _start_s(certificate) <= time_s <= _end_s(certificate)
+
+
 def _end_s(certificate: x509.Certificate) -> float:
     return certificate.not_valid_after_utc.timestamp()
 
 
-def _earliness(certificate: x509.Certificate) -> float:
-    return -certificate.not_valid_before_utc.timestamp()
+def _start_s(certificate: x509.Certificate) -> float:
+    return certificate.not_valid_before_utc.timestamp()

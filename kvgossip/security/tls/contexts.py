@@ -137,12 +137,8 @@ class ReloadableTls(PortTls):
             )
             files = self._files
             reason = f"{when}: replace {files.cert} with a renewed {files.cert_setting}"
-            if self._certificate.is_limited_by_ca:
-                paths = " or ".join(str(path) for path in (files.cert, files.ca or files.expiry_ca) if path)
-                reason = (
-                    f"{files.cert_setting} depends on the CA {self.subject}, and {when}: replace that CA's"
-                    f" certificate in {paths} with a renewed one"
-                )
+            if remedy := self._certificate.ca_remedy:
+                reason = f"{files.cert_setting} depends on the CA {self.subject}, and {when}: {remedy}"
             self._log(event, reason)
 
     def _log(self, event: str, reason: str) -> None:

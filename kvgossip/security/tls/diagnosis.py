@@ -25,7 +25,7 @@ from kvgossip.security.tls.certificate_authority import (
     find_extension,
     load_key,
 )
-from kvgossip.security.tls.chain import Chain, is_root, name_of, parse_certificate
+from kvgossip.security.tls.chain import Chain, is_root, issuer_serial_number, name_of, parse_certificate
 
 NOT_YET_VALID = 9
 _EXPIRED, _WRONG_PURPOSE, _UNKNOWN_ISSUER = 10, 26, (2, 18, 19, 20, 21)
@@ -82,6 +82,25 @@ def describe_late_start(chain: Chain) -> str | None:
     return f"{which} is not valid until {last.not_valid_before_utc:%Y-%m-%d %H:%M:%S} UTC"
 
 
+def describe_reissue(chain: Chain, cert: Path, ca: Path | None) -> str:
+    """Return a clause for the remedy if renewing the first CA to expire is not enough."""
+    if (bound := chain.bound_to(chain.first_to_expire())) is None:
+        return ""
+    return (
+        f", and reissue {name_of(bound)} in {files_with(chain, bound, cert, ca)}, because it names the old"
+        " certificate's serial number"
+    )
+
+
+def files_with(chain: Chain, certificate: x509.Certificate, cert: Path, ca: Path | None) -> str:
+    """Name each file in which ``certificate`` must be replaced. A root counts only in the CA file."""
+    is_needed = {
+        cert: chain.is_presented(certificate) and not is_root(certificate),
+        ca: chain.is_in_ca_file(certificate),
+    }
+    return " and ".join(str(path) for path in is_needed if is_needed[path])
+
+
 def _certificate_format(file: PemFile, *, has_key: bool) -> str | None:
     if re.search(rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----", file.content):
         return None
@@ -135,12 +154,14 @@ def _wrong_order(cert: PemFile, key: PemFile) -> str | None:
 
 
 def _missing_issuer(chain: Chain, cert: PemFile, ca: PemFile) -> str | None:
-    top = chain.longest_lived_path()[-1]
+    top = chain.final_path()[-1]
     issuer = name_of(top, issuer=True)
     if is_root(top):
         if chain.is_in_ca_file(top):
             return None
         return f"it is self-signed; use one from that CA, or trust it with {_append(str(cert.path), ca)}"
+    if (serial_number := issuer_serial_number(top)) is not None:
+        issuer += f" with the serial number {serial_number:X}"
     if chain.is_in_ca_file(top):
         return (
             f"that file has the intermediate CA {name_of(top)}, but must lead to a root; add the certificate"
@@ -163,11 +184,12 @@ def _expired_ca(chain: Chain, cert: PemFile, ca: PemFile) -> str | None:
     return (
         f"its CA {name_of(first)} expired on {first.not_valid_after_utc:%Y-%m-%d}; add that CA's renewed"
         f" certificate with {_append('RENEWED.pem', ca if chain.is_in_ca_file(first) else cert)}"
+        + describe_reissue(chain, cert.path, ca.path)
     )
 
 
 def _missing_usage(chain: Chain, key: PemFile) -> str | None:
-    for certificate in reversed(chain.longest_lived_path()):
+    for certificate in reversed(chain.final_path()):
         usages = find_extension(certificate, x509.ExtendedKeyUsage)
         missing = " or ".join(text for oid, text in _USAGES.items() if usages and oid not in usages)
         if not missing:

@@ -8,10 +8,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
 
 from kvgossip.security.tls import chain, contexts
 from kvgossip.security.tls.certificate import Certificate, CertificateFiles
-from kvgossip.security.tls.certificate_authority import has_issued
+from kvgossip.security.tls.certificate_authority import certificate_to_pem, has_issued, key_to_pem
 from kvgossip.security.tls.contexts import ReloadableTls
 from tests.security.chains import Issued, save
 from tests.waiting import until_async
@@ -46,7 +48,7 @@ CROSS_SIGNED = Issued("Root", OLD_ROOT, key=ROOT.key, days=SOON)
         ([ISSUING, POLICY, CROSS_SIGNED, ROOT], [], LEAF),
     ],
 )
-def test_earliest_end_on_the_longest_lived_path_is_reported(
+def test_earliest_end_on_the_final_path_is_reported(
     tmp_path: Path, presented: list[Issued], trusted: list[Issued], first: Issued
 ) -> None:
     cert = save(tmp_path / "n1.pem", LEAF, *presented, key=LEAF)
@@ -111,6 +113,31 @@ def test_root_with_serial_number_zero_causes_no_python_warning(tmp_path: Path) -
     arguments = [sys.executable, "-W", "error", "-c", script, str(cert), str(tmp_path / "ca.pem")]
     result = subprocess.run(arguments, capture_output=True, text=True, check=False)
     assert (result.stdout, result.stderr) == ("CN=Root\n", "")
+
+
+@pytest.mark.long
+def test_long_common_name_causes_no_python_warning(tmp_path: Path) -> None:
+    with pytest.warns(UserWarning, match="length"):
+        name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "n" * 70, _validate=False)])
+    start, end = LEAF.certificate.not_valid_before_utc, LEAF.certificate.not_valid_after_utc
+    issuer = x509.AuthorityKeyIdentifier(None, [x509.DirectoryName(name)], 1)
+    builder = x509.CertificateBuilder(name, name, LEAF.key.public_key(), 1, start, end)
+    pem = certificate_to_pem(builder.add_extension(issuer, False).sign(LEAF.key, SHA256()))
+    (tmp_path / "n1.pem").write_bytes(pem + key_to_pem(LEAF.key))
+    script = """if True:
+        import pathlib
+        from cryptography import x509
+        from kvgossip.security.tls.certificate import Certificate, CertificateFiles
+        cert = pathlib.Path("n1.pem")
+        print(Certificate.load(CertificateFiles(cert, ca=cert)).subject)
+        try:
+            x509.load_pem_x509_certificate(cert.read_bytes()).subject
+        except UserWarning:
+            print("the application still gets the warning")
+    """
+    arguments = [sys.executable, "-W", "error", "-c", script]
+    result = subprocess.run(arguments, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (result.stdout, result.stderr) == (f"CN={'n' * 70}\nthe application still gets the warning\n", "")
 
 
 def test_warning_names_the_ca(tmp_path: Path) -> None:
