@@ -130,7 +130,6 @@ class ClientCredentials:
         elif self._pinned_certificate is not None:
             context = _context_from_file("tls-cert", self._pinned_certificate, leaf_only=True)
             context.check_hostname = False
-            context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # a pinned certificate needs no strict checks
         else:
             context = ssl.create_default_context()
         return context
@@ -238,6 +237,7 @@ def _context_from_file(setting: str, file: Path, *, leaf_only: bool = False) -> 
     except OSError as error:
         raise SettingError(f"{setting} {file} cannot be read: {error.strerror}") from None
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the default since Python 3.13, but not on nodes
     return context
 
 

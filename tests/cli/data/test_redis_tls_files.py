@@ -15,6 +15,7 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from tests.api.server import RunningServer
 from tests.cli.data.redis_server import running_redis
 from tests.security.certificates import write_authority, write_pair
+from tests.security.chains import Issued, save, use_strict_defaults
 from tests.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.long, pytest.mark.every_case]
@@ -122,3 +123,21 @@ def test_an_encrypted_key_is_blamed_only_if_it_was_not_unlocked(port: int, serve
     run_remedy(result.stderr)
     connect(port, ssl_keyfile="NEW.pem")
     assert "name the CA certificate" in run("word\n", ssl_keyfile="locked.key", ssl_ca_certs="").stderr
+
+
+def test_only_an_explicit_ca_needs_no_key_usage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    use_strict_defaults(monkeypatch)
+    root = Issued("Root")
+    leaf = Issued("n1", root)
+    ca, cert = str(save(tmp_path / "ca.pem", root)), str(save(tmp_path / "n1.pem", leaf, key=leaf))
+    options = ("--tls-auth-clients", "no", "--tls-cert-file", cert, "--tls-key-file", cert)
+    with running_redis(tmp_path, *options, port_option="--tls-port") as port:
+        connect(port, ssl_ca_certs=ca, ssl_certfile="", ssl_keyfile="")
+        other = str(save(tmp_path / "other.pem", Issued("Root")))
+        with pytest.raises(CommandError, match="unable to get local issuer"):
+            connect(port, ssl_ca_certs=other, ssl_certfile="", ssl_keyfile="")
+        with pytest.raises(CommandError, match="mismatch"):  # 127.1 is 127.0.0.1 under another name
+            inspect_source(parse_redis_url(f"rediss://127.1:{port}?ssl_ca_certs={ca}", {}), DEADLINE_S)
+        monkeypatch.setenv("SSL_CERT_FILE", ca)
+        with pytest.raises(CommandError, match="key usage"):
+            connect(port, ssl_ca_certs="", ssl_certfile="", ssl_keyfile="")

@@ -5,10 +5,12 @@ so every server version responds in the same format.
 """
 
 import re
+import ssl
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from enum import Enum, auto
+from inspect import signature
 from typing import Any
 
 import redis
@@ -82,6 +84,12 @@ class RedisConnection:
         }
         if url.uses_tls:
             options |= {"ssl_check_hostname": True, **url.tls_files}
+        # Like nodes, skip Python 3.13's strict checks for an explicit CA. That needs redis-py 7 or later.
+        if (
+            "ssl_ca_certs" in options
+            and "ssl_exclude_verify_flags" in signature(redis.SSLConnection).parameters
+        ):
+            options["ssl_exclude_verify_flags"] = [ssl.VERIFY_X509_STRICT]
         self._connection: Any = (redis.SSLConnection if url.uses_tls else redis.Connection)(**options)
 
     def inspect(self) -> SourceState:
