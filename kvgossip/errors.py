@@ -35,7 +35,7 @@ class LocalError(KvGossipError):
 class LimitError(LocalError):
     """A request exceeded a limit. State is unchanged; the message names the limit."""
 
-    def __init__(self, message: str, *, limit: str, limit_value: int) -> None:
+    def __init__(self, message: str = "", *, limit: str = "", limit_value: int = 0) -> None:
         super().__init__(message)
         self.limit = limit
         self.limit_value = limit_value
@@ -88,12 +88,16 @@ class ReadFailedError(CorruptRowError):
 class DamagedError(StoreError):
     """The database is corrupt, and was left unchanged. ``reason`` is RocksDB's message."""
 
-    def __init__(self, path: str, reason: str) -> None:
+    def __init__(self, path: str = "", reason: str | None = None) -> None:
+        """Without a ``reason``, the first argument is the whole message, as for any other exception."""
         super().__init__(
-            f"the database in {path} is damaged, and was left unchanged: {reason.rstrip('. ')}. `kvgossip"
-            f" repair --data-dir {quote(path)}` recovers what is readable, and the peers supply the rest"
+            path
+            if reason is None
+            else f"the database in {path} is damaged, and was left unchanged: {reason.rstrip('. ')}."
+            f" `kvgossip repair --data-dir {quote(path)}` recovers what is readable, and the peers supply"
+            " the rest"
         )
-        self.reason = reason
+        self.reason = reason or ""
 
 
 class BackupError(KvGossipError):
