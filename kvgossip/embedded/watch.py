@@ -4,7 +4,7 @@ The client's watch code sends a request through its connection pool, and iterate
 response. The pool here imitates that response, so the same code works in process.
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 
 from kvgossip.client.following.subscription import Event
 from kvgossip.client.http.async_pool import AsyncConnectionPool
@@ -13,6 +13,7 @@ from kvgossip.client.http.request import Headers, HttpResponse, Request
 from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import NodeUrl
 from kvgossip.client.settings import TIMEOUT_S
+from kvgossip.embedded.node_loop import NodeLoop
 from kvgossip.embedded.operations import entry_of, key_or_element_name, to_client_error
 from kvgossip.errors import KvGossipError
 from kvgossip.model.ids import Kind
@@ -32,6 +33,7 @@ class InProcessWatchPool(AsyncConnectionPool):
     def __init__(self, node: Node) -> None:
         super().__init__(NodeOrder([_THIS_NODE]), timeout_s=TIMEOUT_S, credentials=ClientCredentials())
         self._caller = Caller(node)
+        self._loop = NodeLoop()
 
     async def send(self, request: Request) -> HttpResponse:
         assert request.operation is not None
@@ -39,10 +41,14 @@ class InProcessWatchPool(AsyncConnectionPool):
         await wait_until(lambda: self._caller.node.is_ready, TIMEOUT_S)
         scan_wait_ms = read_scan_wait_ms((request.headers or {}).get("Prefer", ""), default=None)
         events = self._events(str(prefix).encode(), token, scan_wait_ms)
+        if not self._loop.is_current:
+            events = self._loop.supervise_each(events)
         await anext(events)  # a watch that cannot begin fails here
         return HttpResponse(200, Headers(), b"", events)
 
-    async def _events(self, prefix: bytes, token: str, scan_wait_ms: int | None) -> AsyncIterator[Event]:
+    async def _events(
+        self, prefix: bytes, token: str, scan_wait_ms: int | None
+    ) -> AsyncGenerator[Event, None]:
         watcher = None
         try:
             target = keys_target(self._caller, (Kind.KV,), prefix)._replace(scan_wait_ms=scan_wait_ms)
