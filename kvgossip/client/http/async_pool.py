@@ -3,6 +3,7 @@
 import asyncio
 import os
 from collections.abc import Generator
+from copy import copy
 from dataclasses import dataclass, field
 from typing import TypeVar
 
@@ -49,6 +50,12 @@ class AsyncConnectionPool:
         self.credentials = credentials
         self._pid = os.getpid()
         self._pools: dict[asyncio.AbstractEventLoop, _LoopPool] = {}
+
+    def __getstate__(self) -> dict[str, object]:
+        """Leave out the connections and the TLS context, which a copy creates on first use."""
+        credentials = copy(self.credentials)
+        credentials._context = None
+        return vars(self) | {"credentials": credentials, "_pools": {}}
 
     async def send(self, request: Request) -> HttpResponse:
         """Send a request with failover. Raises ``RequestError`` if no node responds."""

@@ -7,6 +7,7 @@ The pool has no lock, so a signal handler may use a client that it has interrupt
 import os
 from collections.abc import Generator
 from contextlib import suppress
+from copy import copy
 from typing import TYPE_CHECKING, TypeVar
 
 from kvgossip.client.errors import RequestError
@@ -46,6 +47,12 @@ class ConnectionPool:
         self.credentials = credentials
         self._pid = os.getpid()
         self._idle: dict[NodeUrl, list[Connection]] = {}
+
+    def __getstate__(self) -> dict[str, object]:
+        """Leave out the connections and the TLS context, which a copy creates on first use."""
+        credentials = copy(self.credentials)
+        credentials._context = None
+        return vars(self) | {"credentials": credentials, "_idle": {}}
 
     def send(self, request: Request) -> HttpResponse:
         """Send a request with failover. Raises ``RequestError`` if no node responds."""
