@@ -4,6 +4,9 @@
 """
 
 import inspect
+import os
+import subprocess
+import sys
 
 from kvgossip.client import errors
 from tests.api.server import memory_node, serving
@@ -58,6 +61,17 @@ def test_the_examples_run_one_after_the_other(monkeypatch, tmp_path, capsys):
 def test_a_node_runs_in_a_process(capsys):
     exec(program("A node in your process"), {})
     assert capsys.readouterr().out == "hello\n"
+
+
+def test_the_fixtures_run_under_xdist(tmp_path):
+    for index, example in enumerate(blocks(section(PAGE, "Testing an application"), "python")):
+        for worker in "ab":  # a second test would fail if it shared the node of the first
+            (tmp_path / f"test_{index}{worker}.py").write_text(example)
+    command = [sys.executable, "-m", "pytest", "-p", "xdist.plugin", "-p", "anyio.pytest_plugin", "-n", "2"]
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+    environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+    ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+    assert (ran.returncode, " 4 passed in " in ran.stdout) == (0, True), ran.stdout + ran.stderr
 
 
 def test_the_page_has_every_error():
