@@ -1,0 +1,33 @@
+"""A resumed watch reports the delete of a set, even if a concurrent TTL has the same timestamp and wins."""
+
+import pytest
+
+from kvgossip.model.ids import Key, Kind, element_bounds, make_collection_key, make_element_key
+from kvgossip.node.watches.target import WatchTarget
+from kvgossip.node.write_path.operations import DropCollection, Touch
+from tests.node.history.recorded import HOUR_MS, apply
+from tests.node.manual_replica import run
+from tests.node.membership.test_members import cluster
+from tests.node.watches.test_resume import resume, take_token
+
+SET = make_collection_key(Kind.SET, b"s")
+ONE_SET = WatchTarget((Key(element_bounds(SET)[0]),), collection=SET)
+ALL_SETS = WatchTarget((Key(bytes([Kind.SET])),), spans_collections=True)
+
+
+@pytest.mark.parametrize("target", [ONE_SET, ALL_SETS], ids=["one", "all"])
+@pytest.mark.parametrize("does_ttl_win", [True, False])
+def test_a_delete_that_ties_with_a_ttl_is_reported_once(target: WatchTarget, does_ttl_win: bool) -> None:
+    nodes = sorted(cluster(2), key=lambda node: node.replica.writer, reverse=not does_ttl_win)
+    deleting, watched = nodes
+    deleting.write(make_element_key(SET, b"a"), b"")
+    apply(deleting, Touch(SET, deleting.now.wall_ms + HOUR_MS))
+    run(nodes, 1_000)
+    apply(deleting, DropCollection(SET))
+    apply(watched, Touch(SET, watched.now.wall_ms + 2 * HOUR_MS))
+    token = take_token(watched, target)
+    run(nodes, 1_000)
+    expiry = watched.replica.get(SET).expiry
+    assert (expiry.permanent_cutoff, bool(expiry.at_ms)) == (expiry.stamp, does_ttl_win)
+    assert "s" in resume(watched, token, target)[1]
+    assert resume(watched, take_token(watched, target), target) == ([], [])
