@@ -129,3 +129,5 @@ def test_an_unreadable_file_is_replaced_only_if_it_has_a_snapshots_mode(file, mo
         patch.setattr(snapshot_file, "open", open_as_another_user, raising=False)
         save(load(file))
     assert list(load(file)) == ["new" if is_replaced else "old"]
+    kept = file.with_name(f"{file.name}.unreadable")
+    assert (kept if is_replaced else file).read_bytes() == FIRST_RELEASE, "it may be a private key"

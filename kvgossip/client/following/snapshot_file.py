@@ -2,9 +2,9 @@
 
 The path may name a file of the user's by mistake, so every write first checks what is there. A file is *ours*
 if it starts as the snapshots of all releases do, or has all their fields. So is what a crash can leave of
-one: a part of that start, an empty file, or only zero bytes. A file that we may not read is ours if it
-has a snapshot's mode, as after a run as root. Anything else is *foreign*, and is never changed. A symbolic
-link stays, and the same rules apply to its target.
+one: a part of that start, an empty file, or only zero bytes. A file that we may not read is probably
+ours if it has a snapshot's mode, as after a run as root, and is renamed to make room. Anything else is
+*foreign*, and is never changed. A symbolic link stays, and the same rules apply to its target.
 """
 
 import json
@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from kvgossip.client.entry import Entry
 from kvgossip.client.following.subscription import StreamSource
+from kvgossip.client.log import log
 
 FORMAT_VERSION = 1
 _MODE = 0o600
@@ -79,7 +80,9 @@ def write_snapshot(path: str, prefix: str, snapshot: FollowerSnapshot) -> None:
             os.link(temporary_path, target)  # unlike a rename, this spares a file that has just appeared
         except OSError:  # the target exists, or the file system has no hard links
             with suppress(FileNotFoundError):
-                _check_is_ours(target)
+                if not _check_is_ours(target) and not os.path.lexists(kept := f"{target}.unreadable"):
+                    os.rename(target, kept)
+                    log.warning("the cache file %s belongs to another user, and is now %s", target, kept)
             os.replace(temporary_path, target)
     finally:
         with suppress(OSError):
@@ -109,8 +112,8 @@ def read_snapshot(path: str, prefix: str) -> FollowerSnapshot | None:
         raise ValueError("the file is damaged") from None
 
 
-def _check_is_ours(path: str) -> None:
-    """Raise ``ForeignFileError`` unless the file is ours, or ``OSError`` if that is unknown."""
+def _check_is_ours(path: str) -> bool:
+    """Return True if the file is ours, and False if it probably is. Otherwise raise as for a write."""
     mode = os.stat(path).st_mode
     if not stat.S_ISREG(mode):  # opening a pipe could block forever
         raise ForeignFileError
@@ -118,14 +121,15 @@ def _check_is_ours(path: str) -> None:
         with open(path, "rb") as stream:
             content = stream.read(_START_BYTES_MAX)
             if _START.match(content):
-                return
+                return True
             content += stream.read()
     except PermissionError:
         if stat.S_IMODE(mode) == _MODE:
-            return
+            return False
         raise
     if not (_is_cut_short(content.rstrip(b"\0")) or _has_all_fields(content)):
         raise ForeignFileError
+    return True
 
 
 def _is_cut_short(content: bytes) -> bool:

@@ -22,6 +22,7 @@ COMMANDS = (
     "put a BAD --url GOOD",
     "batch BAD --url GOOD",
     "import BAD --url GOOD",
+    "backup BAD --url GOOD",
     f"import redis://127.0.0.1:0?password={MARK} --url GOOD",
     "mirror --from BAD --to GOOD --prefix a/",
     "mirror --from GOOD --to BAD --prefix a/",
