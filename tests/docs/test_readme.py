@@ -38,14 +38,12 @@ def test_curl_reads_at_another_node_and_resolves_a_conflict(tmp_path: Path) -> N
     settings = {"KVGOSSIP_LISTEN": api, "KVGOSSIP_PEER_LISTEN": peer, "KVGOSSIP_URL": f"http://{api}"}
     (script, shown), (conflict, resolution) = steps(section(page, HTTP))
     (get,) = re.findall(r"^curl -w.*", script, re.MULTILINE)
+    (wait,) = re.findall(r"scripts should run `(.*?)` before reading at another node", PAGE)
     with shell(tmp_path, settings) as terminal:
-        # On a busy host, the GET could overtake replication.
-        output = terminal.run("set -e\n" + script.replace(get, f"kvgossip check --wait 60\n{get}"))
+        output = terminal.run("set -e\n" + script.replace(get, f"{wait}\n{get}"))
         assert is_shown(output, shown), output
         assert '"status": 404' in terminal.run(get)
-        output = terminal.run(
-            conflict.replace("curl -i", "kvgossip check --wait 60 >/dev/null 2>&1\ncurl -i")
-        )
+        output = terminal.run(conflict.replace("curl -i", f"{wait} >/dev/null 2>&1\ncurl -i"))
         assert is_shown(output, resolution), output
         (ui,) = re.findall(r"<(http://.*?/ui)>", page)
         assert "<html" in terminal.run(f"curl --fail {ui}")

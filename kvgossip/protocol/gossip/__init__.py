@@ -1,5 +1,22 @@
 """Rumor mongering, which spreads new writes within a zone. Anti-entropy repairs whatever it misses.
 
+By default, every node does this::
+
+    when new writes are durable here, from a client or from a peer:
+        send them to up to 4 peers, and split the nodes that are still to be reached among those
+        keep their ID in a list
+
+    when all other nodes have acknowledged the writes of my own clients:
+        tell them to drop that ID          # in a healthy cluster of up to 5 nodes, nobody forwards anything
+
+    every 100 ms, for each ID in the list:
+        send the ID to the next 2 nodes in a fixed order, and to random peers that may lack it
+        send the writes to any peer that asks for them
+        drop the ID once 2 peers already had it, and those next 2 nodes have it
+
+    when a peer sends an ID:
+        say that I have it, or ask for its writes
+
 It follows Demers, Greene, Hauser, Irish, Larson, Shenker, Sturgis, Swinehart, Terry, "Epidemic Algorithms for
 Replicated Database Maintenance" (1987), section 1.4. A *rumor* starts at its *origin* (or *writer*): the node
 that accepted a write from a client or from another zone. It is *hot* while a node spreads it. In each
