@@ -18,6 +18,7 @@ from random import SystemRandom
 from shlex import quote
 
 from kvgossip.cli.files.backup_input import checked_rows, format_backup_time, opened_backup, warn_if_partial
+from kvgossip.cli.host.storage import require_rocksdict
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import confirm
 from kvgossip.errors import BackupError, EncodingError, StoreError
@@ -34,7 +35,6 @@ from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRec
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.store.backup_format import BackupReader, BackupRow
 from kvgossip.store.rocks.files import JOINED, SECRET
-from kvgossip.store.rocks.repair import restore_directory
 
 LISTED_MEMBERS_MAX = 5
 
@@ -46,6 +46,9 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confir
 
     Raises ``CommandError``, and then leaves ``path`` unchanged.
     """
+    require_rocksdict()
+    from kvgossip.store.rocks.repair import restore_directory
+
     has_accounts = False
 
     def inspect(rows: list[BackupRow]) -> list[BackupRow]:

@@ -17,5 +17,6 @@ After a crash, ``manifest`` and ``wal_checks`` remove unsynced data and detect l
 ``live_files`` detects files that are removed while the database is open, and ``file_recovery`` restores them.
 ``limits``, ``disk_space`` and ``compaction`` deal with a nearly full disk.
 ``snapshot_transfer`` exports the records for a new node, and stages them there.
+``availability`` tells whether rocksdict is installed.
 ``repair`` has the offline repair and restore, and ``ownership`` lets root run them for another user.
 """
