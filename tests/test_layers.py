@@ -25,14 +25,16 @@ LAYERS: dict[str, set[str]] = {
     "duration": set(),
     "address": set(),
     "inline_secrets": set(),
-    "model": {"errors", "config"},
-    "wire": {"errors", "config", "model"},
-    "store": {"errors", "config", "model"},
-    "protocol": {"errors", "config", "model", "wire", "store"},
-    "node": {"errors", "config", "model", "wire", "store", "protocol"},
+    "named_tuples": set(),
+    "model": {"errors", "named_tuples", "config"},
+    "wire": {"errors", "named_tuples", "config", "model"},
+    "store": {"errors", "named_tuples", "config", "model"},
+    "protocol": {"errors", "named_tuples", "config", "model", "wire", "store"},
+    "node": {"errors", "named_tuples", "config", "model", "wire", "store", "protocol"},
     "security": {"errors", "config", "model"},
     "runtime": {
         "errors",
+        "named_tuples",
         "address",
         "inline_secrets",
         "config",
@@ -45,9 +47,10 @@ LAYERS: dict[str, set[str]] = {
     },
     "sim": {"errors", "config", "model", "wire", "store", "protocol", "node"},
     "adapters": {"errors", "config", "model", "wire", "store", "protocol", "node"},
-    "service": {"errors", "config", "duration", "model", "node", "security", "runtime"},
+    "service": {"errors", "named_tuples", "config", "duration", "model", "node", "security", "runtime"},
     "api": {
         "errors",
+        "named_tuples",
         "config",
         "model",
         "wire",
@@ -60,7 +63,7 @@ LAYERS: dict[str, set[str]] = {
     },
     "resp": {"errors", "config", "model", "node", "runtime", "service"},
     "ports": {"runtime", "api", "resp"},
-    "client": {"errors", "address", "duration", "inline_secrets"},
+    "client": {"errors", "named_tuples", "address", "duration", "inline_secrets"},
     "django": {"address", "client"},
     "embedded": {"errors", "inline_secrets", "client", "model", "node", "runtime", "service", "ports"},
     "formats": {"config", "store", "client"},
@@ -87,7 +90,7 @@ LAYERS: dict[str, set[str]] = {
 }
 """What each layer may import, besides itself."""
 
-CORE = ("errors", "config", "model", "wire", "store", "protocol", "node")
+CORE = ("errors", "named_tuples", "config", "model", "wire", "store", "protocol", "node")
 BANNED = {
     "aiohttp",
     "asyncio",

@@ -6,6 +6,7 @@ from typing import Any, Generic, Literal, NamedTuple, TypeVar, overload
 from urllib.parse import unquote
 
 from kvgossip.client.errors import RejectedError, RequestError, rejection_error
+from kvgossip.named_tuples import new_tuple
 
 T = TypeVar("T")
 
@@ -127,7 +128,7 @@ class Request(NamedTuple):
             session,
             wait_s,
         )
-        return tuple.__new__(Request, fields)
+        return new_tuple(Request, fields)
 
     @property
     def idempotency_key(self) -> str | None:

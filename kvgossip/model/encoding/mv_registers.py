@@ -34,11 +34,10 @@ from kvgossip.model.encoding.fields import (
     value_flags,
 )
 from kvgossip.model.ids import ReplicaId
+from kvgossip.named_tuples import new_tuple
 
 CLOUD_FORMAT = 2
 
-_new = tuple.__new__
-"""Constructs a named tuple in a third of the usual time. Every read and merge decodes an entry."""
 _HEADER = struct.Struct(">BI")  # format, length of the version vector
 _MV_SIBLING = struct.Struct(">QQQB")  # writer, counter, timestamp, flags
 _DOT = struct.Struct(">QQ")  # writer, counter
@@ -146,7 +145,7 @@ def peek_sibling(data: bytes) -> tuple[Dot, Stamp, bool] | None:
     if flags == EXPIRES_FLAG:
         return None
     has_value = flags == 0
-    return _new(Dot, (writer, counter)), stamp, has_value
+    return new_tuple(Dot, (writer, counter)), stamp, has_value
 
 
 def overwrite_element(old_data: bytes | None, written: Sibling) -> tuple[MvRegister, bytes]:

@@ -35,11 +35,10 @@ from kvgossip.model.encoding.fields import (
     require_format,
     value_flags,
 )
+from kvgossip.named_tuples import new_tuple
 
 TOUCH_FLAG = 4
 
-_new = tuple.__new__
-"""Constructs a named tuple in a third of the usual time. Every read and merge decodes an entry."""
 
 _KV_HEADER = struct.Struct(">BBQQQ")  # format, flags, timestamp, writer, counter
 _TOUCH_BYTES = struct.Struct(">QQQQ")  # timestamp, writer, counter, new expiry time
@@ -95,19 +94,19 @@ def decode_kv(data: bytes) -> LwwRegister:
         require_format(version, ENTRY_FORMAT, "entry")
         checked_dot(writer, counter)
         checked_stamp(stamp)
-    dot = _new(Dot, (writer, counter))
+    dot = new_tuple(Dot, (writer, counter))
     end = _KV_HEADER.size
     if flags == 0 and data[end] == 0:  # neither expiry nor content type, as in most values
-        value = _new(Value, (data[end + 1 :], "", 0))
-        return _new(LwwRegister, (dot, stamp, value, None))
+        value = new_tuple(Value, (data[end + 1 :], "", 0))
+        return new_tuple(LwwRegister, (dot, stamp, value, None))
     if flags == TOMBSTONE_FLAG:
         require(len(data) == end, "trailing bytes after a tombstone")
-        return _new(LwwRegister, (dot, stamp, None, None))
+        return new_tuple(LwwRegister, (dot, stamp, None, None))
     if flags & TOUCH_FLAG:
         return _decode_touched(data, flags & ~TOUCH_FLAG, dot, stamp)
     content_type, expires_ms, end = decode_attributes(data, flags, end)
-    value = _new(Value, (data[end:], content_type, expires_ms))
-    return _new(LwwRegister, (dot, stamp, value, None))
+    value = new_tuple(Value, (data[end:], content_type, expires_ms))
+    return new_tuple(LwwRegister, (dot, stamp, value, None))
 
 
 def peek_persistent_stamp(data: bytes) -> Stamp | None:
@@ -166,10 +165,12 @@ def _decode_touched(data: bytes, flags: int, dot: Dot, stamp: Stamp) -> LwwRegis
         require(touch_expires_ms <= STAMP_MS_MAX, "the expiry is beyond the year 3000")
         checked_dot(writer, counter)
         checked_stamp(touch_stamp)
-    touch = _new(Touch, (_new(Dot, (writer, counter)), touch_stamp, original_expires_ms))
+    touch = new_tuple(Touch, (new_tuple(Dot, (writer, counter)), touch_stamp, original_expires_ms))
     end += _TOUCH_BYTES.size
     if flags == TOMBSTONE_FLAG:
         require(len(data) == end and not touch_expires_ms, "a tombstone has trailing bytes or an expiry time")
-        return _new(LwwRegister, (dot, stamp, None, touch))
+        return new_tuple(LwwRegister, (dot, stamp, None, touch))
     content_type, end = decode_content_type(data, end) if data[end] else ("", end + 1)
-    return _new(LwwRegister, (dot, stamp, _new(Value, (data[end:], content_type, touch_expires_ms)), touch))
+    return new_tuple(
+        LwwRegister, (dot, stamp, new_tuple(Value, (data[end:], content_type, touch_expires_ms)), touch)
+    )

@@ -21,11 +21,11 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.ids import Key, collection_of, is_element
 from kvgossip.model.tokens.session_token import DotSpans, widen_spans
+from kvgossip.named_tuples import new_tuple
 from kvgossip.node.read_path.view import RowSource, View, peek_element, read_collection_expiry, view_of
 from kvgossip.store.element_index import ElementIndex
 
 _KIND_BYTES = 1
-_new = tuple.__new__
 STEP_ROWS = 64
 STEP_BYTES = 1 << 20
 COUNTED_ROWS = 1_024
@@ -160,7 +160,7 @@ class Scan:
                 self.bytes_read += len(value.body)
                 if 0 < value.expires_ms <= wall_ms or self._only_conflicts:
                     continue
-                view = _new(View, (key, value, version, stamp, dot, entry, (), None))
+                view = new_tuple(View, (key, value, version, stamp, dot, entry, (), None))
             else:
                 self.bytes_read += stored_bytes(entry)
                 dots += entry.dots()

@@ -32,6 +32,7 @@ from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value, parse_integer
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.encoding.mv_registers import peek_sibling
 from kvgossip.model.ids import Key, Kind, collection_of, is_element
+from kvgossip.named_tuples import new_tuple
 from kvgossip.node.write_path.committed_rows import RowError
 from kvgossip.store.element_index import ElementIndex
 
@@ -40,11 +41,6 @@ LiveElements = ElementIndex
 _MV = int(Kind.MV)
 _PLAIN_KINDS = frozenset({int(Kind.KV), _MV})
 """Keys of these kinds belong to no set or map."""
-_new = tuple.__new__
-"""``_new(View, fields)`` equals ``View(*fields)``, but is three times as fast. The frequent reads use it.
-
-It needs all fields, in order: ``key, value, version, stamp, dot, entry, siblings, collection_expiry``.
-"""
 
 
 class RowSource(Protocol):
@@ -129,7 +125,7 @@ def read_view(rows: RowSource, key: Key, wall_ms: Callable[[], int]) -> View:
     entry, stored_version = rows.read(key) or (None, "")
     # Two fast paths, for ``kv`` and ``mv`` keys: without a TTL, the view is the same at any time.
     if isinstance(entry, LwwRegister) and (entry.value is None or not entry.value.expires_ms):
-        return _new(View, (key, entry.value, stored_version, entry.stamp, entry.dot, entry, (), None))
+        return new_tuple(View, (key, entry.value, stored_version, entry.stamp, entry.dot, entry, (), None))
     if key[0] == _MV and isinstance(entry, MvRegister):
         expiring = [
             sibling for sibling in entry.siblings if sibling.value is not None and sibling.value.expires_ms
@@ -163,9 +159,9 @@ def view_of(
         dot, stamp, value, _ = entry
         if value is not None and 0 < value.expires_ms <= wall_ms:
             value = None
-        return _new(View, (key, value, stored_version, stamp, dot, entry, (), None))
+        return new_tuple(View, (key, value, stored_version, stamp, dot, entry, (), None))
     if entry is None:
-        return _new(View, (key, None, "", STAMP_ZERO, None, None, (), collection_expiry))
+        return new_tuple(View, (key, None, "", STAMP_ZERO, None, None, (), collection_expiry))
     if isinstance(entry, CollectionExpiry):
         # This row holds only the TTL of a set or map, and has no value.
         return View(key, value=None, version="", stamp=entry.stamp, dot=entry.expiry.dot, entry=entry)
@@ -188,7 +184,7 @@ def _element_view(
     version = entry.version(stored_version, wall_ms) if can_partly_expire else stored_version
     value = visible_element(entry, wall_ms, expiry=collection_expiry)
     last_dot = max(entry.value_dots(), default=None)
-    return _new(View, (key, value, version, entry.last_stamp, last_dot, entry, (), collection_expiry))
+    return new_tuple(View, (key, value, version, entry.last_stamp, last_dot, entry, (), collection_expiry))
 
 
 def _multi_value_view(key: Key, entry: MvRegister, stored_version: str, wall_ms: int) -> View:
@@ -203,7 +199,7 @@ def _multi_value_view(key: Key, entry: MvRegister, stored_version: str, wall_ms:
         candidates = tuple(sorted(candidates, key=lambda sibling: (sibling.stamp, sibling.dot)))
     latest = candidates[-1]
     value, siblings = (latest.value, candidates) if live else (None, ())
-    return _new(View, (key, value, version, latest.stamp, latest.dot, entry, siblings, None))
+    return new_tuple(View, (key, value, version, latest.stamp, latest.dot, entry, siblings, None))
 
 
 def _view_or_error(

@@ -18,6 +18,7 @@ from kvgossip.model.encoding.entries import decode_entry, peek_stamp
 from kvgossip.model.encoding.registers import peek_persistent_stamp, peek_renewed_expiry
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT, gc_deadline_of
 from kvgossip.model.ids import COLLECTIONS, Address, Key, Kind
+from kvgossip.named_tuples import new_tuple
 from kvgossip.node.write_path.collection_filter import CollectionFilter
 from kvgossip.node.write_path.deletions import Deletions
 from kvgossip.node.write_path.metadata import GcIndex
@@ -38,7 +39,6 @@ SCAN_ROWS = 256
 SCAN_BYTES = 1 << 20
 PREFETCH_ROWS = 64
 
-_new = tuple.__new__
 _KV = int(Kind.KV)
 _COLLECTIONS = frozenset(map(int, COLLECTIONS))
 
@@ -117,7 +117,7 @@ class StagingArea:
         if not self.gc_index.is_complete:
             # The row may not be indexed yet, so its stored deadline cannot be derived from the entry.
             return self.find_summary(key, {}) or RowSummary(digest, entry.stamp)
-        return _new(RowSummary, (digest, entry.stamp, gc_deadline_of(entry)))
+        return new_tuple(RowSummary, (digest, entry.stamp, gc_deadline_of(entry)))
 
     def prefetch(self, keys: Sequence[Key]) -> PrefetchedRows:
         """Read the committed rows of all unstaged ``keys`` in one batch, which is cheaper than ``find``.
@@ -164,7 +164,7 @@ class StagingArea:
             if data is None:
                 summaries[key] = None
             elif key[0] == _KV and (stamp := peek_persistent_stamp(data)):
-                summaries[key] = _new(RowSummary, (entry_digest(seed, key, data), stamp, NEVER))
+                summaries[key] = new_tuple(RowSummary, (entry_digest(seed, key, data), stamp, NEVER))
         if len(summaries) < len(unstaged):
             summaries.update(self.prefetch_summaries([key for key in unstaged if key not in summaries]))
         return summaries
@@ -330,7 +330,7 @@ class StagingArea:
         if old_data is None or (old_expires_ms := peek_renewed_expiry(old_data, data)) <= wall_ms:
             return None
         old_digest = entry_digest(self.digest_seed, key, old_data)
-        summary = _new(RowSummary, (old_digest, entry.stamp, old_expires_ms))
+        summary = new_tuple(RowSummary, (old_digest, entry.stamp, old_expires_ms))
         return self.stage_entry(
             key, entry, data, replaced=summary, source=source, is_local_write=source is None, is_ttl_only=True
         )

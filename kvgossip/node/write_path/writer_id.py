@@ -32,6 +32,7 @@ from kvgossip.model.causality.dot import START_WALL_MS_MAX, Dot, first_counter
 from kvgossip.model.causality.hlc import LOGICAL_BITS, STAMP_ZERO, Stamp, next_stamp, observe_stamp, stamp_ms
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import ReplicaId
+from kvgossip.named_tuples import new_tuple
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.identity import Identity, new_replica_id
 from kvgossip.store.interface import Store
@@ -97,8 +98,7 @@ class DotIssuer:
 
     def next_dot(self) -> Dot:
         """Return the next unused dot. No other node sees a dot until it is committed with its entry."""
-        # Equivalent to ``Dot(id, counter)``, but three times as fast.
-        return tuple.__new__(Dot, (self.id, max(self.counter + 1, self._counter_floor)))
+        return new_tuple(Dot, (self.id, max(self.counter + 1, self._counter_floor)))
 
     def record_issued(self, dot: Dot) -> None:
         """Record that a write has used the dot from ``next_dot``."""

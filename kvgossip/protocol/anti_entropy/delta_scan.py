@@ -17,6 +17,7 @@ from kvgossip.model.causality.intervals import difference
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_entry, peek_dot_bytes
 from kvgossip.model.ids import Key
+from kvgossip.named_tuples import new_tuple
 from kvgossip.protocol.flow_control.repair_batch import exchange_message_limits
 from kvgossip.store.interface import HASH_MAX, Store
 from kvgossip.wire.messages import DELTA_END, InlineEntry
@@ -41,8 +42,6 @@ STEP_ROWS_MAX = 2_048
 STEP_DECODED_ROWS = 512
 STEP_BYTES_MAX = 1 << 20
 """The limits on what one message scans, which keep it to a few milliseconds."""
-
-_new = tuple.__new__
 
 
 class DeltaStep(NamedTuple):
@@ -103,7 +102,7 @@ class DeltaScan:
         if count < len(found):
             self._after, _ = found[count - 1]
         self.remaining_count = 0 if self.is_done else max(self.remaining_count - count, 0)
-        entries = tuple([_new(InlineEntry, row) for row in found[:count]])
+        entries = tuple([new_tuple(InlineEntry, row) for row in found[:count]])
         return DeltaStep(entries, self._after, self.remaining_count)
 
     def estimate_share(self) -> float:

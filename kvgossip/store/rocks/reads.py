@@ -24,6 +24,7 @@ from rocksdict import RdictIter
 from kvgossip.errors import CorruptRowError, StoreError
 from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.model.ids import Key
+from kvgossip.named_tuples import new_tuple
 from kvgossip.store.interface import Batch, HashRow, RowSummary, StoredRow, TreePosition
 from kvgossip.store.merkle_tree import Fingerprint
 from kvgossip.store.rocks.database import Database
@@ -45,9 +46,6 @@ _FAMILIES = tuple(Family)
 
 RowOrPosition = TypeVar("RowOrPosition", HashRow, TreePosition)
 """A result of a scan in hash order: a row's (key hash, key) position, with or without its summary."""
-_new_tuple = tuple.__new__
-"""Constructs a named tuple without its slower Python-level constructor, which matters once per scanned row.
-"""
 
 
 # -- views
@@ -245,7 +243,7 @@ def scan(
             if key is None or (key < start if reverse else end is not None and key >= end):
                 break
             data = read_data()
-            results.append(_new_tuple(StoredRow, (key, data)))
+            results.append(new_tuple(StoredRow, (key, data)))
             bytes_read += len(data)
             if reverse and key == start:
                 break
@@ -339,7 +337,7 @@ def _collect_hash_rows(cursor: RdictIter, last: int, rows_max: int, results: lis
             break
         digest, stamp = SUMMARY.unpack_from(cursor.value())
         hash_, key = from_bytes(position[:HASH_BYTES]), position[HASH_BYTES:]
-        results.append(_new_tuple(HashRow, (hash_, key, from_bytes(digest), stamp)))
+        results.append(new_tuple(HashRow, (hash_, key, from_bytes(digest), stamp)))
         cursor.next()
 
 
@@ -408,7 +406,7 @@ def read_fingerprints(view: ReadView, bounds: Sequence[tuple[int, int]]) -> list
                 position = read_key()
             if position is None:
                 cursor.status()  # raises at a corrupt block, which the next seek would hide
-            results.append(_new_tuple(Fingerprint, (digest_sum & DIGEST_MASK, row_count)))
+            results.append(new_tuple(Fingerprint, (digest_sum & DIGEST_MASK, row_count)))
             next_hash = last + 1
 
     def describe_position() -> str:

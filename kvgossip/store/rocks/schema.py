@@ -21,6 +21,7 @@ from rocksdict import ColumnFamily, WriteBatch
 from kvgossip.model.encoding.entries import peek_stamp_bytes
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT
 from kvgossip.model.ids import Key
+from kvgossip.named_tuples import new_tuple
 from kvgossip.store.interface import Batch, RowChange, RowSummary, TreePosition
 from kvgossip.store.merkle_leaves import HEADER_RECORD
 
@@ -57,8 +58,6 @@ SUMMARY = Struct(">16sQ")
 """Digest and timestamp, optionally followed by a GC deadline."""
 _SUMMARY_WITH_DEADLINE = Struct(">16sQQ")
 _COUNT = Struct(">Q")
-_new_tuple = tuple.__new__
-"""Constructs a named tuple without its slower Python-level constructor, for lookups of many summaries."""
 GC_INDEX_PREFIX = b"d"
 GC_INDEX_END = b"e"
 """The end of the GC index, which is derived data like the tree. All other records sort after it."""
@@ -110,9 +109,9 @@ def decode_count(data: bytes | None) -> int:
 def decode_summary(data: bytes) -> RowSummary:
     if len(data) == SUMMARY.size:
         digest, stamp = SUMMARY.unpack(data)
-        return _new_tuple(RowSummary, (int.from_bytes(digest), stamp, NEVER))
+        return new_tuple(RowSummary, (int.from_bytes(digest), stamp, NEVER))
     digest, stamp, gc_deadline = _SUMMARY_WITH_DEADLINE.unpack(data)
-    return _new_tuple(RowSummary, (int.from_bytes(digest), stamp, gc_deadline))
+    return new_tuple(RowSummary, (int.from_bytes(digest), stamp, gc_deadline))
 
 
 def batch_bytes_max(batch: Batch) -> int:

@@ -21,6 +21,7 @@ from kvgossip.model.digest import entry_digest, format_digest
 from kvgossip.model.encoding.mv_registers import overwrite_element, peek_sibling
 from kvgossip.model.gc.deadline import NEVER, tombstone_deadline
 from kvgossip.model.ids import Key, collection_of
+from kvgossip.named_tuples import new_tuple
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import NoChange, Rejected, Written
 from kvgossip.node.write_path.datatypes.key_state import (
@@ -34,9 +35,6 @@ from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.operations import Write
 from kvgossip.node.write_path.staging_area import PrefetchedRows
 from kvgossip.store.interface import RowSummary
-
-_new = tuple.__new__
-"""Builds a named tuple from all of its fields in order, three times as fast as its constructor."""
 
 
 def stage_element_write(
@@ -76,7 +74,7 @@ def try_stage_element_write(
         _, old_stamp, had_value = sibling
         old_digest = entry_digest(group_commit.digest_seed, key, old_data)
         old_deadline = NEVER if had_value else tombstone_deadline(old_stamp)
-        old_row = _new(RowSummary, (old_digest, old_stamp, old_deadline))
+        old_row = new_tuple(RowSummary, (old_digest, old_stamp, old_deadline))
     collection = collection_of(key)
     expiry = find_collection_expiry(group_commit, collection, prefetched)
     if value is None and (not had_value or expiry is not None):
@@ -107,7 +105,9 @@ def try_stage_element_write(
     created = not was_live
     etag = format_digest(digest)
     context, counter_value, expires_ms, is_unrecorded = None, None, NO_TTL, False  # the fields' defaults
-    return _new(Written, (dot, stamp, etag, created, context, counter_value, expires_ms, is_unrecorded, 0))
+    return new_tuple(
+        Written, (dot, stamp, etag, created, context, counter_value, expires_ms, is_unrecorded, 0)
+    )
 
 
 def _stage_value(state: KeyState, value: Value | None) -> Written | Rejected:
