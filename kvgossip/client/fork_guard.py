@@ -29,7 +29,7 @@ BLOCK_TIMEOUT_S = 1.0
 POLL_INTERVAL_S = 0.001
 _LAZY_MODULES = (
     *("base64", "ctypes", "tempfile"),  # the client imports these late, so that the CLI starts faster
-    *("ast", "tokenize", "unicodedata"),  # for logging a traceback
+    *("ast", "tokenize", "unicodedata", "_colorize", "_suggestions"),  # for logging a traceback
     "encodings.punycode",  # for host names that are not ASCII
     *(f"encodings.utf_{name}" for name in ("8_sig", "16", "16_be", "16_le", "32", "32_be", "32_le")),  # JSON
 )
@@ -77,7 +77,7 @@ def guarded(function: Callable[[A], T]) -> Callable[[A], T]:
 def preload_modules() -> None:
     """Import the modules that a background thread would otherwise import on first use."""
     for name in _LAZY_MODULES:
-        with suppress(ImportError):  # Python can be built without ctypes
+        with suppress(ImportError):  # ctypes is optional, and the private modules depend on the version
             import_module(name)
 
 

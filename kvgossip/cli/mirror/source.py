@@ -22,7 +22,6 @@ connection, the cluster IDs settle both questions, but releases up to 0.5.0 show
 """
 
 import json
-import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from enum import Enum, auto
@@ -49,6 +48,7 @@ from kvgossip.model.database_names import with_binary_prefix
 from kvgossip.model.ids import Key
 from kvgossip.node.watches.resume import RESET_OTHER_TARGET
 from kvgossip.service.mirror_markers import Marker
+from kvgossip.service.prefixes import common_prefix
 
 SAMPLE_KEYS = 32
 """How many keys of each range are read to learn their writers."""
@@ -87,7 +87,7 @@ def read_markers(
 
     Releases up to 0.5.0 have no markers. With ``asks_status``, their ID is read if the account may see it.
     """
-    prefix = os.path.commonprefix(list(prefixes))  # noqa: RUF071 (these are keys, not paths)
+    prefix = common_prefix(prefixes) if prefixes else ""
     reply = client.request("GET", f"/v1/mirrors?{query_of({'prefix': raw(prefix)})}")
     if reply.status in (403, 404):  # a node forbids this to no account, but a proxy may allow only some paths
         if asks_status and check_usable(client, permissions.Action.READ, ()).may_observe:
