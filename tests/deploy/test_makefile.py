@@ -15,10 +15,11 @@ import pytest
 ROOT = Path(__file__).parents[2]
 TOOLS = ("make", "sh", "dirname", "find", "flock", "grep", "head", "ls", "mkdir", "rm", "rmdir", "touch")
 PACKAGES = f".venv/lib/python3.{sys.version_info.minor}/site-packages"
-TOO_NEW = "sys.version_info = (3, 15, 0)"
+TOO_OLD = "sys.version_info = (3, 10, 9)"
+PREFERRED = "sys.version_info = (3, 14, 0)"
+WITHOUT_ROCKSDICT = "sys.version_info = (3, 15, 0)"
 UNUSABLE = {
-    "too new": TOO_NEW,
-    "too old": "sys.version_info = (3, 10, 9)",
+    "too old": TOO_OLD,
     "free-threaded": "sys.abiflags = 't'",
     "PyPy": "import platform; platform.python_implementation = lambda: 'PyPy'",
     "no ensurepip": "sys.modules.update(ensurepip=None, pip=None)",
@@ -79,10 +80,32 @@ def installed(machine: Machine) -> Machine:
 @pytest.mark.parametrize("kind", UNUSABLE)
 def test_make_names_the_supported_versions_until_one_is_installed(machine: Machine, kind: str) -> None:
     machine.add_python("python3", UNUSABLE[kind])
-    assert "needs Python 3.11 to 3.14" in machine.make("demo", fails=True)
+    assert "needs Python 3.11 or later" in machine.make("demo", fails=True)
     assert not (machine.checkout / ".venv").exists()
     machine.add_python("python3.12")
     assert "bin/python3.12 ..." in machine.make()
+
+
+@pytest.mark.parametrize("name", ["python3", "python3.15", "python3.20"])
+def test_a_python_without_rocksdict_is_used_if_there_is_no_other(machine: Machine, name: str) -> None:
+    machine.add_python(name, WITHOUT_ROCKSDICT)
+    assert f"bin/{name} ..." in machine.make()
+
+
+@pytest.mark.parametrize("name", ["python3.14", "../.pyenv/versions/3.14.0/bin/python3"])
+def test_a_python_with_rocksdict_is_preferred_unless_an_argument_names_another(
+    machine: Machine, name: str
+) -> None:
+    machine.add_python("python3", f"sys._base_executable = '/newer'; {WITHOUT_ROCKSDICT}")
+    machine.add_python(name, PREFERRED)
+    assert f"{name.removeprefix('..')} ..." in machine.make(PYTHON="python3")
+    assert "with python3 ..." in machine.make(".venv/bin/python", "PYTHON=python3")
+
+
+def test_a_working_environment_without_rocksdict_stays(installed: Machine) -> None:
+    (installed.checkout / PACKAGES / "disguise.pth").write_text(f"import sys; {WITHOUT_ROCKSDICT}\n")
+    installed.add_python("python3.14", PREFERRED)
+    assert installed.make() == ""
 
 
 def test_an_inactive_version_of_pyenv_is_found(machine: Machine) -> None:
@@ -95,8 +118,8 @@ def test_only_another_supported_python_as_an_argument_replaces_a_working_environ
 ) -> None:
     (installed.checkout / ".venv/.ready").touch()
     installed.add_python("other", "sys._base_executable = '/other'")
-    installed.add_python("newer", f"sys._base_executable = '/newer'; {TOO_NEW}")
-    assert "needs Python" in installed.make("setup", "PYTHON=newer", fails=True)
+    installed.add_python("older", f"sys._base_executable = '/older'; {TOO_OLD}")
+    assert "needs Python" in installed.make("setup", "PYTHON=older", fails=True)
     assert installed.make("setup", "PYTHON=python3") == ""
     (installed.home / "bin/python3").unlink()
     assert installed.make("setup", PYTHON="other") == ""
@@ -116,7 +139,7 @@ def test_an_incomplete_environment_is_replaced(installed: Machine, lost: str) ->
 
 
 def test_an_environment_with_an_unsupported_python_is_replaced(installed: Machine) -> None:
-    (installed.checkout / PACKAGES / "disguise.pth").write_text(f"import sys; {TOO_NEW}\n")
+    (installed.checkout / PACKAGES / "disguise.pth").write_text(f"import sys; {TOO_OLD}\n")
     assert "because its Python is CPython" in installed.make()
 
 

@@ -125,12 +125,15 @@ def _import_node(*, has_data_dir: bool) -> None:
 
 
 def _settings_of(arguments: argparse.Namespace) -> "Settings":
-    """Build the node's settings. Raises ``CommandError`` if one is invalid."""
+    """Build the node's settings. Raises ``CommandError`` if one is invalid, or needs a missing package."""
     from dataclasses import fields
 
+    from kvgossip.cli.host.storage import require_rocksdict
     from kvgossip.config import Tuning
     from kvgossip.runtime.settings import Settings, SettingsError
 
+    if any(getattr(arguments, name, None) for name in ("data_dir", "invitation", "invitation_file")):
+        require_rocksdict()
     names = {field.name for field in fields(Settings)}
     overrides = {name: value for name, value in vars(arguments).items() if name in names}
     try:
