@@ -103,7 +103,9 @@ def test_a_python_with_rocksdict_is_preferred_unless_an_argument_names_another(
 
 
 def test_a_working_environment_without_rocksdict_stays(installed: Machine) -> None:
-    (installed.checkout / PACKAGES / "disguise.pth").write_text(f"import sys; {WITHOUT_ROCKSDICT}\n")
+    # check_environment.py must see the real version, from which it derives the directory of the packages.
+    disguise = f"import sys; '-c' in sys.orig_argv and exec({WITHOUT_ROCKSDICT!r})\n"
+    (installed.checkout / PACKAGES / "disguise.pth").write_text(disguise)
     installed.add_python("python3.14", PREFERRED)
     assert installed.make() == ""
 
