@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 from random import Random
+from typing import TYPE_CHECKING
 
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.model.causality.dot import Dot
@@ -25,7 +26,9 @@ from kvgossip.node.gc.horizon_state import META_GC_HORIZON
 from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.node.write_path.metadata import META_CLOCK
 from kvgossip.store.interface import Batch, RowChange
-from kvgossip.store.rocks.store import RocksStore
+
+if TYPE_CHECKING:
+    from kvgossip.store.rocks.store import RocksStore
 
 KEY_BYTES = 20
 VALUE_BYTES = 100
@@ -62,7 +65,7 @@ def _random_value(_: int, rng: Random) -> bytes:
     return rng.randbytes(VALUE_BYTES)
 
 
-def fill(store: RocksStore, digest_seed: int, entries: int, make_value: MakeValue = _random_value) -> None:
+def fill(store: "RocksStore", digest_seed: int, entries: int, make_value: MakeValue = _random_value) -> None:
     """Put ``entries`` into an empty store, in random order."""
     rng = Random(1)
     numbers = list(range(entries))
@@ -81,7 +84,7 @@ def fill(store: RocksStore, digest_seed: int, entries: int, make_value: MakeValu
     _wait_until_compacted(store)
 
 
-def _wait_until_compacted(store: RocksStore) -> None:
+def _wait_until_compacted(store: "RocksStore") -> None:
     """Wait for flushes and compactions, so that they do not distort the following measurement."""
     deadline_s = time.monotonic() + COMPACTION_S_MAX
     while any(
@@ -109,7 +112,9 @@ def record_cluster(node: NodeProcess) -> None:
         _commit(store, batch)
 
 
-def _open_store(node: NodeProcess) -> RocksStore:
+def _open_store(node: NodeProcess) -> "RocksStore":
+    from kvgossip.store.rocks.store import RocksStore  # rocksdict may be missing
+
     with open(_flag(node, "--secret-file"), "rb") as file:
         return RocksStore(
             node.data_dir, ClusterSecret.derive(_flag(node, "--cluster"), file.read()).digest_seed
@@ -120,7 +125,7 @@ def _flag(node: NodeProcess, name: str) -> str:
     return node.command[node.command.index(name) + 1]
 
 
-def _commit(store: RocksStore, batch: Batch) -> None:
+def _commit(store: "RocksStore", batch: Batch) -> None:
     store.prepare(batch)
     store.write(batch)
     store.publish(batch)

@@ -10,12 +10,14 @@ import signal
 import sys
 import time
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.runtime.read_cache import ReadCache
-from kvgossip.store.rocks.database import Database
+
+if TYPE_CHECKING:
+    from kvgossip.store.rocks.database import Database
 
 MIB = 1 << 20
 SAMPLE_TIMEOUT_S = 30.0
@@ -59,7 +61,7 @@ def _record_instances(cls: type[T]) -> list[T]:
     return instances
 
 
-def _write_sample(path: Path, database: Database, read_cache: ReadCache) -> None:
+def _write_sample(path: Path, database: "Database", read_cache: ReadCache) -> None:
     def mib_by_family(name: str) -> list[float]:
         return [(family.property_int_value(name) or 0) / MIB for family in database._families.values()]
 
@@ -75,6 +77,8 @@ def _write_sample(path: Path, database: Database, read_cache: ReadCache) -> None
 
 
 if __name__ == "__main__":
+    from kvgossip.store.rocks.database import Database  # rocksdict may be missing
+
     output = Path(sys.argv.pop(1))
     databases, read_caches = _record_instances(Database), _record_instances(ReadCache)
     signal.signal(signal.SIGUSR1, lambda *_: _write_sample(output, databases[-1], read_caches[-1]))

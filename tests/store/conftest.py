@@ -7,10 +7,13 @@ import pytest
 
 from kvgossip.store.interface import Batch, Store
 from kvgossip.store.memory import MemoryStore
-from kvgossip.store.rocks.store import RocksStore
+from tests.rocksdb import EXPECTS_ROCKSDICT, needs_rocksdict, require_rocksdict
 from tests.store.images import take_image
-from tests.store.logs import log_of
 from tests.store.rows import SEED, change, commit
+
+if EXPECTS_ROCKSDICT:
+    from kvgossip.store.rocks.store import RocksStore
+    from tests.store.logs import log_of
 
 
 class MemoryDisk:
@@ -27,6 +30,7 @@ class MemoryDisk:
 
 class RocksDisk:
     def __init__(self, directory: Path) -> None:
+        require_rocksdict()
         self._directory = directory
         self._opened: list[RocksStore] = []
 
@@ -51,7 +55,7 @@ class RocksDisk:
 Disk = MemoryDisk | RocksDisk
 
 
-@pytest.fixture(params=["memory", "rocks"])
+@pytest.fixture(params=["memory", pytest.param("rocks", marks=needs_rocksdict)])
 def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Disk]:
     disk = MemoryDisk() if request.param == "memory" else RocksDisk(tmp_path)
     yield disk

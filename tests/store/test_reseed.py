@@ -6,9 +6,12 @@ import pytest
 
 from kvgossip.errors import OutcomeUnknownError, StoreFullError
 from kvgossip.store.interface import Batch, Store
-from kvgossip.store.rocks.store import SCAN_ROWS
+from tests.rocksdb import EXPECTS_ROCKSDICT
 from tests.store.conftest import Disk, RocksDisk
 from tests.store.rows import SEED, all_hash_rows, change, commit, key, put, value
+
+if EXPECTS_ROCKSDICT:
+    from kvgossip.store.rocks.store import SCAN_ROWS
 
 OTHER = 99
 

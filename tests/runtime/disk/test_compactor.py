@@ -15,13 +15,18 @@ from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.disk import compactor
 from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.runtime.event_loop import run
-from kvgossip.store.rocks.store import CompactionResult, RocksStore
+from tests.rocksdb import EXPECTS_ROCKSDICT, needs_rocksdict
 from tests.store.rows import SEED
 from tests.waiting import DEADLINE_S, until_async
 
+if EXPECTS_ROCKSDICT:
+    from kvgossip.store.rocks.store import CompactionResult, RocksStore
+
+pytestmark = needs_rocksdict
+
 
 @asynccontextmanager
-async def running_compactor(store: RocksStore) -> AsyncIterator[tuple[Compactor, list[str]]]:
+async def running_compactor(store: "RocksStore") -> AsyncIterator[tuple[Compactor, list[str]]]:
     """Yield a running compactor and the names of the events that it logs."""
     logged: list[str] = []
 
