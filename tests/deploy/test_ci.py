@@ -83,6 +83,13 @@ def test_a_shallow_clone_fetches_the_history_if_a_suite_needs_it_and_survives_a_
     assert f"{suite}: passed in " in result.stdout
 
 
+def test_a_skipped_test_fails_the_newest_python(tmp_path: Path) -> None:
+    programs = {"id": "echo 0", "make": 'echo "$1 $PYTEST_FLAGS"'}
+    environment = install_stand_ins(tmp_path, programs) | {"NEWEST_PYTHON": "python3"}
+    output = subprocess.check_output([SCRIPT, "newest"], env=environment, text=True)
+    assert "test-newest --durations=25 --no-skips\n" in output
+
+
 def test_a_failing_gate_ends_the_run(tmp_path: Path) -> None:
     result, calls = run_ci(tmp_path, "gate", "core", failing="gate")
     assert (result.returncode, calls) == (3, ["gate --durations=25"])
