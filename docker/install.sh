@@ -33,7 +33,7 @@ PYTHON
         # Only an import from Redis loads redis-py, and it can afford to compile it.
         find /opt/kvgossip -path '*/site-packages/redis/*.pyc' -delete
         # A node never loads these packages, whose commands run far longer than it takes to compile them.
-        for package in sim adapters cli/simulator cli/bench cli/demo cli/data/redis_import; do
+        for package in sim adapters embedded cli/simulator cli/bench cli/demo cli/mirror cli/data/redis_import; do
             find /opt/kvgossip -path "*/site-packages/kvgossip/$package/*.pyc" -delete
         done
         # These modules cannot be imported, because the image lacks their frameworks and the packages that were removed above.
@@ -42,6 +42,7 @@ PYTHON
         done
         # Remove Cython sources, type stubs and tests.
         find /opt/kvgossip \( -name '*.pyx' -o -name '*.pxd' -o -name '*.pxi' -o -name '*.c' -o -name '*.h' -o -name '*.pyi' \) -delete
+        find /opt/kvgossip \( -path '*/uvloop/*_testbase.*' -o -path '*/aiohttp/*test_utils.*' -o -path '*/aiohttp/*pytest_plugin.*' \) -delete
         find /opt/kvgossip -type d -name tests -prune -exec rm -rf {} +
         ;;
 esac
