@@ -1,6 +1,7 @@
 """``serve --print-config`` reports on stderr what ``serve`` would refuse, and changes nothing else."""
 
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -16,6 +17,8 @@ from tests.rocksdb import require_rocksdict
 Captured = pytest.CaptureFixture[str]
 PREFIX = "kvgossip: serve would not start: "
 INVITATION = f"{'ab' * 20}@127.0.0.1:1"
+HOST_ADDRESSES = re.compile(r"(?<=; it has 127\.0\.0\.1 \(lo\))(, \S+ \(\S+\))*")
+"""The addresses that a message lists after loopback's. They change whenever a container starts or stops."""
 WIDE_TAGS = " ".join(f"--tag {letter * 32}={'語' * 53}" for letter in "abcdefghijklmnop")
 REFUSED = {
     "address": ("--redis-listen 127.0.0.1:99999", "redis-listen:"),
@@ -74,7 +77,7 @@ def test_the_report_is_the_error_of_serve(flags: str, capsys: Captured) -> None:
     command = [sys.executable, "-m", "kvgossip", "serve", *flags.split()]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode in (1, 2)
-    assert done.stderr.endswith(f"kvgossip: {reason}")
+    assert HOST_ADDRESSES.sub("", done.stderr).endswith(HOST_ADDRESSES.sub("", f"kvgossip: {reason}"))
 
 
 @pytest.mark.parametrize(
