@@ -1,7 +1,6 @@
 """``serve --print-config`` reports on stderr what ``serve`` would refuse, and changes nothing else."""
 
 import os
-import re
 import socket
 import subprocess
 import sys
@@ -17,8 +16,6 @@ from tests.rocksdb import require_rocksdict
 Captured = pytest.CaptureFixture[str]
 PREFIX = "kvgossip: serve would not start: "
 INVITATION = f"{'ab' * 20}@127.0.0.1:1"
-HOST_ADDRESSES = re.compile(r"(?<=; it has 127\.0\.0\.1 \(lo\))(, \S+ \(\S+\))*")
-"""The addresses that a message lists after loopback's. They change whenever a container starts or stops."""
 WIDE_TAGS = " ".join(f"--tag {letter * 32}={'語' * 53}" for letter in "abcdefghijklmnop")
 REFUSED = {
     "address": ("--redis-listen 127.0.0.1:99999", "redis-listen:"),
@@ -73,11 +70,14 @@ def test_a_refused_value_is_reported(flags: str, reason: str, capsys: Captured) 
 @pytest.mark.parametrize("flags", [flags for flags, _ in REFUSED.values()], ids=REFUSED)
 def test_the_report_is_the_error_of_serve(flags: str, capsys: Captured) -> None:
     flags = f"--listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 {flags}"
-    reason = report(capsys, flags).removeprefix(PREFIX)
     command = [sys.executable, "-m", "kvgossip", "serve", *flags.split()]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    for _ in range(20):  # this error lists the host's addresses, which change when a container starts
+        reason = report(capsys, flags).removeprefix(PREFIX)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+        if "this host has no address in" not in reason or done.stderr.endswith(reason):
+            break
     assert done.returncode in (1, 2)
-    assert HOST_ADDRESSES.sub("", done.stderr).endswith(HOST_ADDRESSES.sub("", f"kvgossip: {reason}"))
+    assert done.stderr.endswith(f"kvgossip: {reason}")
 
 
 @pytest.mark.parametrize(
