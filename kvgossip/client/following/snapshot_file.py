@@ -113,7 +113,10 @@ def read_snapshot(path: str, prefix: str) -> FollowerSnapshot | None:
 
 
 def _check_is_ours(path: str) -> bool:
-    """Return True if the file is ours, and False if it probably is. Otherwise raise as for a write."""
+    """Return True if the file is ours, or False if it is unreadable but has a snapshot's mode.
+
+    Raises ``ForeignFileError`` for a foreign file, and ``OSError`` if any other file cannot be read.
+    """
     mode = os.stat(path).st_mode
     if not stat.S_ISREG(mode):  # opening a pipe could block forever
         raise ForeignFileError
