@@ -4,7 +4,7 @@ Each purpose has its own key (BLAKE2b of a label, keyed by the secret), so expos
 the others.
 
 **Raw and normalized secrets.** An editor may add a byte-order mark to the secret file, or save it in UTF-16.
-Release 0.1.0 uses the raw bytes, so the keys behind stored data and client tokens still derive from those.
+The keys behind stored data and client tokens derive from the raw bytes, because those keys must never change.
 The peer handshake uses the normalized text, so files with and without a byte-order mark are equivalent.
 
 **Rotation.** A node signs with its first secret and accepts any of its secrets, so two nodes can communicate
@@ -15,7 +15,7 @@ which nodes share a secret.
 **The identity** is generated when the cluster is created, and stored by every member. It distinguishes
 clusters that share a name and a secret, by default or by accident. An ID starts with its creation time, so
 the older of two IDs sorts first. When two clusters merge, the older ID wins. The identity travels in
-``Hello`` rather than in the transport handshake, in which older releases reject unknown fields.
+``Hello`` rather than in the transport handshake, which has no room for further fields.
 """
 
 import struct

@@ -6,7 +6,6 @@ Windows line endings. Any other file is a single secret: its entire content with
 
 In a list, a line with only ``+`` joins the lines around it into one secret, which keeps its line break. Blank
 lines or line lengths cannot mark such a secret, because wrapped Base64 is also a valid list of several.
-Release 0.14.0 refuses a ``+`` line, so no usable file changes its meaning.
 
 The line ``no-secret`` denotes the default secret of nodes without a secret file. It lets such a cluster adopt
 a secret in a rolling restart.

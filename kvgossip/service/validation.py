@@ -248,7 +248,7 @@ class BatchIdempotency:
     """
 
     def __init__(self, header: str) -> None:
-        # Releases up to 0.3.0 accepted any header on a batch, so an invalid one is hashed, not rejected.
+        # A batch accepts any text as its key, so one that a single request would reject is hashed.
         is_valid_key = IDEMPOTENCY_KEY.fullmatch(header)
         self._idempotency_key = (
             header if is_valid_key else sha256(header.encode(errors="backslashreplace")).hexdigest()

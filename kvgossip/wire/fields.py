@@ -34,7 +34,7 @@ Fields = tuple[Field, ...]
 
 
 def trim_empty_fields(fields: tuple[Any, ...], required_count: int) -> tuple[Any, ...]:
-    """Drop empty trailing fields, so that the encoding matches that of earlier releases."""
+    """Drop empty trailing fields, which a reader replaces with their defaults."""
     while len(fields) > required_count and not fields[-1]:
         fields = fields[:-1]
     return fields

@@ -46,7 +46,7 @@ class RawPeer:
 
     def shake_hands(self, secret: ClusterSecret, sent: list[bytes] | None = None) -> None:
         """Raises ``HandshakeError`` if the node rejects the handshake. ``sent`` collects our frames."""
-        nonce = (TlsMode.PLAIN.value + urandom(NONCE_BYTES))[:NONCE_BYTES]
+        nonce = (TlsMode.PLAIN.nonce_prefix + urandom(NONCE_BYTES))[:NONCE_BYTES]
         introduction = PeerHello(secret.cluster, UNUSED_ADDRESS, urandom(INSTANCE_BYTES), nonce)
         handshake = Handshake(introduction, secret.handshake_key, is_dialer=True)
         frame = handshake.start()

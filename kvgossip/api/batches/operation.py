@@ -126,20 +126,20 @@ def to_mutation(caller: Caller, operation: WriteOperation, key: Key) -> Change:
 
 def hint_for_write(operation: WriteOperation) -> str | None:
     """Return a warning if a valid line probably does not do what was meant."""
-    if not isinstance(operation, Delete) and operation.expires_ms is not UNSET:
-        if operation.expires_ms < _PLAUSIBLE_EXPIRY_MS_MIN:
-            return (
-                "expires_ms is a time before 1974, which is long past; give milliseconds since the Unix"
-                " epoch, or a duration in seconds as ttl"
-            )
-        if operation.ttl is not UNSET:
-            return "ttl was ignored, because the line also has expires_ms; send only one of them"
+    expires_ms = UNSET if isinstance(operation, Delete) else operation.expires_ms
+    if expires_ms is not UNSET and expires_ms < _PLAUSIBLE_EXPIRY_MS_MIN:
+        return (
+            "expires_ms is a time before 1974, which is long past; give milliseconds since the Unix epoch,"
+            " or a duration in seconds as ttl"
+        )
     return EMPTY_ELEMENT_HINT if operation.member == "" or operation.map_field == "" else None
 
 
 def _expiry_of(operation: Put | Add | Touch, now_ms: int) -> int:
     """Return the expiry time in Unix milliseconds, or 0 for none."""
     if operation.expires_ms is not UNSET:
+        if operation.ttl is not UNSET:
+            raise ProblemError(Problem.BAD_LINE, "a line can have ttl or expires_ms, but not both")
         return checked_expiry(operation.expires_ms)
     if operation.ttl is UNSET or operation.ttl == "never":
         return 0
@@ -183,8 +183,6 @@ def to_write(put: Put, key: Key, now_ms: int, context: VersionVector | None = No
     assert isinstance(body, bytes)
     if body and put.kind == "set":
         raise ProblemError(Problem.BAD_LINE, "a set member cannot have a value; use a map instead")
-    if put.expires_ms is not UNSET and put.ttl is not UNSET:  # add and touch allow both (legacy)
-        raise ProblemError(Problem.BAD_LINE, "a put can have ttl or expires_ms, but not both")
     return validation.put(key, body, put.type, _expiry_of(put, now_ms), context)
 
 

@@ -29,7 +29,7 @@ ROW_DELETED = 1
 ROW_REPLACED = 2
 """The sender must drop all or part of its entry, and fetch the replacement."""
 ROW_OUTDATED = 3
-"""The sender must fetch the receiver's entry, whose merge removes an old value. Ignored up to 0.15.0."""
+"""The sender must fetch the receiver's entry, whose merge removes an old value."""
 
 
 # -- finding deleted writes

@@ -20,7 +20,7 @@ issued it, which can then always serve it (``node/write_path/commit_positions.py
     body = msgpack([format, horizon ID, [run], [commit number], [writer, last, last - first, …]…])
 
 Each pair of numbers after the writer is an inclusive interval of its dot counters, ``first`` to ``last``. The
-run and the commit number are optional. Release 0.9.0 reads them as two writers without any dots.
+run and the commit number are optional.
 """
 
 from collections.abc import Iterable

@@ -11,7 +11,7 @@ token's base cannot resume from that token, and the watch starts over.
 
 If the watched set or map has a cutoff, the body ends with that. During the initial scan of many keys, each
 event has its own token, of the form ``<token for the start of the scan>.<last delivered key in base64url>``.
-An exact token (``WatchToken.is_exact``) ends with a dot and no key, which releases up to 0.11.0 ignore.
+An exact token (``WatchToken.is_exact``) ends with a dot and no key.
 """
 
 from base64 import b64decode, urlsafe_b64encode

@@ -14,7 +14,7 @@ from kvgossip.model.tokens.session_token import CommitPosition
 from kvgossip.store.interface import Store
 
 META_POSITION = "position"
-"""The position of the latest commit. Release 0.9.0 neither writes nor reads this record."""
+"""The position of the latest commit. A directory of release 0.9.0 or older lacks this record."""
 META_EARLIER_POSITIONS = "earlier-positions"
 """The last position of each earlier run, oldest first."""
 EARLIER_RUNS_MAX = 64

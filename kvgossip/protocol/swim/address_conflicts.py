@@ -8,7 +8,7 @@ While the refusals go on, the refused member is not forgotten by timer. Any node
 whole cluster, and the holder never hears from the refused process, so all live peers are notified too.
 
 The *notice* is a claim that the member is alive in its first incarnation, with the member itself in place of
-an accuser. It outranks no other claim, so it changes no table, and earlier releases ignore it.
+an accuser. It outranks no other claim, so it changes no table.
 """
 
 from collections.abc import Iterable

@@ -167,7 +167,7 @@ def interface_addresses() -> list[tuple[str, IpAddress]]:
     """Return ``(interface name, address)`` for every address of this host.
 
     Python has no wrapper for getifaddrs(3), so it is called through ctypes. The list is empty if that call
-    fails. It needs netlink, which the systemd units of earlier releases forbid.
+    fails. It needs netlink, which a systemd unit may forbid.
     """
     libc = ctypes.CDLL(None)
     first = ctypes.POINTER(_IfAddrs)()

@@ -29,8 +29,6 @@ from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.address_discovery import is_public_address
 from kvgossip.runtime.transport.handlers import TransportConfig
 from kvgossip.runtime.transport.handshake import (
-    CHANNEL_BINDING_MARKER,
-    DIALER_NONCE_SUFFIX,
     NONCE_BYTES,
     AddressConflictError,
     DuplicateLinkError,
@@ -88,7 +86,7 @@ class LinkOpener:
             config.tls,
             rejects_public_peers=config.rejects_public_peers,
             compression=config.policy.compression,
-            make_hello=lambda: encode_hello(self._fresh_hello(is_dialer=True)),
+            make_hello=lambda: encode_hello(self._fresh_hello()),
         )
         self._proofs_sent: dict[Address, asyncio.Event] = {}
         """Peers to which an outbound attempt has sent its proof. The event is set when it finishes."""
@@ -240,18 +238,17 @@ class LinkOpener:
         if self._rejects_public_peers and (not peername or is_public_address(peername[0])):
             raise HandshakeError(PUBLIC_PEER_WITHOUT_SECRET, peer=remote.address)
 
-    def _fresh_hello(self, *, is_dialer: bool) -> PeerHello:
+    def _fresh_hello(self) -> PeerHello:
         """Return a hello with a new nonce, whose first bytes state the TLS mode."""
-        prefix = self._tls_mode.value + CHANNEL_BINDING_MARKER
-        suffix = DIALER_NONCE_SUFFIX if is_dialer else b""
-        return replace(self._hello, nonce=prefix + urandom(NONCE_BYTES - len(prefix + suffix)) + suffix)
+        prefix = self._tls_mode.nonce_prefix
+        return replace(self._hello, nonce=prefix + urandom(NONCE_BYTES - len(prefix)))
 
     def _new_handshake(self, sock: PeerSocket, *, is_dialer: bool) -> Handshake:
         # If the HELLO already went out in the WebSocket upgrade request, the proofs must cover its nonce.
         has_sent_hello = is_dialer and sock.early_hello
         secret = self._secret
         return Handshake(
-            decode_hello(sock.early_hello) if has_sent_hello else self._fresh_hello(is_dialer=is_dialer),
+            decode_hello(sock.early_hello) if has_sent_hello else self._fresh_hello(),
             secret.handshake_key,
             is_dialer=is_dialer,
             accepted_keys=[other.handshake_key for other in secret.others],

@@ -4,12 +4,11 @@
 needed one. Syncing them would cost a second sync per commit, so after a power loss they may hold anything. An
 earlier version understates the lengths, which is harmless. Other content is ignored: a marker must have
 plausible numbers, and must not carry the tag of another database. The tag is a last entry with the file
-number 0, which releases up to 0.10.0 neither write nor read. After a process crash, the lengths are exact.
+number 0, which the markers of releases up to 0.10.0 lack. After a process crash, the lengths are exact.
 
 **A clean close** moves every batch into SST files and leaves an empty WAL, which backup tools often skip. The
 file ``CLOSED`` records that no WAL is needed. It names the MANIFEST, because RocksDB starts a new one
-whenever it opens for writing. The record thus expires before the next write, even if an older release makes
-that.
+whenever it opens for writing. The record thus expires before the next write, whichever program makes it.
 
 **A data loss** is recorded in ``LOST_LOG`` before recovery discards the evidence. The file's existence is
 what counts, whatever it holds.

@@ -238,3 +238,19 @@ def test_batch_put_accepts_absolute_expiry(server: RunningServer) -> None:
     responses = [json.loads(line) for line in response.body.splitlines()]
     assert [response["status"] for response in responses] == [201, 200, 204, 404, 400, 400, 400, 400]
     assert responses[1]["expires_ms"] == soon
+
+
+@pytest.mark.parametrize("operation", [{"op": "add", "add": 1}, {"op": "touch"}])
+def test_batch_line_with_two_expiries_changes_nothing(server: RunningServer, operation: dict) -> None:
+    key, soon = f"two-expiries-{operation['op']}", int(time.time() * 1_000) + 60_000
+    lines = [
+        {"op": "add", "key": key, "add": 1},
+        {**operation, "key": key, "expires_ms": soon, "ttl": 60},
+        {"op": "get", "key": key},
+        {**operation, "key": key, "expires_ms": soon},
+    ]
+    response = server.call("POST", "/v1/batch", "\n".join(map(json.dumps, lines)).encode())
+    _, both, unchanged, single = map(json.loads, response.body.splitlines())
+    assert (both["status"], unchanged["value_base64"]) == (400, "MQ==")
+    assert "expires_ms" not in unchanged
+    assert single["status"] < 300

@@ -57,7 +57,7 @@ def test_the_hello_travels_in_the_upgrade_unless_the_acceptor_ignores_it(
 
 
 def test_replayed_upgrade_and_proof_are_rejected() -> None:
-    local = PeerHello("test", Address("127.0.0.1:9"), bytes(16), TlsMode.PLAIN.value.ljust(32))
+    local = PeerHello("test", Address("127.0.0.1:9"), bytes(16), TlsMode.PLAIN.nonce_prefix.ljust(32))
     handshake = Handshake(
         local, ClusterSecret.derive("test", b"a secret for this test").handshake_key, is_dialer=True
     )

@@ -119,9 +119,11 @@ def test_a_forbidden_algorithm_names_the_sysctl() -> None:
 
 
 def test_the_member_table_shows_how_a_link_has_adapted() -> None:
-    assert link_state({"is_linked": True}) == "open"  # as release 0.3.0 reports it
+    link = {"is_linked": True, "link_trouble": ""}
+    plain = {"link_compression": "none", "link_congestion_control": "", "link_bbr_refused": ""}
+    assert link_state({**link, **plain}) == "open"
     adapted = {"link_compression": "deflate", "link_congestion_control": "cubic", "link_bbr_refused": "no"}
-    assert link_state({"is_linked": True, **adapted}) == "open, compressed, cubic, BBR refused"
+    assert link_state({**link, **adapted}) == "open, compressed, cubic, BBR refused"
 
 
 @pytest.mark.parametrize(
