@@ -78,7 +78,7 @@ def fill(store: "RocksStore", digest_seed: int, entries: int, make_value: MakeVa
             batch.changes.append(RowChange(key, key_hash(digest_seed, key), digest, data, None))
         last = min(start + BATCH_ROWS, entries)
         batch.meta[META_CLOCK] = encode_clock(NodeClock({WRITER: ((1, last),)}))
-        # otherwise it looks like a store of release 0.1.0
+        # a store without a GC horizon would be converted when it opens
         batch.meta[META_GC_HORIZON] = INITIAL_HORIZON.encode()
         _commit(store, batch)
     _wait_until_compacted(store)

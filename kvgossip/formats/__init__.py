@@ -7,7 +7,7 @@ native line. Nothing is printed. A reader returns a *notice*, a one-line warning
 stores in an unexpected way.
 
 A *flat* file has only simple assignments, without nesting. ``import`` stores its numbers and booleans as text
-unless ``--typed`` is given, because applications written for release 0.4.0 expect that. ``apply`` keeps their
+unless ``--typed`` is given, as it does for a .env file with the same assignments. ``apply`` keeps their
 types, and ``diff`` accepts both forms.
 
 The regular expressions repeat possessively, so that they need linear time and constant memory. A repeated

@@ -30,7 +30,7 @@ def sibling_encoding(item: Mapping[str, object]) -> Literal["base64", "text"] | 
 
 
 def with_siblings_as_values(item: Mapping[str, object]) -> dict[str, object]:
-    """Rename ``siblings`` to ``values``, in which every release reads ``value`` as text."""
+    """Rename ``siblings`` to ``values``, in which ``value`` is read as text."""
     return {"values" if name == "siblings" else name: field for name, field in item.items()}
 
 

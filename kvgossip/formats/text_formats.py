@@ -165,14 +165,14 @@ def _read_by_content(text: str, name: str, first_line: str, options: ReadOptions
     if survey.section:
         try:
             return _read_ini_or_toml(text, options)
-        except ImportFormatError as error:  # the dialect comes last, so that release 0.5.0's results stay
+        except ImportFormatError as error:  # a dialect is tried only if plain INI and TOML both fail
             if isinstance(error, NeedsFlagError) or not (dialect := detect_dialect(name, text)):
                 raise
         return read_ini(text, options, detected_dialect=dialect)
     if not is_env:
         raise ImportFormatError(f"has an unknown format: {_SUPPORTED_FORMATS}")
     signs = {"yaml": survey.yaml_value, "properties": survey.properties_value, "toml": survey.toml_value}
-    # Release 0.4.0 imported any list of assignments as .env, and scripts rely on that.
+    # Without --typed, a plain list of assignments is .env, even if it is valid TOML or properties too.
     keeps_env = not (options.typed or survey.non_assignment)
     doubts: list[str] = []
     for other_format, location in signs.items():
@@ -241,7 +241,7 @@ _TOML_COLLECTION = re.compile(r"^[^=#\n]++=[ \t]*+[\[{]", re.MULTILINE)
 
 
 def _try_read_as_env(text: str, file_format: str, options: ReadOptions) -> ParsedFile | None:
-    """Keep the result of release 0.4.0, which read a flat file as .env whatever its extension.
+    """Read a flat file as .env, whatever its extension.
 
     The file is parsed both ways, and the result is None if .env misreads ``file_format``::
 
@@ -249,7 +249,7 @@ def _try_read_as_env(text: str, file_format: str, options: ReadOptions) -> Parse
         app.toml    A=x          the text x     invalid TOML, but a valid .env file
         app.yaml    a: &b x      the text x     YAML's result, because .env would keep the anchor
 
-    ``--typed``, ``--input-format`` and ``apply`` (without ``--untyped``) are newer, and bypass this function.
+    ``--typed``, ``--input-format`` and ``apply`` (without ``--untyped``) bypass this function.
     """
     try:
         env = read_env_file(text, options)

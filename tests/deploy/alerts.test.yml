@@ -472,7 +472,7 @@ tests:
         values: '3600x2000'
       - series: 'kvgossip_oldest_tombstone_timestamp_seconds{instance="n3"}'
         values: '0+60x2000'
-      # n2 is within its wait for a member that is down, and n4 is far beyond it. n1 runs an older release.
+      # n2 is within its wait for a member that is down, and n4 is far beyond it. n1 waits for no member.
       - series: 'kvgossip_oldest_tombstone_timestamp_seconds{instance="n2"}'
         values: '3600x2000'
       - series: 'kvgossip_tombstone_hold_seconds{instance="n2"}'
@@ -759,10 +759,14 @@ tests:
       - *scraped
       - series: 'kvgossip_certificate_remaining_seconds{instance="n1",port="clients"}'
         values: '86400-3600x16 86400-3600x8'
+      - series: 'kvgossip_certificate_info{instance="n1",port="clients",subject="CN=n1"}'
+        values: '1x25'
       - series: 'kvgossip_certificate_lifetime_seconds{instance="n1",port="clients"}'
         values: '86400x25'
       - series: 'kvgossip_certificate_remaining_seconds{instance="n2",port="clients"}'
         values: '86400-3600x25'
+      - series: 'kvgossip_certificate_info{instance="n2",port="clients",subject="CN=n2"}'
+        values: '1x25'
       - series: 'kvgossip_certificate_lifetime_seconds{instance="n2",port="clients"}'
         values: '86400x25'
     promql_expr_test:
@@ -772,14 +776,14 @@ tests:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 20h
         exp_samples:
-          - labels: 'ALERTS{alertname="KvgossipCertificateEnds", alertstate="firing", severity="warning", instance="n2", port="clients"}'
+          - labels: 'ALERTS{alertname="KvgossipCertificateEnds", alertstate="firing", severity="warning", instance="n2", port="clients", subject="CN=n2"}'
             value: 1
       - expr: ALERTS{alertstate="firing"}
         eval_time: 23h
         exp_samples:
-          - labels: 'ALERTS{alertname="KvgossipCertificateEnds", alertstate="firing", severity="warning", instance="n2", port="clients"}'
+          - labels: 'ALERTS{alertname="KvgossipCertificateEnds", alertstate="firing", severity="warning", instance="n2", port="clients", subject="CN=n2"}'
             value: 1
-          - labels: 'ALERTS{alertname="KvgossipCertificateEndsSoon", alertstate="firing", severity="critical", instance="n2", port="clients"}'
+          - labels: 'ALERTS{alertname="KvgossipCertificateEndsSoon", alertstate="firing", severity="critical", instance="n2", port="clients", subject="CN=n2"}'
             value: 1
   - name: an expiring CA is named, and a short-lived certificate with a name is still spared
     interval: 1h
@@ -823,10 +827,16 @@ tests:
       - *scraped
       - series: 'kvgossip_certificate_remaining_seconds{instance="n1",port="clients"}'
         values: '1213200-3600x10'
+      - series: 'kvgossip_certificate_info{instance="n1",port="clients",subject="CN=n1"}'
+        values: '1x25'
       - series: 'kvgossip_certificate_remaining_seconds{instance="n2",port="nodes"}'
         values: '262800-3600x10'
+      - series: 'kvgossip_certificate_info{instance="n2",port="nodes",subject="CN=n2"}'
+        values: '1x25'
       - series: 'kvgossip_certificate_remaining_seconds{instance="n3",port="nodes"}'
         values: '1209000 63000000-3600x9'
+      - series: 'kvgossip_certificate_info{instance="n3",port="nodes",subject="CN=n3"}'
+        values: '1x25'
     promql_expr_test:
       - expr: ALERTS{alertstate="firing",instance="n1"}
         eval_time: 1h
@@ -834,11 +844,11 @@ tests:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 5h
         exp_samples:
-          - labels: 'ALERTS{alertname="KvgossipCertificateEnds", alertstate="firing", severity="warning", instance="n1", port="clients"}'
+          - labels: 'ALERTS{alertname="KvgossipCertificateEnds", alertstate="firing", severity="warning", instance="n1", port="clients", subject="CN=n1"}'
             value: 1
-          - labels: 'ALERTS{alertname="KvgossipCertificateEnds", alertstate="firing", severity="warning", instance="n2", port="nodes"}'
+          - labels: 'ALERTS{alertname="KvgossipCertificateEnds", alertstate="firing", severity="warning", instance="n2", port="nodes", subject="CN=n2"}'
             value: 1
-          - labels: 'ALERTS{alertname="KvgossipCertificateEndsSoon", alertstate="firing", severity="critical", instance="n2", port="nodes"}'
+          - labels: 'ALERTS{alertname="KvgossipCertificateEndsSoon", alertstate="firing", severity="critical", instance="n2", port="nodes", subject="CN=n2"}'
             value: 1
   - name: lasting warnings about accounts fire once for the cluster, and brief ones do not fire
     interval: 1m

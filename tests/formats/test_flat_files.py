@@ -1,4 +1,4 @@
-"""Flat files give the same keys as in release 0.4.0, unless that release misread them."""
+"""A flat file is read as .env, unless that would misread it."""
 
 import pytest
 

@@ -133,7 +133,7 @@ def _print(arguments: argparse.Namespace, response: dict[str, Any]) -> None:
 
 def _redis_master_notes(members: list[member_format.Member]) -> Iterator[str]:
     """Name each zone's shared master, and the members of that zone whose clients do not use it."""
-    live = [each for each in members if each.get("redis_role") and each["state"] in ("alive", "suspect")]
+    live = [each for each in members if each["redis_role"] and each["state"] in ("alive", "suspect")]
     for master in live:
         if master["redis_master"] == "shared" and master["redis_role"] in ("master", "provisional-master"):
             zone = master["zone"]
@@ -158,7 +158,7 @@ def _row(member: member_format.Member) -> TableRow:
         str(member["zone"]) or "–",
         member_format.api_address(member),
         "stopped"
-        if member.get("is_stopped") and not member["replaced_by"]
+        if member["is_stopped"] and not member["replaced_by"]
         else member_format.short_health(member),
     )
 

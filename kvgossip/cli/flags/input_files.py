@@ -23,7 +23,7 @@ def is_input_file(action: argparse.Action) -> bool:
 
 
 def check_input_files(arguments: argparse.Namespace, sources: Mapping[str, str]) -> None:
-    """Warn of each hidden value, or raise ``CommandError``. ``sources`` has each setting's source by key."""
+    """Warn of each hidden value, or raise ``CommandError``. ``sources`` has each setting's source by dest."""
     for action in filter(is_input_file, arguments.parser._actions):
         if str(getattr(arguments, action.dest, None)) != HIDDEN:
             continue

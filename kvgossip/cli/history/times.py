@@ -1,8 +1,7 @@
 """The times, keys and prefixes in the arguments of ``history`` and ``revert``.
 
-Times are printed in UTC, to the second. A time is sent as a plain duration or in RFC 3339, which nodes of
-every release accept. For example, ``10 minutes ago`` becomes ``10m``, which the node counts back from its own
-clock.
+Times are printed in UTC, to the second. A time is sent as a plain duration or in RFC 3339. For example,
+``10 minutes ago`` becomes ``10m``, which the node counts back from its own clock.
 """
 
 import argparse

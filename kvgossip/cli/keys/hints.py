@@ -5,8 +5,8 @@ whether a name exists as another data type, and name the command to use instead.
 
 A lookup costs requests. So it is made only if a command did not find the name that it was given, or if it
 runs on a terminal. Lookups are best effort: after an error, such as a missing permission, there is no hint.
-They use only endpoints that release 0.3.0 has, and never change an exit code or stdout. Commands import this
-module only when they need a lookup, which keeps their start-up short.
+They never change an exit code or stdout. Commands import this module only when they need a lookup, which
+keeps their start-up short.
 """
 
 from collections.abc import Iterator

@@ -23,8 +23,8 @@ The mirror cannot write at its source. To reverse a direction, it therefore leav
 lists the old mirror as *replaced* in its own. Only ``--once --accept-source`` does that, or brings back a
 replaced source. Otherwise, two services that keep the flag would take turns overwriting each other's data.
 
-Releases up to 0.5.0 have no markers, and show their cluster ID only to accounts with ``observe``. Where no
-marker can be written, the record in the state file stands in for it.
+A state file without ``has_markers`` is from a mirror that ran at a node of release 0.5.0. Its record stands
+in for the markers until the first run has stored them.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -83,9 +83,7 @@ class Acceptance:
         self._destination_node = destination
         self.destination = Client(destination)
         self._prefixes = prefixes
-        self.destination_id, self._at_destination = read_markers(
-            self.destination, self._prefixes, asks_status=True
-        )
+        self.destination_id, self._at_destination = read_markers(self.destination, self._prefixes)
         self._at_source = source.markers
         self._replaced_without_marker: list[Link] = []
         self._session: str | None = None
@@ -99,18 +97,14 @@ class Acceptance:
         ):
             self._session = earlier._session
 
-    @property
-    def can_mark(self) -> bool:
-        return self._at_destination is not None and self._source.cluster_id is not None
-
     def check(self, override: Override, record: SourceRecord, *, is_proven: bool) -> None:
         """Raise unless the source may feed all prefixes. This writes nothing.
 
         ``is_proven`` says that the source is certainly the recorded one, and not merely consistent with it.
         """
-        is_record_valid = bool(record.sessions) and not (record.has_markers and self.can_mark)
+        is_record_valid = bool(record.sessions) and not record.has_markers
         names_destination = record.names_destination(self.destination_id, self._addresses)
-        if record.destination_id and self.destination_id and not names_destination:
+        if record.destination_id and not names_destination:
             is_record_valid = False
         if is_record_valid and names_destination:
             self._replaced_without_marker = list(record.replaced)
@@ -133,13 +127,10 @@ class Acceptance:
                 ExitCode.CONFLICT,
             )
 
-    def claim(self) -> SourceRecord:
-        """After ``check``, replace the conflicting mirrors. Return what the state file should say of that."""
-        known = {marker.link for marker in self._at_destination or ()}
-        markers = [self._plan_marker(prefix) for prefix in self._prefixes if self.can_mark]
-        if not self.can_mark:
-            loops = [link for prefix in self._prefixes for link in self._loop_links(prefix)]
-            self._replaced_without_marker += loops
+    def claim(self) -> None:
+        """After ``check``, store the markers, and replace the conflicting mirrors."""
+        known = {marker.link for marker in self._at_destination}
+        markers = [self._plan_marker(prefix) for prefix in self._prefixes]
         rivals = {rival.link for prefix in self._prefixes for rival in self._other_markers(prefix)}
         for link in sorted(rivals):  # first, because the account may lack the permission on a wider prefix
             reply = self._send("DELETE", link)
@@ -158,29 +149,18 @@ class Acceptance:
                 if marker.link not in known:
                     self._send("DELETE", marker.link).check(204, 404)
             raise
-        if self.can_mark:
-            self._session = self._request_in_session(NEW_SESSION).check(200).session
-        return SourceRecord(
-            sessions=[],
-            prefixes=list(self._prefixes),
-            destination_id=self.destination_id,
-            destination_addresses=sorted(self._addresses),
-            has_markers=self.can_mark,
-            replaced=self._replaced_without_marker,
-        )
+        self._session = self._request_in_session(NEW_SESSION).check(200).session
 
     def recheck(self) -> None:
         """Read the markers again, raise if the mirror must stop, and pass on changes upstream."""
-        if self._at_source is not None:
-            source_id, self._at_source = read_markers(self._source.client, self._prefixes)
-            _check_same_id(self._source.client, source_id, self._source.cluster_id)
-        if self._at_destination is not None:
-            destination_id, self._at_destination = read_markers(self.destination, self._prefixes)
-            _check_same_id(self.destination, destination_id, self.destination_id)
+        source_id, self._at_source = read_markers(self._source.client, self._prefixes)
+        _check_same_id(self._source.client, source_id, self._source.cluster_id)
+        destination_id, self._at_destination = read_markers(self.destination, self._prefixes)
+        _check_same_id(self.destination, destination_id, self.destination_id)
         for prefix in self._prefixes:
             self._check_rivals(prefix, Override.NONE)
         self._check_not_retired()
-        for prefix in self._prefixes if self.can_mark else ():
+        for prefix in self._prefixes:
             if self._own_marker(prefix) is None:
                 raise CommandError(f"{self.destination.url} lacks the marker of {prefix}", ExitCode.UNHEALTHY)
             self._store(self._plan_marker(prefix))
@@ -254,7 +234,7 @@ class Acceptance:
 
     def _check_not_retired(self) -> None:
         """Raise if a marker is missing at a node that has received it."""
-        if not (self._session and self.can_mark) or all(map(self._own_marker, self._prefixes)):
+        if not self._session or all(map(self._own_marker, self._prefixes)):
             return
         if self._request_in_session(self._session).status != 200:
             return
@@ -272,7 +252,6 @@ class Acceptance:
 
     def _plan_marker(self, prefix: str) -> Marker:
         """Return the marker that the prefix should have, which replaces every conflicting mirror."""
-        assert self._source.cluster_id is not None
         marker, rivals = self._own_marker(prefix), self._other_markers(prefix)
         overridden = [*(rival.link for rival in rivals), *self._loop_links(prefix)]
         if marker is None or overridden or self._was_reversed(prefix):
@@ -280,8 +259,6 @@ class Acceptance:
             link = Link(prefix, self._source.cluster_id, token_hex(8))
             replaced = tuple(dict.fromkeys([*inherited[-REPLACED_MAX:], *overridden]))
             marker = Marker(link, self._source.client.url, replaced=replaced)
-        if self._at_source is None:  # an older node of the source cannot tell
-            return marker
         return replace(marker, upstream=self._upstream(prefix, [*marker.replaced, *self._replaced(prefix)]))
 
     def _store(self, marker: Marker) -> None:
@@ -353,10 +330,10 @@ def _written_ms(client: Client, keys: Sequence[Key]) -> list[int]:
     return [int(result.get("stamp", "0").partition(".")[0]) for result in results]
 
 
-def _overlapping(markers: Iterable[Marker] | None, prefix: str) -> list[Marker]:
-    return [marker for marker in markers or () if overlaps(marker.link.prefix, prefix)]
+def _overlapping(markers: Iterable[Marker], prefix: str) -> list[Marker]:
+    return [marker for marker in markers if overlaps(marker.link.prefix, prefix)]
 
 
-def _check_same_id(client: Client, cluster_id: str | None, expected: str | None) -> None:
+def _check_same_id(client: Client, cluster_id: str, expected: str) -> None:
     if cluster_id != expected:
-        raise CommandError(f"{client.url} has changed its cluster ID or its release", ExitCode.UNHEALTHY)
+        raise CommandError(f"{client.url} has changed its cluster ID", ExitCode.UNHEALTHY)

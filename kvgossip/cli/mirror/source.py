@@ -9,16 +9,11 @@ which has not received the key. Because n2 cannot serve the saved session, it is
 copied, but only its tombstones cause deletes, so the new key stays at the destination.
 
 The source must be the same cluster as in the record, and must differ from the destination. For each new
-connection, the cluster IDs settle both questions, but releases up to 0.5.0 show them only to accounts with
-``observe``. Without them, the mirror relies on tokens, and on the writers that its reads reveal:
+connection, the cluster IDs settle both questions.
 
-* A source is the same as before if it accepts the saved session tokens, which are signed with the cluster's
-  name and secret. Two clusters may share those, so the node must also hold a value from a known writer, or be
-  able to resume the saved watch.
-* Two clusters are separate if their names or secrets differ, or if different nodes wrote their values. If
-  that leaves a doubt, as for an empty prefix, a *same-cluster probe* deletes a random, unused key at the
-  destination. The source receives that write only if it is in the same cluster, where a mirror would revert
-  writes and inflate counters.
+A state file of release 0.5.0 may lack the cluster ID. The source is then the same as before if it accepts the
+saved session tokens, which are signed with the cluster's name and secret. Two clusters may share those, so
+the node must also hold a value from a recorded writer, or be able to resume the recorded watch.
 """
 
 import json
@@ -26,7 +21,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from enum import Enum, auto
 from itertools import islice
-from secrets import token_hex
 from typing import Any
 
 import msgspec
@@ -36,7 +30,7 @@ from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.mirror.comparison import find_ranges
 from kvgossip.cli.mirror.source_record import SourceRecord
 from kvgossip.cli.remote.batches import encode_operation, key_fields
-from kvgossip.cli.remote.client import Client, key_target, raw
+from kvgossip.cli.remote.client import Client, raw
 from kvgossip.cli.remote.current_values import parse_get_results, read_range
 from kvgossip.cli.remote.reply import Reply
 from kvgossip.cli.sync.guards import check_usable
@@ -52,7 +46,6 @@ from kvgossip.service.prefixes import common_prefix
 
 SAMPLE_KEYS = 32
 """How many keys of each range are read to learn their writers."""
-WRITERS_MAX = 256
 
 
 class SessionStatus(Enum):
@@ -80,19 +73,14 @@ class _MarkerListing(msgspec.Struct):
     mirrors: list[Marker]
 
 
-def read_markers(
-    client: Client, prefixes: Sequence[str], *, asks_status: bool = False
-) -> tuple[str | None, list[Marker] | None]:
-    """Return a node's cluster ID and at least its markers for ``prefixes``. Raises ``CommandError``.
-
-    Releases up to 0.5.0 have no markers. With ``asks_status``, their ID is read if the account may see it.
-    """
+def read_markers(client: Client, prefixes: Sequence[str]) -> tuple[str, list[Marker]]:
+    """Return a node's cluster ID and at least its markers for ``prefixes``. Raises ``CommandError``."""
     prefix = common_prefix(prefixes) if prefixes else ""
     reply = client.request("GET", f"/v1/mirrors?{query_of({'prefix': raw(prefix)})}")
     if reply.status in (403, 404):  # a node forbids this to no account, but a proxy may allow only some paths
-        if asks_status and check_usable(client, permissions.Action.READ, ()).may_observe:
-            return client.request_json("GET", "/v1/status").get("cluster_id"), None
-        return None, None
+        raise CommandError(
+            f"{client.url} does not serve /v1/mirrors, which a mirror needs; let the proxy forward that path"
+        )
     try:
         listing = msgspec.json.decode(reply.check(200).body, type=_MarkerListing)
     except (msgspec.DecodeError, UnicodeError):
@@ -108,25 +96,21 @@ class Source:
         self.client = Client(node)
         self._prefixes = prefixes
         self.check_usable()
-        self.cluster_id, self.markers = read_markers(self.client, prefixes, asks_status=True)
+        self.cluster_id, self.markers = read_markers(self.client, prefixes)
         self.empty_prefixes = list(prefixes)
         """The prefixes under which ``sample`` found no key."""
         self.ranges = find_ranges(node, destination, prefixes)
         self._session = NEW_SESSION
         self._awaited_sessions: list[str] = []
         """Earlier sessions with writes that this node lacks."""
-        self._writers: dict[str, None] = {}
-        """The IDs of the known writers, as an ordered set."""
+        self._writers: set[str] = set()
+        """The IDs of the nodes that wrote the values that ``sample`` read."""
         self._tombstones: set[Key] = set()
         """The keys of the latest ``read`` that the node reported as deleted."""
 
     @property
     def is_behind(self) -> bool:
         return bool(self._awaited_sessions)
-
-    @property
-    def writer_count(self) -> int:
-        return len(self._writers)
 
     def check_usable(self) -> permissions.Permissions:
         return check_usable(self.client, permissions.Action.READ, self._prefixes)
@@ -136,8 +120,9 @@ class Source:
         self._join_session(NEW_SESSION)
         for kind, prefix in self.ranges:
             keys = [key for key, _ in islice(read_range(self.node, kind, prefix), SAMPLE_KEYS)]
-            for _ in self._get(keys):  # adds them to the session, and notes their writers
-                pass
+            for result in self._get(keys):  # this also adds them to the session
+                dots = [value["dot"] for value in result.get("siblings", [result]) if "dot" in value]
+                self._writers.update(dot.partition("-")[0] for dot in dots)  # a dot is WRITER-COUNTER
             if keys:
                 self.empty_prefixes = [
                     other
@@ -168,19 +153,9 @@ class Source:
     def has_any_writer(self, writers: Iterable[str]) -> bool:
         return any(writer in self._writers for writer in writers)
 
-    def add_earlier_writers(self, writers: Iterable[str]) -> None:
-        self._writers = dict.fromkeys(writers) | self._writers
-
-    def may_share_cluster_with(self, other: "Source") -> bool:
-        """Return True if two sampled nodes share their cluster name, secret and writers (if any)."""
-        has_writers = bool(self._writers or other._writers)
-        if has_writers and not self.has_any_writer(other._writers):
-            return False
-        return self._request_in_session(other._session).problem != "bad-token"
-
-    def to_record(self, watch_token: str) -> SourceRecord:
+    def to_record(self) -> SourceRecord:
         sessions = [*self._awaited_sessions, self._session][-TOKENS_MAX:]
-        return SourceRecord(sessions, self.cluster_id, list(self._writers)[-WRITERS_MAX:], watch_token)
+        return SourceRecord(sessions, self.cluster_id, has_markers=True)
 
     def resume_sessions(self, tokens: Iterable[str]) -> set[SessionStatus]:
         """Continue the saved sessions, which sets ``is_behind``. Return the statuses that occurred."""
@@ -230,7 +205,7 @@ class Source:
         return (client or self.client).request("GET", target, headers={"Kv-Session": session})
 
     def _get(self, keys: Sequence[Key]) -> Iterator[Mapping[str, Any]]:
-        """Yield the batch result of each key, and note its writers or its tombstone."""
+        """Yield the batch result of each key, and note its tombstone."""
         self._tombstones.clear()
         if not keys:
             return
@@ -242,19 +217,10 @@ class Source:
                 continue
             if result.get("deleted"):
                 self._tombstones.add(keys[result["line"] - 1])
-            self._note_writers(result.get("siblings", [result]))
             yield result
-
-    def _note_writers(self, values: Iterable[Mapping[str, Any]]) -> None:
-        for value in values:
-            if "dot" in value:  # the ID of a write: WRITER-COUNTER
-                writer, _, _ = value["dot"].partition("-")
-                self._writers[writer] = None
 
 
 # -- the identity of the source
-
-PROBE_WAIT_S = 1.0
 
 
 def resume_record(source: Source, record: SourceRecord) -> bool:
@@ -263,35 +229,22 @@ def resume_record(source: Source, record: SourceRecord) -> bool:
     Raises ``CommandError`` if it is evidently another one.
     """
     _reject_other_cluster(source, record, source.resume_sessions(record.sessions))
-    if not _is_proven_same_cluster(source, record):
-        return False
-    source.add_earlier_writers(record.writers)
-    source.cluster_id = source.cluster_id or record.cluster_id
-    return True
+    return _is_proven_same_cluster(source, record)
 
 
-def check_separate_clusters(
-    source: Source, destination: Nodes, prefixes: Sequence[str], *, may_probe: bool
-) -> None:
+def check_separate_clusters(source: Source, destination: Nodes, prefixes: Sequence[str]) -> None:
     """Raise ``CommandError`` if ``destination`` is in the cluster of ``source``."""
-    # Open the destination as if it were a source, to learn its identity in the same way.
-    other = Source(node=destination, destination=destination, prefixes=prefixes)
-    with closing(other.client):
-        if source.cluster_id and other.cluster_id:
-            is_same = source.cluster_id == other.cluster_id
-        else:
-            other.sample()  # reads a few keys, to learn which nodes wrote them
-            is_doubtful = may_probe and source.may_share_cluster_with(other)
-            is_same = is_doubtful and _receives_probe(source.client, other.client, prefixes[0])
-    if is_same:
+    with closing(Client(destination)) as other:
+        destination_id, _ = read_markers(other, prefixes)
+    if source.cluster_id == destination_id:
         raise usage_error(
-            f"{source.client.url} and {other.client.url} belong to the same cluster; correct --from or --to."
+            f"{source.client.url} and {other.url} belong to the same cluster; correct --from or --to."
             " If one is a restored copy of the other, make it a separate cluster with `kvgossip rename`"
         )
 
 
 def _reject_other_cluster(source: Source, record: SourceRecord, statuses: set[SessionStatus]) -> None:
-    if source.cluster_id and record.cluster_id:
+    if record.cluster_id:
         if source.cluster_id != record.cluster_id:
             raise _other_cluster_error(source, "its cluster ID differs")
     elif SessionStatus.FOREIGN in statuses:
@@ -301,7 +254,7 @@ def _reject_other_cluster(source: Source, record: SourceRecord, statuses: set[Se
 
 
 def _is_proven_same_cluster(source: Source, record: SourceRecord) -> bool:
-    if source.cluster_id and source.cluster_id == record.cluster_id:
+    if source.cluster_id == record.cluster_id:
         return True
     if not record.writers:  # no value has been mirrored yet
         return False
@@ -317,16 +270,3 @@ def _other_cluster_error(source: Source, reason: str) -> CommandError:
         " other mirror of them and run with --once --accept-source",
         ExitCode.CONFLICT,
     )
-
-
-def _receives_probe(source: Client, destination: Client, prefix: str) -> bool:
-    target = key_target("kv", prefix + token_hex(16))
-    deleted = destination.request("DELETE", target, headers={"Kv-Session": NEW_SESSION}).check(204)
-    # A node serves a session only once it has the session's writes.
-    headers = {"Kv-Session": deleted.session or ""}
-    wait_s = min(PROBE_WAIT_S, source.pool.timeout_s / 2)
-    reply = source.request("GET", f"{target}?max-wait={wait_s}", headers=headers)
-    if reply.is_behind:
-        return False
-    reply.check(404)
-    return True

@@ -1,6 +1,8 @@
 """The record by which a mirror recognizes its source cluster after a restart.
 
-The record is a small JSON file without keys, values or credentials.
+The record is a small JSON file without keys, values or credentials. A mirror saves ``sessions``,
+``cluster_id`` and ``has_markers``. The other fields are only read, from the files of mirrors that ran at a
+node of release 0.5.0, which stored no markers.
 """
 
 import os
@@ -16,14 +18,12 @@ from kvgossip.cli.files.atomic_output import atomic_output
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.service.mirror_markers import Link
 
-_SCOPE_FIELDS = ("prefixes", "destination_id", "destination_addresses", "has_markers", "replaced")
 
-
-class SourceRecord(msgspec.Struct):
+class SourceRecord(msgspec.Struct, omit_defaults=True):
     sessions: list[str]
     """Session tokens that together cover the writes that were mirrored. Empty before the first run."""
     cluster_id: str | None = None
-    """Releases up to 0.5.0 show it only to an account with the ``observe`` permission."""
+    """A file of release 0.5.0 has it only if the account had the ``observe`` permission."""
     writers: list[str] = []
     """The random IDs of the nodes that wrote mirrored values, oldest first."""
     watch_token: str = ""
@@ -48,8 +48,8 @@ class SourceRecord(msgspec.Struct):
         except (ValueError, TypeError, msgpack.UnpackException):
             return 0
 
-    def names_destination(self, cluster_id: str | None, addresses: Iterable[str]) -> bool:
-        if cluster_id and self.destination_id:
+    def names_destination(self, cluster_id: str, addresses: Iterable[str]) -> bool:
+        if self.destination_id:
             return cluster_id == self.destination_id
         return not set(self.destination_addresses).isdisjoint(addresses)
 
@@ -60,15 +60,10 @@ class RecordFile:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._saved = b""
-        self._scope = SourceRecord(sessions=[])
 
     def has_default_name(self, destination_addresses: Iterable[str], prefixes: Sequence[str]) -> bool:
         """Return True if the name shows that the file belongs to this destination and these prefixes."""
         return self._path.name == default_path(destination_addresses, prefixes).name
-
-    def set_scope(self, scope: SourceRecord) -> None:
-        """Add the prefixes and the destination of ``scope`` to every record that is saved from now on."""
-        self._scope = scope
 
     def load(self) -> SourceRecord:
         try:
@@ -84,8 +79,7 @@ class RecordFile:
 
     def save(self, record: SourceRecord) -> None:
         """Replace the file atomically, if the record has changed."""
-        scope = {name: getattr(self._scope, name) for name in _SCOPE_FIELDS}
-        encoded = msgspec.json.encode(msgspec.structs.replace(record, **scope))
+        encoded = msgspec.json.encode(record)
         if encoded == self._saved:
             return
         try:

@@ -72,7 +72,7 @@ class _Side:
     cluster: Cluster
     action: Action
     client: Client
-    cluster_id: str | None
+    cluster_id: str
     cut_off: CutOff | None
     health: NodeHealth
     source: Source | None = None
@@ -138,12 +138,12 @@ class Supervisor:
         destination, destination_cut_off = self._choose_destination(Action.READ)
         refusal = None
         try:
-            choice = self._choose_source(destination, may_write=False)
+            choice = self._choose_source(destination)
         except CommandError as error:
             if error.code is not ExitCode.CONFLICT:
                 raise
             refusal = error
-            choice = replace(self, override=Override.ALL)._choose_source(destination, may_write=False)
+            choice = replace(self, override=Override.ALL)._choose_source(destination)
         source = choice.source
         self._warn_of_empty_prefixes(source)
         for cut_off in filter(None, (choice.cut_off, destination_cut_off)):
@@ -160,10 +160,10 @@ class Supervisor:
     def connect(self) -> Replicator:
         """Choose the nodes, and have the source accepted. Raises ``CommandError`` if that is impossible."""
         destination, destination_cut_off = self._choose_destination(Action.WRITE)
-        source, acceptance, source_cut_off, _ = self._choose_source(destination, may_write=True)
+        source, acceptance, source_cut_off, _ = self._choose_source(destination)
         if not self._has_connected:
             self._warn_of_empty_prefixes(source)
-        self.record_file.set_scope(acceptance.claim())
+        acceptance.claim()
         self._acceptance = acceptance
         self._sides = (
             _Side(
@@ -241,13 +241,13 @@ class Supervisor:
             raise _no_node_error("destination", errors)
         return min(fallbacks, key=lambda fallback: fallback[0])[1:]
 
-    def _choose_source(self, destination: Nodes, *, may_write: bool) -> _Choice:
+    def _choose_source(self, destination: Nodes) -> _Choice:
         """Return the first node that is not cut off, behind or unhealthy, or else the best of the others."""
         record = self._load_record()
         errors, choices = [], []
         for node in self._candidates(self.source):
             try:
-                choices.append(self._verify(node, destination, record, may_write=may_write))
+                choices.append(self._verify(node, destination, record))
             except CommandError as error:
                 errors.append(error)
                 continue
@@ -257,13 +257,13 @@ class Supervisor:
             raise _no_node_error("source", errors)
         return min(choices, key=lambda choice: choice.rank)
 
-    def _verify(self, node: Nodes, destination: Nodes, record: SourceRecord, *, may_write: bool) -> _Choice:
+    def _verify(self, node: Nodes, destination: Nodes, record: SourceRecord) -> _Choice:
         override = Override.NONE if self._has_connected else self.override
         source = Source(node, destination, self.prefixes)
         cut_off = find_cut_off(source.client, self.prefixes[0])
         source.sample()
         is_proven = override is Override.NONE and resume_record(source, record)
-        check_separate_clusters(source, destination, self.prefixes, may_probe=may_write)
+        check_separate_clusters(source, destination, self.prefixes)
         acceptance = Acceptance(source, destination, self.prefixes, self.destination.addresses())
         if self._acceptance is not None:
             acceptance.continue_from(self._acceptance)
@@ -316,8 +316,8 @@ class Supervisor:
 
     def _is_better_node(self, client: Client, side: _Side) -> bool:
         check_usable(client, side.action, self.prefixes)
-        cluster_id, _ = read_markers(client, self.prefixes, asks_status=True)
-        if cluster_id and side.cluster_id and cluster_id != side.cluster_id:
+        cluster_id, _ = read_markers(client, self.prefixes)
+        if cluster_id != side.cluster_id:
             return False
         if is_unhealthy(client, self.prefixes[0]) or find_cut_off(client, self.prefixes[0]) is not None:
             return False

@@ -59,8 +59,6 @@ def command_error(error: RequestError, hint: str = "") -> CommandError:
         error, UnexpectedResponseError
     ):  # a wrong address, like a wrong account, is for the user to correct
         code = ExitCode.USAGE if error.status in (401, 404) else exit_code_of(error.status)
-    elif (
-        isinstance(error, RejectedError) and error.problem != "unknown-path"
-    ):  # older releases lack endpoints
+    elif isinstance(error, RejectedError) and error.problem != "unknown-path":
         code = ExitCode.USAGE if error.status == 401 else exit_code_of(error.status)
     return CommandError(f"{error}{hint}", code, status=getattr(error, "status", None))

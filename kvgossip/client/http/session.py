@@ -151,7 +151,7 @@ class Session:
 
             # The node cannot serve this session. Remove the cause, and then retry.
             if is_bad_token:
-                self._drop_rejected(sent)
+                self._replace(sent, "")  # they are from another cluster, or its secret has changed
             elif generation is not self._generation:
                 pass  # another request has already abandoned the session
             elif not has_switched_node and (
@@ -167,15 +167,6 @@ class Session:
     def abandon(self) -> None:
         """Start a new session, because no node has the writes of this one."""
         self._abandon(self._generation)
-
-    def _drop_rejected(self, sent: _Tokens) -> None:
-        """Keep only the latest of several rejected tokens, or drop the only one.
-
-        A node of release 0.2.0 accepts one token at a time. If even a single token is rejected, it is from
-        another cluster, or the cluster's secret has changed.
-        """
-        tokens = _distinct(sent)
-        self._replace(sent, tokens[-1] if len(tokens) > 1 else "")
 
     def _replace(self, sent: _Tokens, token: str) -> None:
         """Replace ``sent`` with ``token``, which covers them. Tokens added by other requests are kept."""

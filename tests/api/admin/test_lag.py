@@ -98,7 +98,7 @@ def test_cli_describes_each_lag_state(lag: Lag, amount: str, progress: str) -> N
 
 @pytest.mark.parametrize(
     ("cause", "remedy"),
-    [(StallCause.OVERWRITTEN, "upgrade that node"), (StallCause.SILENT, "check the logs")],
+    [(StallCause.OVERWRITTEN, "rewrite the value less often"), (StallCause.SILENT, "check the logs")],
 )
 def test_a_stall_is_a_health_problem_that_names_the_peer_and_the_remedy(
     cause: StallCause, remedy: str, monkeypatch: pytest.MonkeyPatch, capsys: Captured

@@ -8,6 +8,7 @@ from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from tests.api.admin.second_node import QUICK
 from tests.api.server import memory_node, serving
+from tests.cli.cluster.test_check import HEALTHY
 from tests.waiting import until
 
 
@@ -25,7 +26,7 @@ def test_seeds_are_grouped_by_failure_reason_excluding_the_node_itself() -> None
 
 def test_check_at_a_branch_suggests_a_node_that_reaches_all_members() -> None:
     members = [
-        {"name": name, "root": root, "state": "alive", "troubles": [], "link_trouble": ""}
+        {"name": name, "root": root, "state": "alive", "link_trouble": "", **HEALTHY}
         for name, root in (("hub", "ab"), ("east", "ab"), ("west", None))
     ]
     assert "a node that reaches all members" in convergence_summary(members, None)

@@ -326,12 +326,31 @@ def test_a_variable_named_after_a_flag_is_read_as_the_flag(
     config = printed(capfd, "serve", "--config", file)
     assert config["forget_after_ms"] == f"172800000  # file {file}"
     assert config["cross_zone_share"] == f"0.5  # file {file}"
-    assert printed(capfd, "sim", "report", "--config", file)["folder"] == f'"x"  # file {file}'
+    assert printed(capfd, "sim", "report", "--config", file)["from"] == f'"x"  # file {file}'
     monkeypatch.setenv("KVGOSSIP_FORGET_AFTER", "36h")
-    monkeypatch.setenv("KVGOSSIP_SIM_REPORT_FOLDER", "y")  # the older name
+    monkeypatch.setenv("KVGOSSIP_SIM_REPORT_FROM", "y")
     config = printed(capfd, "serve", "--config", file)
     assert config["forget_after_ms"] == "129600000  # environment KVGOSSIP_FORGET_AFTER"
-    assert printed(capfd, "sim", "report")["folder"] == '"y"  # environment KVGOSSIP_SIM_REPORT_FOLDER'
+    assert printed(capfd, "sim", "report")["from"] == '"y"  # environment KVGOSSIP_SIM_REPORT_FROM'
+
+
+@pytest.mark.parametrize(("name", "is_setting"), [("KVGOSSIP_EXEC", True), ("KVGOSSIP_COMMAND", False)])
+def test_a_variable_is_named_after_its_flag_and_not_after_its_dest(
+    capfd: Captured, monkeypatch: pytest.MonkeyPatch, name: str, is_setting: bool
+) -> None:
+    monkeypatch.setenv(name, "reload")
+    if is_setting:
+        assert printed(capfd, "watch")["exec"] == f'"reload"  # environment {name}'
+    else:
+        assert f"{name} is not a setting" in usage_error(capfd, "watch", "--print-config")
+
+
+def test_the_tuning_profile_selects_no_spring_profile(
+    capfd: Captured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("KVGOSSIP_PROFILE", "wan")
+    assert printed(capfd, "serve")["profile"] == '"wan"  # environment KVGOSSIP_PROFILE'
+    assert not any("wan" in value for value in printed(capfd, "import").values())
 
 
 def test_missing_file_is_rejected(capfd: Captured) -> None:

@@ -87,7 +87,7 @@ def test_an_ambiguous_or_impossible_time_is_rejected(text: str, reason: str) -> 
         to_text(text)
 
 
-def test_times_are_sent_in_forms_that_older_nodes_accept() -> None:
+def test_times_are_sent_as_plain_durations_or_in_rfc_3339() -> None:
     assert since_text("1 week ago") == "7d"
     assert since_text("2026-12-27") == "2026-12-27T00:00:00.000Z"
     assert to_text("27 Sept 2026, 10:30:00 CEST") == "2026-09-27T08:30:00.999Z"

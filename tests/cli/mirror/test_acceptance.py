@@ -28,7 +28,7 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.service import mirror_markers
 from tests.api.server import RunningServer, memory_node, serving, url_of
 from tests.cli.bench.nodes import running_cluster
-from tests.cli.mirror.test_mirror import NO_GC, Captured, contents, hide_markers, write
+from tests.cli.mirror.test_mirror import NO_GC, Captured, contents, revert_to_0_5_0, write
 from tests.security.accounts import token, write_accounts
 from tests.waiting import DEADLINE_S, until
 
@@ -103,6 +103,10 @@ class World:
         mirror.step_until(lambda: mirror.status.state is State.FOLLOWING)
         return mirror
 
+    def revert(self, path: Path, prefix: str = "", **more_fields: object) -> None:
+        """Make the mirror from HQ to BRANCH look as if it had run at nodes of release 0.5.0."""
+        revert_to_0_5_0(path, self.servers[HQ], self.servers[BRANCH], self.root + prefix, **more_fields)
+
     def new_file(self) -> Path:
         return self.directory / f"state-{next(_numbers)}"
 
@@ -147,40 +151,35 @@ def test_a_lost_state_file_is_harmless(world: World) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("has_markers", [True, False])
-def test_a_state_file_covers_only_its_prefixes_and_its_destination(
-    world: World, monkeypatch: pytest.MonkeyPatch, has_markers: bool
-) -> None:
-    state = f"--state-file={world.new_file()}"
-    with monkeypatch.context() as patch:
-        hide_markers(patch, *([] if has_markers else world.servers))
-        world.put(HQ, a_key="1")
-        world.put(BRANCH, b_own="1")
-        world.put(OTHER, a_own="1")
-        assert world.once(HQ, BRANCH, state, prefixes=["a/"]) == ExitCode.OK
-        world.put(HQ, a_key="2")
-        assert world.once(HQ, BRANCH, state, prefixes=["a/", "b/"]) == ExitCode.CONFLICT
-        assert world.once(HQ, BRANCH, state) == ExitCode.CONFLICT
-        assert world.once(HQ, OTHER, state, prefixes=["a/"]) == ExitCode.CONFLICT
-        assert world.once(HQ, BRANCH, state, prefixes=["a/", "c/"]) == ExitCode.OK
+def test_a_state_file_covers_only_its_prefixes_and_its_destination(world: World, has_markers: bool) -> None:
+    path = world.new_file()
+    state = f"--state-file={path}"
+    world.put(HQ, a_key="1")
+    world.put(BRANCH, b_own="1")
+    world.put(OTHER, a_own="1")
+    assert world.once(HQ, BRANCH, state, prefixes=["a/"]) == ExitCode.OK
+    if not has_markers:
+        address = url_of(world.servers[BRANCH]).removeprefix("http://")
+        world.revert(path, "a/", prefixes=[f"{world.root}a/"], destination_addresses=[address])
+    world.put(HQ, a_key="2")
+    assert world.once(HQ, BRANCH, state, prefixes=["a/", "b/"]) == ExitCode.CONFLICT
+    assert world.once(HQ, BRANCH, state) == ExitCode.CONFLICT
+    assert world.once(HQ, OTHER, state, prefixes=["a/"]) == ExitCode.CONFLICT
+    assert world.once(HQ, BRANCH, state, prefixes=["a/", "c/"]) == ExitCode.OK
     world.put(HQ, a_key="3")
-    assert world.once(HQ, BRANCH, state, prefixes=["a/"]) == ExitCode.OK  # also after an upgrade
+    assert world.once(HQ, BRANCH, state, prefixes=["a/"]) == ExitCode.OK
     assert (world.values(BRANCH), world.values(OTHER)) == ({"a_key": "3", "b_own": "1"}, {"a_own": "1"})
     assert world.markers(BRANCH)
 
 
 @pytest.mark.long
-def test_a_state_file_of_0_5_0_covers_what_the_data_shows_to_be_mirrored(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_state_file_of_0_5_0_covers_what_the_data_shows_to_be_mirrored(world: World) -> None:
     path = world.new_file()
     state = f"--state-file={path}"
     world.put(HQ, a_key="1", b_kept="1", d_same="theirs")
     world.put(BRANCH, d_same="mine")
-    with monkeypatch.context() as patch:
-        hide_markers(patch, *world.servers)
-        assert world.once(HQ, BRANCH, state, prefixes=["a/", "b/"]) == ExitCode.OK
-    record = json.loads(path.read_text())
-    path.write_text(json.dumps({name: record[name] for name in ("sessions", "writers", "watch_token")}))
+    assert world.once(HQ, BRANCH, state, prefixes=["a/", "b/"]) == ExitCode.OK
+    world.revert(path, "a/")
     world.put(OTHER, a_own="1")
     assert world.once(HQ, OTHER, state, prefixes=["a/"]) == ExitCode.CONFLICT
     world.put(HQ, a_key="2")
@@ -193,14 +192,12 @@ def test_a_state_file_of_0_5_0_covers_what_the_data_shows_to_be_mirrored(
 
 @pytest.mark.long
 def test_a_state_file_of_0_5_0_without_proof_of_its_source_permits_no_unexplained_delete(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: World,
 ) -> None:
     path = world.new_file()
     world.put(HQ, key="1")
-    with monkeypatch.context() as patch:
-        hide_markers(patch, *world.servers)
-        assert world.once(HQ, BRANCH, f"--state-file={path}") == ExitCode.OK
-    path.write_text(json.dumps({"sessions": json.loads(path.read_text())["sessions"]}))
+    assert world.once(HQ, BRANCH, f"--state-file={path}") == ExitCode.OK
+    world.revert(path, writers=[], watch_token="")
     world.put(HQ, key="2")
     world.put(BRANCH, unknown="1")
     assert world.once(HQ, BRANCH, f"--state-file={path}") == ExitCode.CONFLICT
@@ -209,30 +206,30 @@ def test_a_state_file_of_0_5_0_without_proof_of_its_source_permits_no_unexplaine
 
 
 @pytest.mark.long
-def test_a_mirror_from_an_older_release_can_be_reversed(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    state = f"--state-file={world.new_file()}"
-    with monkeypatch.context() as patch:
-        hide_markers(patch, world.servers[HQ])
-        assert world.once(HQ, BRANCH) == ExitCode.OK
-        assert world.once(BRANCH, HQ, state) == ExitCode.CONFLICT
-        assert world.once(BRANCH, HQ, state, "--accept-source") == ExitCode.OK
-        assert world.once(BRANCH, HQ, state) == ExitCode.OK
+def test_a_reversal_that_only_a_state_file_records_is_honored(world: World) -> None:
+    """The destination of the reversal was a node of release 0.5.0, which could store no marker."""
+    path = world.new_file()
+    state = f"--state-file={path}"
+    assert world.once(HQ, BRANCH) == ExitCode.OK
+    record = {
+        "sessions": ["new"],
+        "cluster_id": world.servers[BRANCH].get("/v1/mirrors").json()["cluster_id"],
+        "prefixes": [world.root],
+        "destination_addresses": [url_of(world.servers[HQ]).removeprefix("http://")],
+    }
+    path.write_text(json.dumps(record))
+    assert world.once(BRANCH, HQ, state) == ExitCode.CONFLICT
+    path.write_text(json.dumps(record | {"replaced": [world.markers(BRANCH)[0]["link"]]}))
     assert world.once(BRANCH, HQ, state) == world.once(BRANCH, HQ) == ExitCode.OK
     assert world.once(HQ, BRANCH) == ExitCode.CONFLICT
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_destination_old", [False, True])
-def test_timestamps_reveal_a_swap_that_no_marker_shows(
-    world: World, monkeypatch: pytest.MonkeyPatch, capfd: Captured, is_destination_old: bool
-) -> None:
+def test_timestamps_reveal_a_swap_that_no_marker_shows(world: World, capfd: Captured) -> None:
+    path = world.new_file()
     world.put(HQ, a="1", b="1", c="1")
-    with monkeypatch.context() as patch:
-        hide_markers(patch, *world.servers)
-        assert world.once(HQ, BRANCH) == ExitCode.OK
-    hide_markers(monkeypatch, *([world.servers[BRANCH]] if is_destination_old else []))
+    assert world.once(HQ, BRANCH, f"--state-file={path}") == ExitCode.OK
+    world.revert(path)
     world.put(HQ, a="1")  # one original is now newer than its copy
     assert world.once(BRANCH, HQ) == ExitCode.CONFLICT
     assert "--accept-source" in capfd.readouterr().err
@@ -241,16 +238,11 @@ def test_timestamps_reveal_a_swap_that_no_marker_shows(
 
 
 @pytest.mark.long
-def test_a_state_file_of_0_5_0_outweighs_the_timestamps(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_state_file_of_0_5_0_outweighs_the_timestamps(world: World) -> None:
     path = world.new_file()
     world.put(HQ, key="1")
-    with monkeypatch.context() as patch:
-        hide_markers(patch, *world.servers)
-        assert world.once(HQ, BRANCH, f"--state-file={path}") == ExitCode.OK
-    record = json.loads(path.read_text())
-    path.write_text(json.dumps({name: record[name] for name in ("sessions", "writers", "watch_token")}))
+    assert world.once(HQ, BRANCH, f"--state-file={path}") == ExitCode.OK
+    world.revert(path)
     until(lambda: world.put(HQ, key="1") or world.once(HQ, BRANCH, "--dry-run") == ExitCode.CONFLICT)
     assert world.once(HQ, BRANCH, f"--state-file={path}") == ExitCode.OK
 

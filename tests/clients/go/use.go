@@ -48,9 +48,6 @@ func texts(siblings []kvgossip.SiblingsInner) (values []string) {
 	return values
 }
 
-// Programs may use the names that the generator gave to the inline schemas of earlier releases.
-var _ kvgossip.ItemValuesInner
-
 func main() {
 	config := kvgossip.NewConfiguration()
 	config.Servers = kvgossip.ServerConfigurations{{URL: os.Args[1]}}

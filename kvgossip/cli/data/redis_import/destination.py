@@ -17,7 +17,7 @@ from kvgossip.model.database_names import RESERVED_PREFIX, encode_name, string_k
 from kvgossip.model.ids import Key, Kind, kind_of, make_key, name_of
 
 _NO_DATABASES = (
-    "the node supports only text keys in database 0; upgrade it, and rename any keys that an older release"
+    "the node supports only text keys in database 0; rename the keys that an older release"
     f" has stored under {RESERVED_PREFIX.decode()}"
 )
 
