@@ -110,7 +110,7 @@ function describeGcBlocker(member, retirement) {
   let limit = "";
   if (member.hold_ms) limit = `, until it is forgotten or they are about ${formatDuration(member.hold_ms)} old`;
   else if (member.state === "alive") limit = ", no time limit";
-  else if (retirement.has_majority === false) limit = ", no time limit without a majority";
+  else if (!retirement.has_majority) limit = ", no time limit without a majority";
   return `${member.name} (${reason}${limit})`;
 }
 
@@ -121,7 +121,7 @@ function showFacts(list, status) {
   const isBlocked = retirement.waiting > 0 && blockers.length > 0;
   const unreached = seeds.filter((seed) => seed.state !== "reached" && seed.state !== "itself");
   const certificates = status.certificates.map(({ port, subject, ends_ms: endsMs, refused_because: refusal }) =>
-    `For ${port}: valid until ${fullTime(endsMs)}${subject ? ` (${subject})` : ""}${refusal ? `, and the changed files are not in effect: ${refusal}` : ""}`);
+    `For ${port}: valid until ${fullTime(endsMs)} (${subject})${refusal ? `, and the changed files are not in effect: ${refusal}` : ""}`);
   const exposed = status.unencrypted_links.filter((peer) => !/^(127\.|\[::1\]:|localhost:)/.test(peer));
   const traffic = status.unencrypted_links.length ? "Unencrypted, but only on this host" : status.members.alive > 1 ? "Encrypted" : "No connected peers";
   showPairs(list, [
