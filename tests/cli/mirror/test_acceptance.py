@@ -159,8 +159,8 @@ def test_a_state_file_covers_only_its_prefixes_and_its_destination(world: World,
     world.put(OTHER, a_own="1")
     assert world.once(HQ, BRANCH, state, prefixes=["a/"]) == ExitCode.OK
     if not has_markers:
-        address = url_of(world.servers[BRANCH]).removeprefix("http://")
-        world.revert(path, "a/", prefixes=[f"{world.root}a/"], destination_addresses=[address])
+        destination_id = world.servers[BRANCH].get("/v1/mirrors").json()["cluster_id"]
+        world.revert(path, "a/", prefixes=[f"{world.root}a/"], destination_id=destination_id)
     world.put(HQ, a_key="2")
     assert world.once(HQ, BRANCH, state, prefixes=["a/", "b/"]) == ExitCode.CONFLICT
     assert world.once(HQ, BRANCH, state) == ExitCode.CONFLICT
