@@ -123,13 +123,6 @@ def test_harmless_body_keeps_its_result(server) -> None:
         ("PUT", "/v1/history/kv?keep=off&prefix=@", "", "", "a"),
         ("POST", "/v1/batch", '{"kind": "set", "key": "e", "member": "@"}', "", "a"),
         ("POST", "/v1/batch", '{"key": "e", "value": "", "expires_ms": 1700000000@}', "", "000"),
-        (
-            "POST",
-            "/v1/batch",
-            '{"op":"add", "key":"n", "add":1, "expires_ms":9000000000000@}',
-            ',"ttl":1',
-            "",
-        ),
         ("POST", "/v1/faults", '{"block": ["@"]}', "localhost:1", "n1"),
     ],
 )

@@ -107,7 +107,7 @@ def test_a_wrong_document_does_not_match(
     ("path", "value", "complaint"),
     [
         ((*CHECK_BODY, "schema"), REMOVED, "no real schema"),
-        ((*CHECK_BODY, "schema"), {"$ref": "#/components/schemas/Object"}, "no real schema"),
+        ((*CHECK_BODY, "schema"), {"type": "object"}, "no real schema"),
         (field("Item", "expires_ms", "format"), REMOVED, "not int64"),
         (field("Lag", "remaining_ms", "format"), "int32", "not int64"),
         (field("Aggregate", "sum", "format"), REMOVED, "not double"),

@@ -150,6 +150,7 @@ def test_the_cluster_table_has_rates_cpu_times_and_the_version_of_etcd():
     rates = {"put_per_s_kvgossip": 440, "put_per_s_etcd": 1_760, "put_to_etcd": 0.25}
     run = rates | {"put_cpu_us_kvgossip": 1_200, "put_cpu_us_etcd": 300}
     result = {"command": "", "parameters": {"versions": {"etcd": "3.5"}}, "runs": [run], "median": run}
+    result["environment"] = {"mechanism": "rumors"}
     blocks = "<!-- bench cluster -->\n<!-- end -->"
     page = render_page(blocks, {"cluster": result})
     assert "| writes | 440 | **0.25** (0.25 to 0.25) | 1200.0 / 300.0 |" in page
