@@ -66,6 +66,7 @@ class DotIssuer:
         Raises ``StoreError`` if the stored record is corrupt.
         """
         self._rng = rng
+        self._replica = identity.replica
         self._location = location
         self._handle_renewed = handle_renewed
         record = store.get_meta(META_WRITER)
@@ -91,6 +92,11 @@ class DotIssuer:
         """How many of these dots were for history rows rather than client writes."""
         self._counter_floor = 1
         """The lowest counter for the next dot. Verification raises it to ``first_counter``."""
+
+    @property
+    def id_unless_replica(self) -> int:
+        """``id`` as messages carry it: 0 if it equals the replica ID, which the receiver knows."""
+        return 0 if self.id == self._replica else self.id
 
     def record(self) -> bytes:
         """Encode the persistent ID and the location for the data directory."""
