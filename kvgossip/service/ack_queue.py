@@ -45,11 +45,11 @@ class _PendingRange:
 class AckQueue:
     """It needs no closing: its queries and its timer end by themselves."""
 
-    def __init__(self, node: Node, goal: AckGoal, wait_s: float, *, is_stalled: bool) -> None:
+    def __init__(self, node: Node, goal: AckGoal, wait_s: float) -> None:
         self._node = node
         self._goal = goal
         self._wait_ms = int(wait_s * 1_000)
-        self._is_stalled = is_stalled or not self._wait_ms
+        self._is_stalled = not self._wait_ms
         self._loop = asyncio.get_running_loop()
         self._in_flight: deque[_PendingRange] = deque()
         self._waiting: deque[_PendingRange] = deque()

@@ -2,7 +2,6 @@
 
 from kvgossip.node.interface.status import ReadQuorumReport, WriteAckReport
 from kvgossip.node.replication.write_acks import AckGoal
-from kvgossip.runtime.health import not_ready_reason
 from kvgossip.runtime.node import Node
 
 NAMES_MAX = 5
@@ -41,8 +40,6 @@ def describe_missing(report: WriteAckReport) -> str:
 
 def describe_failed_catch_up(node: Node, report: ReadQuorumReport, goal: AckGoal, wait_ms: int) -> str:
     """Return why the node has not caught up within ``wait_ms``, and the remedy."""
-    if not node.is_ready:
-        return f"the node {not_ready_reason(node)}; try another node"
     if report.is_behind:
         return (
             "enough nodes responded, but this node has not received all of their writes yet; retry, try"

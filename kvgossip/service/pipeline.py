@@ -7,9 +7,8 @@ writes, form a *run* and start together, which at least halves their cost.
 Reads are not grouped across writes, even to other keys, because the order of execution would then depend on
 which operations arrived together.
 
-With ``copies``, the front end catches up before the first operation. If that has failed, each read fails, and
-each delete is applied but ``Unconfirmed``. The result of a write is held back until its replicas have
-acknowledged it, while later operations go on.
+With ``copies``, the front end catches up before the first operation. The result of a write is held back
+until its replicas have acknowledged it, while later operations go on.
 """
 
 import asyncio
@@ -29,7 +28,7 @@ from kvgossip.runtime.writes.abandoned_writes import CoroutineOrigin, holding
 from kvgossip.runtime.writes.write_batcher import STAGING_GROUP_SIZE
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
-from kvgossip.service.replica_wait import Confirmation, ReplicaWait, deletes_what_node_has_seen
+from kvgossip.service.replica_wait import Confirmation, ReplicaWait
 
 IN_FLIGHT_MAX = 256
 BYTES_IN_FLIGHT_MAX = 4 << 20
@@ -201,10 +200,6 @@ class Pipeline(Generic[R]):
             await self._has_progress.wait()
 
     async def _read_run(self, run: list[_Slot[R]]) -> None:
-        if self._replicas is not None and self._replicas.has_failed_to_catch_up:
-            for slot in run:
-                self._finish(slot, self._replicas.catch_up_error())
-            return
         start, is_admitted, budget = 0, False, self._caller.node.streams
         while start < len(run):
             while self._must_wait_for_write(run[start]) or self._must_wait_for_memory(run[start]):
@@ -290,17 +285,15 @@ class Pipeline(Generic[R]):
             group.append((slot, outcome))
             group_bytes += slot.size
             if group_bytes >= CONFIRMATION_BYTES or len(group) >= RUN_MAX:
-                replicas.begin_confirm(partial(self._on_confirmed, replicas, group))
+                replicas.begin_confirm(partial(self._on_confirmed, group))
                 group, group_bytes = [], 0
         if group:
-            replicas.begin_confirm(partial(self._on_confirmed, replicas, group))
+            replicas.begin_confirm(partial(self._on_confirmed, group))
 
-    def _on_confirmed(self, replicas: ReplicaWait, group: _Committed[R], acks: WriteAckReport | None) -> None:
-        # A failure to catch up concerns only the deletes.
-        of_deletes, of_others = replicas.outcome_of(acks), Confirmation.of_acks(acks)
+    def _on_confirmed(self, group: _Committed[R], acks: WriteAckReport | None) -> None:
+        confirmation = Confirmation.of_acks(acks)
         for slot, outcome in group:
             assert slot.change is not None
-            confirmation = of_deletes if deletes_what_node_has_seen(slot.change) else of_others
             is_key_missing = isinstance(outcome, NoChange) and not isinstance(slot.change, Write)
             if confirmation.is_goal_reached or is_key_missing:
                 self._finish(slot, outcome)

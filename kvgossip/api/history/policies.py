@@ -37,11 +37,9 @@ async def put(kind: Kind, caller: Caller, request: Request, _: Key, query: Query
 
 async def purge(caller: Caller, request: Request, key: Key, query: Query) -> BufferedResponse:
     """Erase the key's old values, which were written before the ``purged_until_ms`` of the response."""
-    written = await policies.purge(caller, key)
+    written = await policies.purge(caller, key, request.replicas)
     # A purge replicates like any write, so members that do not respond may still have the old values.
     unreachable = await policies.unreachable_members(caller)
-    if request.replicas is not None:
-        request.replicas.record_write(written.dot)
     return compact_json_response(
         {"key": name_of(key).decode(), "purged_until_ms": stamp_ms(written.stamp), "unreachable": unreachable}
     )

@@ -1,6 +1,6 @@
 """PUT and DELETE of keys and elements, with their preconditions and acknowledgments.
 
-``If-Match`` and ``If-None-Match`` are evaluated against local state, which ``copies=majority`` or ``all``
+``If-Match`` and ``If-None-Match`` are evaluated against local state, which a request with ``copies``
 first brings up to date. Another node may accept a write at the same time, so a precondition is not a lock.
 It protects a client from its own mistakes and from other clients of the same node. The replica checks write
 preconditions against its latest state, including writes that are not yet committed; read preconditions are
@@ -11,19 +11,21 @@ A client can wait for replicas, or query them later::
     PUT /v1/kv/flags/new?copies=2     wait until two nodes have stored it; or majority, all, zone:NAME
     GET /v1/writes/{dot}              list the members that have the write with this Kv-Dot
 
-The write is stored locally before the wait starts, so a timeout is not an error. The status is then 202, and
-replication continues.
+The write is stored locally before the wait starts. After a timeout the response is 503 ``outcome-unknown``,
+which keeps the write's headers, and replication continues.
 
 Source: RFC 9110, sections 8.8.3 (ETag) and 13 (conditional requests). We deviate from it in one point:
 preconditions also apply to a 300 response, which lists siblings, and not only to a 2xx response.
 """
 
+import json
+from collections.abc import Mapping
 from urllib.parse import quote
 
 from multidict import MultiMapping
 
 from kvgossip.api.http.body import add_form_hint, read_body
-from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.api.http.problem import PROBLEM_TYPE, Problem, ProblemError, encode_problem, problem_document
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, json_response
@@ -201,16 +203,27 @@ def read_ack_goal(query: Query) -> AckGoal | None:
 
 
 def add_confirmation(response: BufferedResponse, confirmation: Confirmation) -> None:
-    """Report the outcome of a write with ``copies``."""
+    """Report the outcome of a write with ``copies``. If they are missing, the response becomes an error.
+
+    The problem's ``result`` is then the JSON that the response had, such as the counts of a prefix delete.
+    """
+    if not confirmation.is_goal_reached:
+        document = dict(unconfirmed_problem(confirmation))
+        if response.body_bytes:
+            document["result"] = json.loads(response.body)
+        response.replace_content(Problem.OUTCOME_UNKNOWN.status, PROBLEM_TYPE, encode_problem(document))
+        response.add_headers({MISSING_HEADER: quote(confirmation.failure, safe=_UNESCAPED)})
     if confirmation.counts is not None:
         response.add_headers({COPIES_HEADER: "{}/{}".format(*confirmation.counts)})
-    if not confirmation.is_goal_reached:
-        response.mark_accepted()
-        response.add_headers(missing_headers(confirmation.failure))
 
 
-def missing_headers(explanation: str) -> dict[str, str]:
-    return {MISSING_HEADER: quote(explanation, safe=_UNESCAPED)} if explanation else {}
+def unconfirmed_problem(confirmation: Confirmation) -> Mapping[str, Json]:
+    """Return the problem document for a write that this node has stored, but that lacks its copies."""
+    detail = (
+        "the write is stored on this node and keeps replicating, but too few nodes acknowledged it in time:"
+        f" {confirmation.failure}"
+    )
+    return {**problem_document(Problem.OUTCOME_UNKNOWN, detail), "stored": True}
 
 
 async def get_acks(node: Node, request: Request, name: str) -> BufferedResponse:

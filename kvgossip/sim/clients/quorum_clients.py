@@ -92,7 +92,7 @@ class QuorumRequests:
             return
         record = change.idempotency_key if isinstance(change, Increment) else None
         finish = self._begin_read(node, MAJORITY, (change.key, record) if record else (change.key,), on_read)
-        if must_catch_up(change, MAJORITY):
+        if must_catch_up(change):
             keys = rows_read_by(change)
             self._cluster.requests.catch_up_with(node, MAJORITY, WAIT_MS, finish, keys=keys)
         else:
