@@ -15,6 +15,8 @@ from fcntl import LOCK_EX, flock
 from pathlib import Path
 from tempfile import mkstemp
 
+from kvgossip.durable_sync import sync_durably
+
 
 @contextmanager
 def locked(path: Path) -> Iterator[None]:
@@ -40,7 +42,7 @@ def write_atomically(path: Path, data: bytes) -> None:
             _copy_ownership(descriptor, target)
             file.write(data)
             file.flush()
-            os.fsync(descriptor)
+            sync_durably(descriptor)
         os.replace(temp_path, target)
     except BaseException:
         os.unlink(temp_path)
@@ -53,7 +55,7 @@ def sync_directory(directory: Path) -> None:
     """Fsync a directory, so that created and renamed files survive a power loss."""
     descriptor = os.open(directory, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        sync_durably(descriptor)
     finally:
         os.close(descriptor)
 

@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from kvgossip.cli.terminal.output import escape
 from kvgossip.cli.terminal.stdout import StdoutError
+from kvgossip.durable_sync import sync_durably
 
 
 def print_secret(secret: str, *, noun: str, introduction: str) -> None:
@@ -44,7 +45,7 @@ def _save(secret: str, noun: str) -> str | None:
             try:
                 with open(descriptor, "w", encoding="utf-8") as file:
                     print(secret, file=file, flush=True)
-                    os.fsync(descriptor)
+                    sync_durably(descriptor)
             except OSError:
                 os.unlink(path)
             else:

@@ -21,7 +21,6 @@ Sources: RocksDB 9.8, ``db/log_format.h``, ``db/log_reader.cc`` and ``util/crc32
 reproduced.
 """
 
-import os
 import re
 import struct
 from collections.abc import Iterable, Iterator
@@ -29,6 +28,8 @@ from functools import cache
 from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
+
+from kvgossip.durable_sync import sync_durably
 
 BLOCK_BYTES = 32 << 10
 _HEADER = struct.Struct("<IHB")
@@ -149,7 +150,7 @@ def truncate(path: Path, size: int) -> None:
     """Truncate a file durably."""
     with path.open("r+b") as file:
         file.truncate(size)
-        os.fsync(file.fileno())
+        sync_durably(file.fileno())
 
 
 # -- record headers

@@ -21,6 +21,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from kvgossip.durable_sync import sync_durably
 from kvgossip.store.rocks.files import (
     CLOSED,
     IDENTITY,
@@ -146,7 +147,7 @@ def write_data_loss(path: Path, reason: str) -> None:
     with (path / LOST_LOG).open("wb") as file:
         file.write(reason.encode(errors="replace"))
         file.flush()
-        os.fsync(file.fileno())
+        sync_durably(file.fileno())
     sync_directory(path)
 
 

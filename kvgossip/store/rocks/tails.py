@@ -5,13 +5,13 @@ made only if the node can still accept values afterward, and a failure to make i
 """
 
 import errno
-import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from shutil import copyfileobj
 from typing import NamedTuple
 
+from kvgossip.durable_sync import sync_durably
 from kvgossip.store.rocks.files import sync_directory
 from kvgossip.store.rocks.limits import VALUES_BYTES_MIN, free_bytes, size_divisor
 
@@ -65,5 +65,5 @@ def _copy(offsets: Mapping[Path, int], copy_path: Path, size: int) -> None:
                 source.seek(offset)
                 copyfileobj(source, copy)
         copy.flush()
-        os.fsync(copy.fileno())
+        sync_durably(copy.fileno())
     sync_directory(directory)
