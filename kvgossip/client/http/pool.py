@@ -79,7 +79,7 @@ class ConnectionPool:
         if isinstance(outcome, HttpResponse) and (outcome.status < 400 or outcome.status == 404):
             if can_fail_over:
                 node_order.prefer(urls[0])
-            session.update(snapshot, outcome)
+            session.update(snapshot, outcome, request.method)
             return outcome
         attempts = session.send(node_order, request, timeout_s, (snapshot, urls))
         # The generator first yields the attempt that was just made. Skip it, and supply its outcome.

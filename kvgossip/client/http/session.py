@@ -16,6 +16,7 @@ import re
 import time
 from collections.abc import Generator, Sequence
 from dataclasses import dataclass, field
+from itertools import count
 from math import inf
 
 from kvgossip.client.http.failover import (
@@ -33,7 +34,7 @@ from kvgossip.client.nodes.node_url import NodeUrl
 
 NEW_SESSION = "new"
 TOKENS_MAX = 16
-"""Only this many of the latest tokens are sent, because a node limits the header to 65 KiB."""
+"""The most tokens to send, because a node limits the header to 65 KiB. Those of reads are dropped first."""
 ABANDONED_TOKENS_MAX = 4_096
 WARNING_INTERVAL_S = 60.0
 """Rate-limits the warning, because losing one node ends the sessions of many threads and browsers."""
@@ -41,8 +42,12 @@ _TOKEN = re.compile(r"[\w-]+", re.ASCII)
 _PROBE_TARGET = "/v1/kv?keys&limit=1&max-wait=0"
 """A cheap read that reports, without waiting, whether a node lacks writes of a session (``is_behind``)."""
 
-_Tokens = dict[object, str]
-"""Each token has a unique key, so that a request removes exactly the tokens that it has sent."""
+_Tokens = dict[tuple[int, int], str]
+"""Each token has a unique key, so that a request removes exactly the tokens that it has sent.
+
+The key is also its priority: the number of the latest write's token that it covers (or 0), and its own.
+"""
+_numbers = count(1)
 
 
 @dataclass(slots=True)
@@ -82,7 +87,8 @@ class Session:
         abandoned.
         """
         parts = [part.strip() for part in (token or "").split(",")]
-        self._generation = _Generation({object(): part for part in parts if _TOKEN.fullmatch(part)})
+        tokens = {(0, next(_numbers)): part for part in parts if _TOKEN.fullmatch(part)}
+        self._generation = _Generation(tokens)
         self._is_enabled = token is not None
         self._is_strict = is_strict
         self._abandoned = _AbandonedSessions()
@@ -110,18 +116,18 @@ class Session:
         header = ", ".join(sent.values() if len(sent) < 2 else _distinct(sent))
         return (header or NEW_SESSION) if self._is_enabled else "", sent, generation
 
-    def update(self, snapshot: SessionSnapshot, response: HttpResponse) -> None:
+    def update(self, snapshot: SessionSnapshot, response: HttpResponse, method: str) -> None:
         """Replace the tokens in ``snapshot`` with the token from the request's final response."""
         header, sent, _ = snapshot
         token = response.session if header else None
         # Nothing needs replacing if the node returned the only token that was sent.
         if token is not None and (token != header or len(sent) != 1):
-            self._replace(sent, token)
+            self._replace(sent, token, is_write=method not in ("GET", "HEAD"))
 
     def add(self, response: HttpResponse) -> None:
         """Also cover a write that was sent with ``NEW_SESSION``, and so waited for none of the tokens."""
         if self._is_enabled and (token := response.session):
-            self._replace({}, token)
+            self._replace({}, token, is_write=True)
 
     def send(
         self,
@@ -146,12 +152,12 @@ class Session:
                 response = yield from send_in_order(node_order, urls, request.with_session(header), timeout_s)
             is_bad_token = response.status == 400 and response.problem == "bad-token"
             if not (sent and (is_bad_token or response.is_behind)):
-                self.update(snapshot, response)
+                self.update(snapshot, response, request.method)
                 return response
 
             # The node cannot serve this session. Remove the cause, and then retry.
             if is_bad_token:
-                self._replace(sent, "")  # they are from another cluster, or its secret has changed
+                self._drop_rejected(sent)
             elif generation is not self._generation:
                 pass  # another request has already abandoned the session
             elif not has_switched_node and (
@@ -168,12 +174,22 @@ class Session:
         """Start a new session, because no node has the writes of this one."""
         self._abandon(self._generation)
 
-    def _replace(self, sent: _Tokens, token: str) -> None:
+    def _drop_rejected(self, sent: _Tokens) -> None:
+        """Keep only the latest of several rejected tokens, which may be valid, or drop the only one.
+
+        A rejected token is from another cluster, or the cluster's secret has changed.
+        """
+        tokens = _distinct(sent)
+        self._replace(sent, tokens[-1] if len(tokens) > 1 else "")
+
+    def _replace(self, sent: _Tokens, token: str, *, is_write: bool = False) -> None:
         """Replace ``sent`` with ``token``, which covers them. Tokens added by other requests are kept."""
         if token:
             if self._abandoned.tokens:
                 self._abandoned.tokens.discard(token)
-            self._generation.tokens[object()] = token
+            number = next(_numbers)
+            write_number = number if is_write else max(sent)[0] if sent else 0
+            self._generation.tokens[write_number, number] = token
         for key in sent:
             self._generation.tokens.pop(key, None)
 
@@ -196,7 +212,9 @@ class Session:
 
 
 def _distinct(tokens: _Tokens) -> list[str]:
-    return list(dict.fromkeys(tokens.values()))[-TOKENS_MAX:]
+    """Return the distinct tokens with the highest priority, which is ascending in the result."""
+    descending = dict.fromkeys(tokens[key] for key in sorted(tokens, reverse=True))
+    return list(descending)[:TOKENS_MAX][::-1]
 
 
 def _prefer_up_to_date_node(

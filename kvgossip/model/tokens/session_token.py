@@ -11,8 +11,8 @@ horizon to that of the responding node. B has an earlier horizon than A, so B ca
 it has caught up.
 
 A token is limited to 2 KiB. If more than about 70 writers have written since the horizon, or one has
-restarted more than ``INTERVALS_MAX`` times, it drops its oldest dots, for which the guarantees no longer
-hold.
+restarted more than ``INTERVALS_MAX`` times, it drops dots, for which the guarantees no longer hold: first
+those that the client has only read, then those that it has written, and the oldest of each kind first.
 
 A node clock can omit writes that the node has. A token therefore also names the last commit of the node that
 issued it, which can then always serve it (``node/write_path/commit_positions.py``).
@@ -20,7 +20,8 @@ issued it, which can then always serve it (``node/write_path/commit_positions.py
     body = msgpack([format, horizon ID, [run], [commit number], [writer, last, last - first, …]…])
 
 Each pair of numbers after the writer is an inclusive interval of its dot counters, ``first`` to ``last``. The
-run and the commit number are optional.
+run and the commit number are optional. A writer that took writes of this client has two rows. The first is
+the span of those writes, which the second overrides for a decoder that keeps one row per writer.
 """
 
 from collections.abc import Iterable
@@ -61,6 +62,12 @@ class Session:
     """The ID of a GC horizon that covers the observed writes that are not listed."""
     issued_at: CommitPosition | None = None
     """A commit after which a node had all of the above. Only a decoded, unchanged session has it."""
+    written: DotSpans = field(default_factory=dict)
+    """The spans of the client's own writes, which are the last to be dropped. It is never mutated."""
+
+    def with_own_writes(self, spans: DotSpans) -> "Session":
+        """Mark these writes as the client's own. ``with_dots`` must then add them."""
+        return Session(self.observed, self.gc_horizon_id, written=_join_spans(self.written, spans))
 
     def with_dots(self, dots: Iterable[Dot], clock: NodeClock, gc_horizon: GcHorizon) -> "Session":
         """Return the session after a node with the given clock and GC horizon has returned ``dots``.
@@ -82,8 +89,9 @@ class Session:
             intervals = union(observed.pop(writer, ()), [(counter, counter) for counter in sorted(counters)])
             if len(intervals) > INTERVALS_MAX:
                 intervals = _bridge_gaps(intervals, clock.ranges.get(writer, ()))
-            observed[writer] = intervals[-INTERVALS_MAX:]
-        return Session(NodeClock(observed), max(horizon_id, self.gc_horizon_id))
+                intervals = _drop_excess(intervals, (), self.written.get(writer))
+            observed[writer] = intervals
+        return Session(NodeClock(observed), max(horizon_id, self.gc_horizon_id), written=self.written)
 
     def with_spans(self, spans: DotSpans, clock: NodeClock) -> "Session":
         """Return the session after a read of a set or map whose dots are known only as ``spans``.
@@ -97,16 +105,20 @@ class Session:
             certain = union(observed.pop(writer, ()), [(first, first), (last, last)])
             intervals = union(certain, _intersect(applied, first, last))
             if len(intervals) > INTERVALS_MAX:
-                intervals = _drop_excess(_bridge_gaps(intervals, applied), certain)
+                intervals = _drop_excess(_bridge_gaps(intervals, applied), certain, self.written.get(writer))
             observed[writer] = intervals
-        return Session(NodeClock(observed), self.gc_horizon_id)
+        return Session(NodeClock(observed), self.gc_horizon_id, written=self.written)
 
     def join(self, other: "Session") -> "Session":
         """Return a session that has observed the writes of both sessions."""
-        return Session(self.observed.join(other.observed), max(self.gc_horizon_id, other.gc_horizon_id))
+        horizon_id = max(self.gc_horizon_id, other.gc_horizon_id)
+        written = _join_spans(self.written, other.written)
+        return Session(self.observed.join(other.observed), horizon_id, written=written)
 
     def requiring_horizon(self, gc_horizon_id: int) -> "Session":
-        return Session(self.observed, gc_horizon_id) if gc_horizon_id > self.gc_horizon_id else self
+        if gc_horizon_id <= self.gc_horizon_id:
+            return self
+        return Session(self.observed, gc_horizon_id, written=self.written)
 
     def is_satisfied_by(self, clock: NodeClock, gc_horizon: GcHorizon) -> bool:
         """Return True if a node with this clock and GC horizon is recent enough to serve the session."""
@@ -124,19 +136,24 @@ def encode_session(
 ) -> str:
     """Encode ``session`` relative to this node's GC horizon. The node must satisfy it at ``position``."""
     within_horizon, horizon_id = gc_horizon.seen, max(gc_horizon.id, session.gc_horizon_id)
-    rows = []
+    rows: list[list[int]] = []
+    written_rows: list[list[int]] = []
     for writer, intervals in session.observed.ranges.items():
         implied = within_horizon.ranges.get(writer, ())
         numbers: list[int] = []
         for first, last in intervals:
             if not contains_all(implied, ((first, last),)):
                 numbers += (last, last - first)
-        if numbers:
+        span = session.written.get(writer)
+        if numbers and span is not None and not contains_all(implied, ((span[1], span[1]),)):
+            written_rows += ([writer, span[1], span[1] - span[0]], [writer, *numbers])
+        elif numbers:
             rows.append([writer, *numbers])
+    rows += written_rows
     head = [SESSION_FORMAT, horizon_id, *(() if position is None else ([position.run], [position.number]))]
     body = msgpack.packb(head + rows)
     while len(body) > BODY_BYTES_MAX:
-        rows.pop(0)  # the least recently observed writer
+        rows.pop(0)  # the least recently observed writer, or the span of its written dots
         body = msgpack.packb(head + rows)
     return seal(secret, _LABEL, body)
 
@@ -152,10 +169,20 @@ def decode_session(secret: ClusterSecret, text: str) -> Session:
         (run,), (number,), *rows = rows
         position = CommitPosition(run, number)
     intervals: dict[ReplicaId, Intervals] = {}
+    written: DotSpans = {}
     for writer, *numbers in rows:
+        if writer in intervals:
+            written[writer] = intervals[writer][0]
         pairs = zip(numbers[::2], numbers[1::2], strict=True)
         intervals[ReplicaId(writer)] = tuple((last - distance, last) for last, distance in pairs)
-    return Session(NodeClock(intervals), horizon_id, position)
+    return Session(NodeClock(intervals), horizon_id, position, written)
+
+
+def _join_spans(spans: DotSpans, other: DotSpans) -> DotSpans:
+    joined = dict(spans)
+    for writer, (first, last) in other.items():
+        widen_spans(joined, writer, first, last)
+    return joined
 
 
 def _intersect(intervals: Intervals, first: int, last: int) -> list[tuple[int, int]]:
@@ -183,10 +210,13 @@ def _bridge_gaps(intervals: Intervals, applied: Intervals) -> Intervals:
     return tuple(coalesced)
 
 
-def _drop_excess(intervals: Intervals, certain: Intervals) -> Intervals:
-    """Keep at most ``INTERVALS_MAX`` intervals, preferring those that overlap ``certain``, then the newest.
+def _drop_excess(intervals: Intervals, certain: Intervals, written: tuple[int, int] | None) -> Intervals:
+    """Keep ``INTERVALS_MAX`` intervals: those that overlap ``written``, then ``certain``, then the newest.
 
     The client has certainly observed those writes, whereas the others may belong to unrelated keys.
     """
-    by_priority = sorted(intervals, key=lambda interval: (count_within(certain, *interval) > 0, interval))
+    own = () if written is None else (written,)
+    by_priority = sorted(
+        intervals, key=lambda each: (count_within(own, *each) > 0, count_within(certain, *each) > 0, each)
+    )
     return tuple(sorted(by_priority[-INTERVALS_MAX:]))
