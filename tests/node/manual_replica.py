@@ -48,6 +48,7 @@ class ManualReplica:
         lost_rows: bool = False,
         display_name: str = "",
         announces_arrivals: bool = False,
+        awaits_silent_seeds: bool = False,
         wait_for_seeds_ms: int = 0,
         zone: str = "",
         tags: tuple[tuple[str, str], ...] = (),
@@ -83,6 +84,7 @@ class ManualReplica:
                 wait_for_seeds_ms=wait_for_seeds_ms,
                 # The last release, which also runs on this harness, has no such fields.
                 **({} if delta_dots_min is None else {"delta_dots_min": delta_dots_min}),
+                **({"awaits_silent_seeds": True} if awaits_silent_seeds else {}),
                 **({"scans_local_ports": True} if scans_local_ports else {}),
             ),
             store=self.store,
@@ -232,11 +234,12 @@ def run(
     *,
     drops: Callable[[Send], bool] = lambda send: False,
     partitioned: Collection[ManualReplica] = (),
+    links: Collection[tuple[ManualReplica, ManualReplica]] | None = None,
 ) -> int:
     """Run the nodes for ``ms`` and return the bytes sent. A frame takes 1 ms, and a commit no time.
 
     Frames for which ``drops`` returns True are lost, and the nodes in ``partitioned`` cannot reach each
-    other.
+    other. If ``links`` is given, only those pairs can.
     """
     by_address = {node.address: node for node in nodes}
     sent_bytes = 0
@@ -252,6 +255,9 @@ def run(
         for node, send in in_transit:
             sent_bytes += len(send.data)
             is_partitioned = node in partitioned and by_address.get(send.to) in partitioned
+            if links is not None:
+                pair = (node, by_address.get(send.to))
+                is_partitioned |= pair not in links and pair[::-1] not in links
             if send.to in by_address and not is_partitioned and not drops(send):
                 by_address[send.to].receive_bytes(node, send.data)
     return sent_bytes

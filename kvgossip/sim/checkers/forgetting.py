@@ -14,8 +14,6 @@ from kvgossip.sim.world.history import History
 from kvgossip.sim.world.members import Contacts, Decider, Forgetting, Process, describe
 from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 
-DETECTION_MS_MAX = 60_000
-"""How long a node may take to notice that it has lost its majority."""
 REUNION_MS_MAX = 10_000
 """How long a node may take to notice that a member is back."""
 CONFLICT_MS_MAX = 12_000
@@ -25,37 +23,52 @@ CONFLICT_END_MS_MAX = 15_000
 
 
 class OnlyMajoritiesForget(Checker):
-    """A timer forgets an absent member only at a node that can really reach a majority of its members."""
+    """A timer forgets a member only at a node that has really reached a majority since the member was due.
+
+    For an ephemeral member, that is since it departed.
+    """
 
     def __init__(self, history: History, oracle: DiskOracle) -> None:
         super().__init__(history, oracle)
-        self._now_ms = 0
-        self._last_majority_ms: dict[str, int] = {}
+        self._had_majority: set[str] = set()
+        """The nodes that reached a majority at the last sample."""
+        self._majority_until_ms: dict[str, int] = {}
+        """The true time of the first sample after each node's last one with a majority."""
+        self._departed_ms: dict[tuple[str, ReplicaId], int] = {}
+        """The true time at which each node saw each member depart."""
         self._last_claims: dict[tuple[str, ReplicaId], MemberClaim] = {}
         """What each node last reported about each member, before it forgot that member."""
 
     def on_event(self, node: str, event: Event) -> None:
         if isinstance(event, MemberEvent) and event.standing.state is not MemberState.FORGOTTEN:
-            self._last_claims[node, event.member.replica] = event.standing
+            pair = (node, event.member.replica)
+            if event.standing.is_present:
+                self._departed_ms.pop(pair, None)
+            elif pair in self._last_claims and self._last_claims[pair].is_present:
+                self._departed_ms[pair] = self._history.wall_ms()
+            self._last_claims[pair] = event.standing
 
     def on_started(self, node: str) -> None:
-        self._last_majority_ms.pop(node, None)
+        self._had_majority.discard(node)
+        self._majority_until_ms.pop(node, None)
 
     def on_members_sampled(self, processes: Sequence[Process], now_ms: int) -> None:
-        self._now_ms = now_ms
-        for process in processes:
-            if process.reaches_majority:
-                self._last_majority_ms[process.node] = now_ms
+        self._majority_until_ms.update(dict.fromkeys(self._had_majority, self._history.wall_ms()))
+        self._had_majority = {process.node for process in processes if process.reaches_majority}
 
     def on_member_forgotten(self, forgetting: Forgetting) -> None:
-        node, last_ms = forgetting.process.node, self._last_majority_ms.get(forgetting.process.node)
-        is_loss_recent = last_ms is not None and self._now_ms <= last_ms + DETECTION_MS_MAX
-        claim = self._last_claims.get((node, forgetting.member.replica))
-        has_majority = is_loss_recent or forgetting.had_majority(
-            was_counted=claim is None or claim.is_counted
+        node, member = forgetting.process.node, forgetting.member
+        since_ms = self._departed_ms.get((node, member.replica), 0)
+        if EPHEMERAL_TAG not in member.tags:
+            since_ms += forgetting.process.tuning.forget_after_ms
+        claim = self._last_claims.get((node, member.replica))
+        has_majority = (
+            node in self._had_majority
+            or self._majority_until_ms.get(node, 0) > since_ms
+            or forgetting.had_majority(was_counted=claim is None or claim.is_counted)
         )
         if forgetting.decider is Decider.TIMER and not forgetting.is_replacement and not has_majority:
-            raise self.fail(f"{node} forgets {describe(forgetting.member)} without a running majority")
+            raise self.fail(f"{node} forgets {describe(member)} without a running majority")
 
 
 class ForgettingWaits(Checker):
@@ -113,8 +126,7 @@ class RunningMembersStay(Checker):
     def on_members_sampled(self, processes: Sequence[Process], now_ms: int) -> None:
         self._contacts.record(processes, now_ms)
         for process in processes:
-            sees_majority = 2 * sum(row.is_live for row in process.counted.values()) > len(process.counted)
-            if not sees_majority and not process.reaches_majority:
+            if not process.sees_majority and not process.reaches_majority:
                 self._last_minority_ms[process.node] = now_ms
 
     def on_member_forgotten(self, forgetting: Forgetting) -> None:

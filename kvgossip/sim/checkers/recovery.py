@@ -17,6 +17,8 @@ from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 
 IDLE_BYTES_PER_S_MAX = 500
 """For each node. Probes and anti-entropy rounds without a difference take less than half of this."""
+WITNESS_MS = 15_000
+"""How long a node may take to hear from a majority that it can reach."""
 BUSY_MESSAGES = ("Hello", "MemberSyn", "MemberNews")
 """Nodes send these only while they disagree about a connection or a member."""
 
@@ -56,13 +58,16 @@ class MemberTablesAgree(Checker):
 class DepartedMembersAreForgotten(Checker):
     """A member stops counting once it is replaced or, given a majority, is ephemeral or overdue.
 
-    The checker times each absence itself, so it notices if a node restarts its timer.
+    The checker times each absence itself, so it notices if a node restarts its timer. For a member that is
+    down, the time starts only once the observer has had a majority for ``WITNESS_MS``.
     """
 
     def __init__(self, history: History, oracle: DiskOracle) -> None:
         super().__init__(history, oracle)
         self._absences: dict[tuple[ReplicaId, ReplicaId], tuple[MemberClaim, int]] = {}
         """For each observer and member, the latest claim, and the true time at which it was first seen."""
+        self._unwitnessed_ms: dict[tuple[ReplicaId, ReplicaId], tuple[int, int]] = {}
+        """While that time has not started: the observer's generation, and since when it has a majority."""
 
     def on_members_sampled(self, processes: Sequence[Process], now_ms: int) -> None:
         wall_ms = self._history.wall_ms()
@@ -71,6 +76,20 @@ class DepartedMembersAreForgotten(Checker):
                 pair = (process.member.replica, replica)
                 if pair not in self._absences or self._absences[pair][0] != row.claim:
                     self._absences[pair] = (row.claim, wall_ms)
+                    self._unwitnessed_ms.pop(pair, None)
+                    if row.claim.state is MemberState.DOWN:
+                        self._unwitnessed_ms[pair] = (process.member.generation, now_ms)
+                if pair in self._unwitnessed_ms:
+                    self._absences[pair] = (row.claim, wall_ms)
+                    self._await_witnesses(process, pair, now_ms)
+
+    def _await_witnesses(self, observer: Process, pair: tuple[ReplicaId, ReplicaId], now_ms: int) -> None:
+        generation, since_ms = self._unwitnessed_ms[pair]
+        has_majority = observer.reaches_majority and observer.sees_majority
+        if generation != observer.member.generation or not has_majority:
+            self._unwitnessed_ms[pair] = (observer.member.generation, now_ms)
+        elif now_ms >= since_ms + WITNESS_MS:
+            del self._unwitnessed_ms[pair]
 
     def on_member_forgotten(self, forgetting: Forgetting) -> None:
         """If the member comes back from an outdated table, its absence begins anew."""

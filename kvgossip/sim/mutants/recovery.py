@@ -86,6 +86,14 @@ RECOVERY_MUTANTS = (
         "lone_node_forgets_nobody",
     ),
     Mutant(
+        "unheard-members-make-a-majority",
+        "node/membership/absent_members.py",
+        "return self._membership.table.has_running_majority(since_ms)",
+        "return True",
+        "OnlyMajoritiesForget",
+        "cut_off_pair_forgets_nobody",
+    ),
+    Mutant(
         "new-majority-forgets-at-once",
         "node/membership/absent_members.py",
         "return now_ms >= self._majority_since_ms + self._short_wait_ms",

@@ -140,6 +140,20 @@ def returning_node_forgets_nobody(seed: int) -> None:
     check_recovery(deployment)
 
 
+def cut_off_pair_forgets_nobody(seed: int) -> None:
+    """Two nodes are cut off together. Before they notice that, a stopped member's forget time ends."""
+    deployment = _form_cluster(seed, 6)
+    *others, stopped = deployment.nodes
+    _stop(deployment, stopped)
+    deployment.harness.run(TIMERS_MS)
+    deployment.split(others[:2])
+    deployment.harness.run(2_000)
+    deployment.skip_forget_time()
+    deployment.harness.run(TIMERS_MS)
+    deployment.heal()
+    check_recovery(deployment)
+
+
 def restarts_do_not_postpone_forgetting(seed: int) -> None:
     """A member stops for good. Halfway through the forget time, the others restart one by one."""
     deployment = _form_cluster(seed, 4)
@@ -198,6 +212,7 @@ SCENARIOS = (
     refuted_member_stays,
     lone_node_forgets_nobody,
     returning_node_forgets_nobody,
+    cut_off_pair_forgets_nobody,
     restarts_do_not_postpone_forgetting,
     last_node_collects,
     failed_join_changes_nothing,

@@ -52,6 +52,10 @@ class Process:
     def reaches_majority(self) -> bool:
         return 2 * self.running_count > len(self.counted)
 
+    @property
+    def sees_majority(self) -> bool:
+        return 2 * sum(row.is_live for row in self.counted.values()) > len(self.counted)
+
     def describe_table(self) -> str:
         rows = (f"{describe(row.member)} {row.claim.state.name.lower()}" for row in self.counted.values())
         return f"{self.node} counts {', '.join(sorted(rows))}"

@@ -1,5 +1,7 @@
 """A restart changes no decision about a member, and only a running majority forgets one by timer."""
 
+from itertools import pairwise
+
 import pytest
 
 from kvgossip.model.member import EPHEMERAL_TAG, MemberState
@@ -143,3 +145,49 @@ def test_a_node_that_is_cut_off_forgets_nobody_while_it_still_lists_a_majority()
     run(nodes[:1], 10_000)
     assert table_of(nodes[0]).has_live_majority
     assert len(counted(nodes[0])) == 6
+
+
+def forgotten(nodes: list[ManualReplica]) -> list[str]:
+    return [peer.member.name for node in nodes for peer in table_of(node).peers.values() if peer.is_forgotten]
+
+
+def test_a_pair_that_is_cut_off_forgets_none_of_the_running_ephemeral_members() -> None:
+    nodes = cluster(12)
+    for node in nodes:
+        node.replica.set_tags((EPHEMERAL_TAG,), node.now)
+    run(nodes, 25_000)
+    run(nodes[:2], 90_000)
+    assert forgotten(nodes[:2]) == []
+
+
+def test_a_pair_that_is_cut_off_just_before_a_member_is_due_does_not_forget_it() -> None:
+    *nodes, retired = cluster(7, TUNING)
+    depart(retired, nodes)
+    run(nodes, FORGET_MS - 4_000)
+    run(nodes[:2], 30_000)
+    assert forgotten(nodes[:2]) == []
+
+
+@pytest.mark.parametrize("length", [5, 11])
+def test_a_chain_of_nodes_forgets_a_crashed_member_and_no_other(length: int) -> None:
+    """Each node reaches only its neighbors. In the longer chain, not even helpers reach a majority."""
+    *nodes, crashed = cluster(length + 1)
+    crashed.replica.set_tags((EPHEMERAL_TAG,), crashed.now)
+    run([*nodes, crashed], 3_000)
+    nodes = [node.crash_and_restart(start=50, wall_ms=node.now.wall_ms) for node in nodes]
+    run(nodes, 120_000, links=list(pairwise(nodes)))
+    assert set(forgotten(nodes)) == {table_of(crashed).local_member.name}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_the_time_for_which_a_node_was_cut_off_does_not_count_against_a_member(restarts: bool) -> None:
+    """The member crashes just before the node returns, and so never refutes that it is down."""
+    returning, witness, crashed = cluster(3, TUNING)
+    run([returning], 2 * FORGET_MS)
+    run([witness, crashed], 10_000)
+    if restarts:
+        returning = returning.crash_and_restart(start=9, wall_ms=returning.now.wall_ms)
+    run([returning, witness], FORGET_MS - 10_000)
+    assert forgotten([returning, witness]) == []
+    run([returning, witness], 20_000)
+    assert forgotten([returning, witness]) == ["n3", "n3"]
