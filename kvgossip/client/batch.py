@@ -183,15 +183,20 @@ def batch_call(
     return Call(request, read, finish)
 
 
+def line_lacks_copies(item: dict[str, Any]) -> bool:
+    """``HttpResponse.lacks_copies`` for a result line."""
+    return item["status"] == 202 or item.get("problem", {}).get("stored") is True
+
+
 def _parse_result(
     item: dict[str, Any], operation: ClientOperation
 ) -> Entry | WriteResult | RequestError | None:
     problem, status = item.get("problem"), item["status"]
+    if line_lacks_copies(item):
+        return unconfirmed_write_error(item.get("copies"), item.get("missing", ""))
     if problem is not None and status != 404:
         name = str(problem["type"]).removeprefix("/problems/")
         return rejection_error(describe_problem(problem), status=status, problem=name)
-    if status == 202:
-        return unconfirmed_write_error(item.get("copies"), item.get("missing", ""))
     if operation.action != "get":
         return WriteResult(status == 201, item.get("etag", ""), is_unrecorded=item.get("unrecorded", False))
     return None if status == 404 else Entry.of_json(item.get("field", operation.key), item)

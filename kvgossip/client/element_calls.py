@@ -103,7 +103,13 @@ def aggregate(kind: str, name: str, function: Literal["count", "sum"]) -> Call[i
 def clear(kind: str, name: Text) -> Call[int]:
     """Delete all elements. The result is how many there were."""
     return integer_call(
-        Request("DELETE", target_of(kind, name), operation=ClientOperation("clear", kind, name, "")),
+        Request(
+            "DELETE",
+            target_of(kind, name),
+            None,
+            {"Kv-Delete": "all"},
+            operation=ClientOperation("clear", kind, name, ""),
+        ),
         "deleted",
     )
 

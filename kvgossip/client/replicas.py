@@ -46,11 +46,11 @@ class ReplicaGoal(NamedTuple):
         parse: Callable[[HttpResponse], Any] = read_written if call.read is read_simple_put else call.read
 
         def read(response: HttpResponse) -> T:
-            if response.status == 202:
+            if response.lacks_copies:
                 read_written(response)  # raises
             result: T = parse(response)
             if response.status in (404, 412) and response.missing:
-                # A result such as False cannot say that it reflects only one node.
+                # A node of 0.16.0 has checked only its own state, which a result such as False cannot say.
                 raise Unavailable(str(response.error()), status=503, problem="too-few-replicas")
             return result
 

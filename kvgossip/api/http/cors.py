@@ -48,6 +48,7 @@ REQUEST_HEADERS = (
     "If-Match",
     "If-None-Match",
     "Kv-Context",
+    "Kv-Delete",
     "Kv-Fragile-Segments",
     "Kv-Session",
     "Last-Event-ID",

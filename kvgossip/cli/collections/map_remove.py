@@ -24,13 +24,14 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.remote.client import Client, key_target
+    from kvgossip.cli.remote.client import Client, key_target, raw
+    from kvgossip.client.element_calls import clear
 
     if arguments.all is bool(arguments.fields):
         arguments.parser.error("specify either the fields to remove or --all")
     client = Client(arguments.url)
     if arguments.all:
-        count = client.request_json("DELETE", key_target("map", arguments.name))["deleted"]
+        count = client.call(clear("map", raw(arguments.name)))
         print(f"removed {count:,}")
     else:
         targets = (key_target("map", arguments.name, field=field) for field in arguments.fields)

@@ -25,7 +25,7 @@ class CutOff(NamedTuple):
     reason: str
     """A sentence that starts with the node's URL."""
     duration_s: float | None
-    """The time since the node last synchronized, or None if it has not done so since it started."""
+    """The time since the node last synchronized, or None if that is unknown."""
 
 
 def check_prefix(prefix: str) -> None:
@@ -97,6 +97,8 @@ def find_cut_off(
         if reply.status >= 500:
             raise reply.to_command_error()
         return None
+    if "majority" in reply.detail:
+        return CutOff(f"{client.url} has not synchronized with a majority of its cluster", None)
     age = re.search(r"([\d.]+) s old", reply.detail)
     duration_s = float(age[1]) if age else None
     period = "since it started" if duration_s is None else f"for {duration_s:.0f} s"

@@ -20,7 +20,7 @@ COUNT_WAIT_S = 30.0
 
 
 def peer_wait_s(request: Request) -> float:
-    """Return what to add to the client's timeout, so that a 202 does not become an unknown outcome."""
+    """Return what to add to the client's timeout, so that the node's own wait ends first."""
     if request.method in ("GET", "HEAD") or not request.has_copies:
         return request.wait_s
     if "&max-wait=" not in request.target:

@@ -45,6 +45,8 @@ DATA_SCHEMAS: Mapping[str, Json] = {
         {"type": STRING, "title": STRING, "status": INTEGER, "detail": STRING},
         limit=STRING,
         limit_value=INTEGER,
+        stored=described(FLAG, "With `outcome-unknown`: this node has the write, which lacks its copies"),
+        result=described({}, "With `stored`, the JSON body that a success would have had"),
         warnings=described(STRINGS, "With `catching-up`, the lines that follow `ok` once the node is ready"),
     ),
     "Siblings": {
