@@ -15,12 +15,13 @@ from typing import NamedTuple
 
 from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError, EncodingError
+from kvgossip.model.causality.hlc import STAMP_ZERO
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.model.encoding.entries import decode_entry
-from kvgossip.model.ids import CLIENT_KINDS, Key
+from kvgossip.model.ids import CLIENT_KINDS, Key, is_element
 from kvgossip.node.interface.effects import EffectQueue, Now
 from kvgossip.node.interface.status import EntryCounts
 from kvgossip.node.write_path.admission import Admission
@@ -59,6 +60,10 @@ class Scrubber:
             return
         self.tree_check.step()
         self.census.step()
+        # Rows from a snapshot or an earlier release may have timestamps that the HLC has never been shown.
+        hlc, latest = self._group_commit.hlc, self.census.latest_element_stamp
+        if latest > hlc.latest_ahead and hlc.is_ahead(latest, now):
+            hlc.record_ahead(latest)
         if self.tree_check.is_done and self.census.is_done:
             self.completed_count += 1
             self._next_ms = now_ms + self._tuning.recount_pause_ms
@@ -197,6 +202,7 @@ class EntryCensus:
         self.is_done = False
         self.entry_counts: EntryCounts | None = None
         """The result of the last pass. None before the first, or if a corrupt row ended it."""
+        self.latest_element_stamp = STAMP_ZERO
 
     def restart(self) -> None:
         self._next_key = Key(b"")
@@ -210,6 +216,8 @@ class EntryCensus:
             for row in rows:
                 entry = decode_entry(row.key, row.data)
                 self._partial_counts = _count_entry(self._partial_counts, row.key, entry)
+                if is_element(row.key):
+                    self.latest_element_stamp = max(self.latest_element_stamp, entry.last_stamp)
         except (CorruptRowError, EncodingError) as error:
             self._finish(result=None)
             self._effects.log_corrupt_row(error)

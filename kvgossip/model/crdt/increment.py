@@ -5,7 +5,7 @@
 3. Add the amount to this writer's shard. If the shard is older than the cutoff, counting starts again.
 """
 
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at, stamp_ms
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.crdt.counter import CounterEntry, Register, as_counter, merge_put_ttl
 from kvgossip.model.crdt.counter_shards import CounterShards, with_increment
 from kvgossip.model.crdt.entry import visible_value
@@ -163,7 +163,7 @@ def _increment_stamp(shards: CounterShards, expiries: list[Expiry], write: Write
     stamp = write.stamp
     for expiry in expiries:
         is_upcoming = expiry.at_ms > write.wall_ms
-        if is_upcoming and not _has_restarted(shards, expiries, stamp_at(expiry.at_ms), write.wall_ms):
+        if is_upcoming and not _has_restarted(shards, expiries, expiry.cutoff, write.wall_ms):
             stamp = stamp_before_expiry(expiry, stamp, wall_ms=write.wall_ms)
     return stamp
 
@@ -173,7 +173,8 @@ def _shard_cutoff(expiries: list[Expiry], stamp: Stamp, write: WriteEvent) -> St
 
     After B's restart, this must be 12:00 although A's clock says 11:59, so ``stamp`` counts as the time too.
     """
-    return _cutoff_at(expiries, max(write.wall_ms, stamp_ms(stamp)))
+    passed = [expiry.cutoff for expiry in expiries if expiry.cutoff <= stamp]
+    return max([_cutoff_at(expiries, write.wall_ms), *passed])
 
 
 def _has_restarted(shards: CounterShards, expiries: list[Expiry], since: Stamp, wall_ms: int) -> bool:

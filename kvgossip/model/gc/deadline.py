@@ -9,7 +9,7 @@ ranges, which are scanned separately::
     TOMBSTONE_BIT       a tombstone was written           the GC horizon
 """
 
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at, stamp_ms
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_ms
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
@@ -100,6 +100,6 @@ def _increments_deadline(counter: CounterEntry, expiry: Expiry) -> int:
         return tombstone_deadline(counter.last_stamp)
     expired_at = expiry.previously_emptied_at
     if last_increment < expired_at:
-        return shared_expiry_deadline(stamp_ms(expired_at))
-    next_expiry_at = stamp_at(expiry.at_ms)  # 0 without a TTL
+        return shared_expiry_deadline(expiry.previously_emptied_ms)
+    next_expiry_at = expiry.cutoff  # 0 without a TTL
     return shared_expiry_deadline(expiry.at_ms) if last_increment < next_expiry_at else NEVER

@@ -18,7 +18,7 @@ therefore lists all TTLs in the peer's ``Expiry`` with ``split_by_period``, and 
 from collections.abc import Callable
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp, stamp_at
+from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry, live_values
 from kvgossip.model.crdt.expiry import NO_TTL, Expiry, merge_expiries
@@ -84,7 +84,7 @@ def _would_expire_retroactively(local: Expiry, older: Expiry) -> bool:
         merged   14:00   11:00 to 12:00, 12:05 to 14:00    12:00
     """
     emptied_at = local.merge(older).previously_emptied_at
-    is_caused_by_older = emptied_at == stamp_at(older.at_ms)  # rather than by a delete or by another TTL
+    is_caused_by_older = emptied_at == older.cutoff  # rather than by a delete or by another TTL
     return is_caused_by_older and emptied_at > local.previously_emptied_at
 
 
@@ -124,7 +124,7 @@ def _was_collected(local: CounterEntry, ttl: Expiry, gc_horizon: GcHorizon) -> b
 
 def _would_expire(local: CounterEntry, ttl: Expiry, gc_horizon: GcHorizon) -> bool:
     """Return True if ``ttl`` threatens the new counter. If not, it is left to expire the peer's data."""
-    expires_at = stamp_at(ttl.at_ms)
+    expires_at = ttl.cutoff
     if any(shard.stamp < expires_at for shard in local.shards if not shard.is_reset):
         return True  # like B's increment at 11:00
     # B may have written "PUT 1" instead. Of the PUT's own TTL and the counter's ``expiry``, the one written

@@ -31,7 +31,7 @@ from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import START_WALL_MS_MAX, Dot, first_counter
 from kvgossip.model.causality.hlc import LOGICAL_BITS, STAMP_ZERO, Stamp, next_stamp, observe_stamp, stamp_ms
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.ids import ReplicaId
+from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.named_tuples import new_tuple
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.identity import Identity, new_replica_id
@@ -74,6 +74,8 @@ class DotIssuer:
         # The stored location is empty if there is no record, or if ``without_location`` has stripped it.
         self.has_moved = not identity.is_new and stored_location not in ("", location)
         """True if the data directory was last used at another location, so that it may be a copy."""
+        self.copied_from = _find_original(stored_location, location) if self.has_moved else None
+        """The address in the last run's location, if that run was in another directory."""
         is_reusable = stored_location == location and not lost_rows
         if identity.is_new:
             self.persistent_id, self.is_verified = identity.replica, True
@@ -156,6 +158,12 @@ def without_location(record: bytes | None) -> bytes | None:
     return None if record is None else record[: _ID.size]
 
 
+def _find_original(stored_location: str, location: str) -> Address | None:
+    """Return the address in ``stored_location`` if the inodes differ. A simulated location has no inode."""
+    old, new = stored_location.split(" "), location.split(" ")
+    return Address(old[0]) if len(old) > 1 and len(new) > 1 and old[-1] != new[-1] else None
+
+
 def _decode(record: bytes) -> tuple[ReplicaId, str]:
     if len(record) < _ID.size:
         raise StoreError("the writer ID record in the data directory is corrupt")
@@ -174,7 +182,7 @@ class HlcSource:
     writes must stay later than those tombstones. If the floor is itself ahead, the HLC is reset to zero.
     """
 
-    def __init__(self, committed: Stamp, *, drift_ms_max: int) -> None:
+    def __init__(self, committed: Stamp, *, drift_ms_max: int, latest_ahead: Stamp = STAMP_ZERO) -> None:
         self._drift_ms_max = drift_ms_max
         self.committed = committed
         """The persisted timestamp. All later writes get a higher one, unless the HLC is reset."""
@@ -184,6 +192,14 @@ class HlcSource:
         self.reset_count = 0
         self.ahead_count = 0
         """How many remote timestamps were beyond the drift limit."""
+        self.latest_ahead = latest_ahead
+        """The latest timestamp that was ahead. No stored row is later than both this and ``last``."""
+        self.latest_stamps: dict[Key, Stamp] = {}
+        """Caches the latest timestamp in some sets and maps, until the next timestamp that is ahead."""
+
+    def record_ahead(self, stamp: Stamp) -> None:
+        self.latest_ahead = max(self.latest_ahead, stamp)
+        self.latest_stamps.clear()
 
     def is_ahead(self, stamp: Stamp, now: Now) -> bool:
         return stamp_ms(stamp) > now.wall_ms + self._drift_ms_max
@@ -205,8 +221,9 @@ class HlcSource:
         A write that replaces an entry dated next year must be dated next year too, in order to win. Writes to
         other keys must not inherit that date.
         """
-        # The second condition is ``not is_ahead``, inlined for speed.
-        if stamp > self.last and stamp >> LOGICAL_BITS <= now.wall_ms + self._drift_ms_max:
+        if stamp >> LOGICAL_BITS > now.wall_ms + self._drift_ms_max:  # ``is_ahead``, inlined for speed
+            self.record_ahead(stamp)
+        elif stamp > self.last:
             self.last = stamp
 
     # -- remote timestamps
@@ -215,6 +232,7 @@ class HlcSource:
         """Advance the HLC to a remote timestamp, unless it is beyond the drift limit."""
         if self.is_ahead(remote, now):
             self.ahead_count += 1
+            self.record_ahead(remote)
         self.last = observe_stamp(self.last, remote, wall_ms=now.wall_ms, drift_ms_max=self._drift_ms_max)
 
     def observe_all(self, remote: Sequence[Stamp], now: Now) -> None:
@@ -240,6 +258,7 @@ class HlcSource:
     def reset_if_ahead(self, now: Now) -> None:
         """Reset the HLC if it is beyond the drift limit, which shows that the wall clock was wrong."""
         if self.is_ahead(self.last, now):
+            self.record_ahead(self.last)
             self.last = STAMP_ZERO if self.is_ahead(self._gc_floor, now) else self._gc_floor
             self.reset_count += 1
 
