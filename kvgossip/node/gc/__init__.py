@@ -11,7 +11,8 @@ A new horizon comes from a *round* of agreement (``protocol/gc_agreement.py``), 
 have not left. A member that is down thus blocks tombstone GC until it returns, is replaced, or is forgotten:
 by ``kvgossip forget``, or automatically after ``forget_after_ms`` (sooner if it is ephemeral). So does a
 member that cannot write to its disk. If failures overlap, a majority collects old garbage without the members
-that are down (``partial_rounds``).
+that are down (``partial_rounds``). An ephemeral member that fails holds tombstones for an hour, even once it
+is forgotten.
 
 A horizon becomes *effective* on a node once its committed node clock covers the horizon's writes, and then
 triggers a pass. The members that agreed to it already have those writes. A node that joined later or was

@@ -8,6 +8,7 @@ import pytest
 from kvgossip.api.admin import gc as gc_api
 from kvgossip.cli.cluster.gc import GcStatusJson, describe_gc_status
 from kvgossip.model.member import EPHEMERAL_TAG
+from kvgossip.node.gc import coordinator
 from tests.node.gc.fast_gc import fast_gc_node, is_collected, three_node_cluster
 from tests.node.manual_replica import ManualReplica, kv, run
 
@@ -30,6 +31,47 @@ def join_and_kill(nodes: list[ManualReplica], number: int) -> ManualReplica:
     run([*nodes, ephemeral], 2_000)
     run(nodes, 8_000)
     return ephemeral
+
+
+def restarted(node: ManualReplica, start: int) -> ManualReplica:
+    name = node.address.split(":")[0]
+    return fast_gc_node(name, start=start, ms=node.ms, store=node.store.reopen())
+
+
+@pytest.mark.parametrize("leader", ["same", "restarted", "new"])
+def test_write_of_a_forgotten_member_loses_to_a_later_delete(leader: str) -> None:
+    nodes = three_node_cluster()
+    worker = fast_gc_node("e1", "n1", start=11, ms=nodes[0].ms, tags=(EPHEMERAL_TAG,))
+    run([*nodes, worker], 2_000)
+    worker.write(kv("session"), b"1")
+    run([worker], 100)  # its rumors are lost
+    run(nodes, 1_000)
+    nodes[0].write(kv("session"), None)
+    run(nodes, 30_000)
+    assert len(nodes[0].replica.members(nodes[0].now)) == 3, "the worker is forgotten"
+    if leader == "restarted":
+        nodes = [restarted(node, 20 + index) for index, node in enumerate(nodes)]
+    elif leader == "new":  # it has the lowest ID, and never hears of the worker
+        lowest = min(node.replica.status().replica for node in nodes)
+        candidates = (fast_gc_node("n4", "n1", start=start, ms=nodes[0].ms) for start in range(30, 999))
+        nodes.append(next(node for node in candidates if node.replica.status().replica < lowest))
+    horizon = nodes[0].replica.gc_horizon.number
+    run(nodes, 10_000)
+    assert nodes[0].replica.gc_horizon.number > horizon
+    worker.ms = nodes[0].ms
+    run([*nodes, worker], 15_000)
+    assert not any(node.bodies(kv("session")) for node in (*nodes, worker))
+
+
+def test_tombstones_go_after_the_hold(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(coordinator, "EPHEMERAL_HOLD_MS", 40_000)
+    nodes = three_node_cluster()
+    join_and_kill(nodes, 1)
+    nodes[0].write(kv("a"), None)
+    run(nodes, 38_000)
+    assert not any(is_collected(node, kv("a")) for node in nodes)
+    run(nodes, 8_000)
+    assert all(is_collected(node, kv("a")) for node in nodes)
 
 
 def test_down_ephemeral_member_that_missed_a_delete_blocks_gc() -> None:
@@ -58,7 +100,10 @@ def test_status_reports_no_limit_without_a_majority() -> None:
     assert (blocker["state"], blocker["hold_ms"]) == ("down", None)
 
 
-def test_succession_of_killed_members_is_reported_and_does_not_stop_gc() -> None:
+def test_succession_of_killed_members_is_reported_and_does_not_stop_gc(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(coordinator, "EPHEMERAL_HOLD_MS", 25_000)
     nodes = three_node_cluster()
     join_and_kill(nodes, 1)
     nodes[0].write(kv("a"), None)
@@ -85,7 +130,10 @@ def test_succession_of_killed_members_is_reported_and_does_not_stop_gc() -> None
     assert (status["held_up_by"], status["held_up_ms_ago"], status["ephemeral_failures"]) == ([], None, 0)
 
 
-def test_paused_member_rejoins_with_its_writes_after_it_was_forgotten_and_revives_nothing() -> None:
+def test_paused_member_rejoins_with_its_writes_after_it_was_forgotten_and_revives_nothing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(coordinator, "EPHEMERAL_HOLD_MS", 10_000)  # the pause outlasts the hold
     nodes = three_node_cluster()
     worker = fast_gc_node("e1", "n1", start=11, ms=nodes[0].ms, tags=(EPHEMERAL_TAG,))
     run([*nodes, worker], 2_000)
@@ -107,13 +155,18 @@ def test_paused_member_rejoins_with_its_writes_after_it_was_forgotten_and_revive
         assert [node.bodies(kv(key)) for key in ("kept", "unreplicated", "deleted")] == [[b"1"], [b"1"], []]
 
 
-def test_ephemeral_member_that_leaves_does_not_block_gc() -> None:
+@pytest.mark.parametrize("forgotten_after_ms", [0, 25_000])
+def test_ephemeral_member_that_leaves_does_not_block_gc(forgotten_after_ms: int) -> None:
     nodes = three_node_cluster()
     ephemeral = fast_gc_node("e1", "n1", start=11, ms=nodes[0].ms, tags=(EPHEMERAL_TAG,))
     run([*nodes, ephemeral], 2_000)
     ephemeral.replica.leave(ephemeral.now)
     ephemeral.pump()
     run([*nodes, ephemeral], 1_000)
+    run(nodes, forgotten_after_ms)
+    assert len(nodes[0].replica.members(nodes[0].now)) == (3 if forgotten_after_ms else 4)
+    nodes = [restarted(node, 20 + index) for index, node in enumerate(nodes)]
+    run(nodes, 3_000)
     nodes[0].write(kv("a"), None)
     run(nodes, 4_000)
     assert all(is_collected(node, kv("a")) for node in nodes)
