@@ -285,6 +285,19 @@ def test_failover_resumes_from_the_attempt_that_was_made_whatever_has_changed_si
     assert session.text == "s2, s3"
 
 
+def test_concurrent_reads_do_not_push_the_token_of_a_write_out():
+    session, order = Session(), make_node_order()
+    run_attempts(session.send(order, WRITE, 1), make_response(200, session="earlier"))
+    write, *reads = [session.send(order, request, 1) for request in (WRITE, *[READ] * 20)]
+    for attempts in (write, *reads):
+        next(attempts)
+    finish(write, make_response(200, session="written"))
+    for number, attempts in enumerate(reads):
+        finish(attempts, make_response(200, session=f"r{number}"))
+    sent = next_session_header(session.send(order, READ, 1)).split(", ")
+    assert sent == [*(f"r{number}" for number in range(5, 20)), "written"]
+
+
 def test_a_rejected_token_starts_a_new_session():
     session, rejection = Session("s1, s2"), make_response(400, "bad-token")
     attempts = session.send(make_node_order(), READ, 1)

@@ -97,3 +97,39 @@ def test_a_full_token_keeps_the_latest_write():
     others = [Dot(ReplicaId(first + number), 1) for number in range(1, 200)]
     session = session_with([Dot(first, 1), *others]).with_dots([Dot(first, 2)], NodeClock(), INITIAL_HORIZON)
     assert round_trip(session).observed.covers(Dot(first, 2))
+
+
+def after_own_write(dot):
+    return (
+        Session()
+        .with_own_writes({dot.writer: (dot.counter, dot.counter)})
+        .with_dots([dot], NodeClock(), INITIAL_HORIZON)
+    )
+
+
+@pytest.mark.parametrize("is_joined", [False, True])
+def test_overflow_drops_the_oldest_reads_and_keeps_the_write(is_joined):
+    own = Dot(ReplicaId(1 << 60), 5)
+    read = [Dot(ReplicaId((1 << 61) + number), 1 << 40) for number in range(300)]
+    session = round_trip(after_own_write(own))
+    for page in (read[:150], read[150:]):
+        if is_joined:
+            session = round_trip(session.join(session_with(page)))
+        else:
+            session = round_trip(session.with_dots(page, NodeClock(), INITIAL_HORIZON))
+    assert [session.observed.covers(dot) for dot in (own, read[0], read[-1])] == [True, False, True]
+
+
+def test_reads_from_many_runs_of_a_writer_keep_the_write():
+    own = Dot(ReplicaId(1), 5)
+    read = [Dot(own.writer, 100 * run) for run in range(1, 40)]
+    session = round_trip(after_own_write(own)).with_dots(read, NodeClock(), INITIAL_HORIZON)
+    assert [session.observed.covers(dot) for dot in (own, read[0], read[-1])] == [True, False, True]
+
+
+def test_the_oldest_writes_are_dropped_if_they_alone_overflow():
+    written = [Dot(ReplicaId((1 << 61) + number), 1 << 40) for number in range(100)]
+    session = Session()
+    for dot in written:
+        session = round_trip(session.join(after_own_write(dot)))
+    assert [session.observed.covers(dot) for dot in (written[0], written[-1])] == [False, True]
