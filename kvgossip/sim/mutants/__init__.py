@@ -14,6 +14,7 @@ from kvgossip.sim.mutants.absences import ABSENCE_MUTANTS
 from kvgossip.sim.mutants.bootstrap import BOOTSTRAP_MUTANTS
 from kvgossip.sim.mutants.convergence_checks import CHECK_MUTANTS
 from kvgossip.sim.mutants.core import CORE_MUTANTS
+from kvgossip.sim.mutants.majority_writes import MAJORITY_WRITE_MUTANTS
 from kvgossip.sim.mutants.missed_horizons import MISSED_HORIZON_MUTANTS
 from kvgossip.sim.mutants.reads import READ_MUTANTS
 from kvgossip.sim.mutants.recovery import RECOVERY_MUTANTS
@@ -29,6 +30,7 @@ MUTANTS: tuple[Mutant, ...] = (
     *HISTORY_MUTANTS,
     *CHECK_MUTANTS,
     *READ_MUTANTS,
+    *MAJORITY_WRITE_MUTANTS,
     *REJOIN_MUTANTS,
     *MISSED_HORIZON_MUTANTS,
     *RECOVERY_MUTANTS,
