@@ -95,6 +95,15 @@ def test_a_restart_at_another_cluster_deletes_nothing(start, watch, files, capsy
     assert watch(home) == ["y", "z"]
 
 
+def test_two_clusters_whose_ids_a_proxy_drops_are_not_taken_for_one(start, watch, monkeypatch):
+    identify = OriginTracker._identify
+    monkeypatch.setattr(OriginTracker, "_identify", lambda self, _, **rest: identify(self, "", **rest))
+    home, other = start(), start()
+    put(home, "x")
+    watch(home)
+    assert watch(other) == ["x"]
+
+
 def test_accept_source_moves_the_directory_to_another_cluster(start, watch):
     home, other, third = start(), start(), start()
     put(home, "x")
