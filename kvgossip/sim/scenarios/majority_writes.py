@@ -211,7 +211,9 @@ class _Client:
     def apply(
         self, node: SimNode, change: Write | Increment | Touch | DropCollection
     ) -> Written | NoChange | Rejected:
-        return self._await(lambda reply: self._requests.change(node, change, reply))
+        begin = partial(self._requests.change, node, change)
+        outcome: Written | NoChange | Rejected = self._await(begin)
+        return outcome
 
     def catch_up(self, node: SimNode, keys: tuple[Key, ...]) -> None:
         if not self._try_catch_up(node, keys, WAIT_MS):
