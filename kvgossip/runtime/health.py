@@ -103,6 +103,8 @@ def _find_peer_problems(node: Node) -> Iterator[Finding]:
         yield Finding(cause, DESCRIPTIONS[cause], _STEERING if keeps_clients else Reaction.WARNS)
     if replica.is_merge_refused(node.now()):
         yield _finding(HealthProblem.MERGE_REFUSED)
+    if replica.is_unjoined_copy:
+        yield _finding(HealthProblem.DIRECTORY_COPIED)
     if conflicts := replica.address_conflicts(node.now()):
         yield Finding(HealthProblem.ADDRESS_CONFLICT, "; it also ".join(map(_describe_conflict, conflicts)))
     has_fault_rules = faults is not None and bool(faults.dropping_to or faults.dropping_from)

@@ -55,6 +55,7 @@ class ManualReplica:
         ms: int = 0,
         delta_dots_min: int | None = None,
         scans_local_ports: bool = False,
+        location: str = "",
     ) -> None:
         """``name`` is the host name, and also the node name unless ``display_name`` is given."""
         self.display_name = display_name
@@ -80,6 +81,7 @@ class ManualReplica:
                 tuning or Tuning(),
                 zone=zone,
                 tags=tags,
+                location=location,
                 announces_arrivals=announces_arrivals,
                 wait_for_seeds_ms=wait_for_seeds_ms,
                 # The last release, which also runs on this harness, has no such fields.

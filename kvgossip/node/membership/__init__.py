@@ -23,5 +23,5 @@ settles. ``cluster_check`` admits a peer, rejects it by the ``merge_rule`` or de
 and ``local_cluster`` carries out an adoption. ``member_views`` derives answers from the member table, and
 ``member_events`` describes its changes. ``node/peer_events.py`` passes them on to the other components.
 ``absent_members`` forgets the members that stay away, and ``outdated_peers`` tracks the peers that are
-refused for their release.
+refused for their release. ``copied_directory`` keeps a copy of a data directory from joining unasked.
 """

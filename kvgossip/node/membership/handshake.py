@@ -18,6 +18,7 @@ from kvgossip.model.member import AccountMode, Member, MemberState, SuspensionCa
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.identity import Identity, NodeProfile
 from kvgossip.node.membership.cluster_check import ClusterCheck
+from kvgossip.node.membership.copied_directory import CopiedDirectory
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.address_book import AddressBook, indicates_clone, needs_response
@@ -133,12 +134,14 @@ class Handshake:
         address_book: AddressBook,
         membership: Membership,
         cluster_check: ClusterCheck,
+        copied_directory: CopiedDirectory,
         outbox: Outbox,
     ) -> None:
         self._local_member = local_member
         self._address_book = address_book
         self._membership = membership
         self._cluster_check = cluster_check
+        self._copied_directory = copied_directory
         self._cluster = cluster_check.local_cluster
         self._outbox = outbox
         self._buffered: dict[Address, list[messages.Message]] = {}
@@ -155,6 +158,8 @@ class Handshake:
 
     def receive_hello(self, sender: Address, hello: messages.Hello, now: Now) -> HelloOutcome:
         """Admit or reject the sender, and send its buffered messages once the handshake is complete."""
+        if not self._copied_directory.screen(sender, hello):
+            return HelloOutcome(is_new=False)
         local = self._local_member.replica_info()
         if hello.sender.replica == local.replica:
             return HelloOutcome(is_new=False, clone_reason=f"the node at {sender} has the same replica ID")
@@ -220,7 +225,7 @@ class Handshake:
         Nothing is sent to this node's own address. A node that loses its data directory returns under a new
         replica ID, so the member table may still list the old ID as a peer at that address.
         """
-        if to == self._membership.table.local_member.peer:
+        if to == self._membership.table.local_member.peer or not self._copied_directory.may_send(to):
             return []
         if isinstance(message, messages.Hello):
             return [self._with_cluster_info(to, message)]

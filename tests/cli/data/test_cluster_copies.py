@@ -238,8 +238,9 @@ def test_cluster_migrates_offline_with_one_copied_directory(
     addresses = free_addresses(3)
     seeds = ",".join(addresses)
     new = [nodes.start(f"n{i}", addresses[i], seeds=seeds) for i in (1, 2, 0)]
+    assert run("forget", "p1", "--url", new[2]) == ExitCode.OK
+    until(lambda: all(run("status", "--url", url) == ExitCode.OK for url in new), "the new nodes have joined")
     until(lambda: all(keys(url) == set("abc") for url in new), "all hold what was taken along")
-    assert run("forget", "p1", "--url", new[0]) == ExitCode.OK
     put(new[0], "d")
     check_converged(new[0])
     assert [keys(url) for url in new] == [set("abcd")] * 3
@@ -313,3 +314,24 @@ def test_node_on_a_copied_directory_suggests_rename(
         _, err = process.communicate(timeout=DEADLINE_S)
     [line] = [line for line in err.splitlines() if '"directory-moved"' in line]
     assert f"kvgossip rename NEW-NAME --data-dir {copy}" in line
+    assert '"directory-copied"' in err
+
+
+def test_only_a_copied_directory_waits_for_a_join(
+    nodes: NodeProcesses, production: tuple[list[str], list[str]], capfd: Captured
+) -> None:
+    addresses, urls = production
+    nodes.stop("p2")
+    shutil.copytree(nodes.directory("p2"), nodes.directory("copy"))
+    nodes.directory("p2").rename(nodes.directory("moved"))
+    moved, copy = nodes.start("moved", ANY), nodes.start("copy", ANY)
+    put(moved, "d")
+    put(copy, "e")
+    until(lambda: keys(urls[0]) == set("abcd"), "the moved directory has rejoined")
+    capfd.readouterr()
+    assert run("status", "--url", copy) == ExitCode.UNHEALTHY
+    assert "names one of the original's members" in " ".join("".join(capfd.readouterr()).split())
+    assert keys(copy) == set("abce")
+
+    assert run("join", addresses[0], "--url", copy) == ExitCode.OK
+    until(lambda: keys(urls[0]) == keys(copy) == set("abcde"), "the copy has joined")
