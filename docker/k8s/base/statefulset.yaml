@@ -80,8 +80,8 @@ spec:
               value: $(KVGOSSIP_NODE).kvgossip-peers.$(POD_NAMESPACE).svc:7700
             - name: KVGOSSIP_SEEDS
               value: kvgossip-peers:7701
-            # After all pods restart, cached DNS records point to the old addresses, typically for 30 s. A pod with an
-            # empty volume must stay unready for longer than that, or it would report existing keys as missing.
+            # The name may lead only to this pod while the others start, or while DNS caches are stale, typically for 30 s.
+            # A pod with an empty volume must stay unready for longer than that, or it would report existing keys as missing.
             - name: KVGOSSIP_WAIT_FOR_SEEDS
               value: 2m
             # A subdirectory, because the root of the volume may contain lost+found. It also stores the replica ID.
