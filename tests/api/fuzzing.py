@@ -73,7 +73,7 @@ def fuzz(base_url: str, *, examples: int, rng_seed: int, without: Sequence[str] 
         response = call(case, base_url, session)
         counts[f"{case.method} {case.path}", response.status_code] += 1
         checks = CHECKS
-        if response.status_code == 503 and catches_up(case):  # it may ask for more than one node
+        if response.status_code == 503 and has_copies(case):  # it may ask for more than one node
             checks = [check for check in CHECKS if check is not not_a_server_error]
         case.validate_response(response, checks=checks)
         check_headers(case, response)
@@ -111,10 +111,8 @@ def fuzz(base_url: str, *, examples: int, rng_seed: int, without: Sequence[str] 
     return counts
 
 
-def catches_up(case: Case[Any]) -> bool:
-    return case.method in ("GET", "HEAD", "DELETE") and not set(case.query or {}).isdisjoint(
-        COPIES_PARAMETERS
-    )
+def has_copies(case: Case[Any]) -> bool:
+    return not set(case.query or {}).isdisjoint(COPIES_PARAMETERS)
 
 
 def shorten_wait(case: Case[Any]) -> None:

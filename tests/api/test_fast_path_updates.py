@@ -51,7 +51,7 @@ def test_increments_and_touches_avoid_the_router(server, routed_posts):
         ("kv/text?add=1", {}, 409),
         ("kv/text?ttl=1h", {"If-Match": "*"}, 204),
         ("kv/text?ttl=1h", {"If-Match": '"a"'}, 412),
-        ("kv/text?ttl=never&copies=1", {}, 204),
+        ("kv/text?ttl=never", {}, 204),
         ("kv/absent?ttl=1h", {}, 404),
         ("map/m?field=f&add=1", {}, 200),
         ("set/s?ttl=1h", {}, 204),
@@ -71,6 +71,7 @@ def test_a_post_that_is_invalid_or_must_catch_up_needs_the_router(server, routed
         ("set/s?ttl=1h", {"If-Match": "*"}, 400),
         ("kv/text?ttl=1h", {"Idempotency-Key": "a"}, 400),
         ("kv/text?ttl=1h&copies=majority", {}, 204),
+        ("kv/text?ttl=never&copies=1", {}, 204),
         ("kv/n?add=1&copies=all", {"If-None-Match": "*"}, 200),
         ("kv/n?add=1&copies=1", {"Idempotency-Key": "a"}, 200),
     ):

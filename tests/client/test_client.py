@@ -26,6 +26,7 @@ from kvgossip.client.web_session import read_with_token
 from tests.api.server import memory_node, serving
 from tests.api.stub_server import UNREACHABLE_URL, hang_up, stub_server
 from tests.node_fixtures import server_per_test
+from tests.service.three_nodes import lose_acknowledgments
 from tests.waiting import until
 
 
@@ -79,10 +80,11 @@ def test_a_value_may_expire_and_has_a_type(kv):
     assert 0 < entry.expires_ms / 1_000 - time.time() <= 61
 
 
-def test_too_few_copies_reports_the_acknowledgment_count(kv):
+def test_too_few_copies_reports_the_acknowledgment_count(kv, server, monkeypatch):
     assert kv.set("copied", 1, replicas=1).replicas == 1
+    lose_acknowledgments(server, monkeypatch)
     with pytest.raises(TooFewReplicasError) as error:
-        kv.set("copied", 2, replicas=2)
+        kv.set("copied", 2, replicas=1)
     assert (error.value.replicas, error.value.members) == (1, 1)
     assert kv.get("copied") == 2, "it is stored"
 

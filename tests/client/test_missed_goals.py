@@ -10,6 +10,7 @@ from tests.api.server import url_of
 from tests.api.stub_server import respond_with, stub_server
 from tests.cli.in_process import run_in_process
 from tests.client.blocking_adapter import BlockingAdapter
+from tests.service.three_nodes import lose_acknowledgments
 
 MISSING = {"Kv_Missing": "start%20n2"}
 WRITES = (
@@ -58,11 +59,12 @@ def test_a_touch_returns_false_only_if_the_node_has_caught_up(connect):
         assert connect(node.url).with_replicas("majority").touch("k", 5) is False
 
 
-def test_an_update_in_several_requests_is_stored_in_full_before_it_raises(kv, monkeypatch):
+def test_an_update_in_several_requests_is_stored_in_full_before_it_raises(kv, server, monkeypatch):
+    lose_acknowledgments(server, monkeypatch)
     monkeypatch.setattr(element_calls, "CHANGES_MAX", 1)
     stored_set(kv, "several").clear()
     with pytest.raises(TooFewReplicasError):
-        stored_set(kv.with_replicas(2, max_wait=0), "several").update(["a", "b", "c"])
+        stored_set(kv.with_replicas(1), "several").update(["a", "b", "c"])
     assert stored_set(kv, "several").copy() == {"a", "b", "c"}
 
 
@@ -82,8 +84,27 @@ def test_a_command_says_that_a_condition_was_checked_locally():
     assert "start n2" in result.stderr
 
 
-def test_an_earlier_failure_in_a_batch_does_not_hide_a_missed_goal(server, tmp_path):
+def test_an_earlier_failure_in_a_batch_does_not_hide_a_missed_goal(server, tmp_path, monkeypatch):
+    lose_acknowledgments(server, monkeypatch)
     (tmp_path / "batch").write_text("nonsense\n" + '{"key": "k", "value": "v"}\n' * 2)
-    result = run_in_process("batch", str(tmp_path / "batch"), "--replicas", "2", "--url", url_of(server))
+    result = run_in_process("batch", str(tmp_path / "batch"), "--replicas", "1", "--url", url_of(server))
     assert result.returncode == 1
     assert result.stderr.count("too few nodes confirmed a write") == 1
+
+
+def test_a_stored_write_that_lacks_its_copies_is_sent_only_once(connect):
+    body = json.dumps({"type": "/problems/outcome-unknown", "title": "No", "detail": "", "stored": True})
+    respond = respond_with(503, body.encode(), Content_Type="application/problem+json", **MISSING)
+    methods = []
+
+    def record(handler):
+        methods.append(handler.command)
+        respond(handler)
+
+    with stub_server(record) as first, stub_server(record) as second:
+        kv = connect([first.url, second.url]).with_replicas("majority")
+        for write in (*WRITES[:-1], lambda kv: kv.set("k", 1, retry=True)):
+            methods.clear()
+            with pytest.raises(TooFewReplicasError, match="start n2"):
+                write(kv)
+            assert len(methods) == 1

@@ -9,7 +9,7 @@ from threading import Event
 
 import pytest
 
-from kvgossip import Client, TooFewReplicasError, UnreachableError
+from kvgossip import Client, TooFewReplicasError, Unavailable, UnreachableError
 from tests.api.server import memory_node, serving
 from tests.waiting import DEADLINE_S, until
 
@@ -86,7 +86,7 @@ def test_the_application_survives_the_loss_of_its_node(make_cluster, fault):
 def _is_fully_replicated(kv):
     try:
         return kv.set("config", "fixed", replicas=3).replicas == 3
-    except TooFewReplicasError:
+    except (TooFewReplicasError, Unavailable):
         return False
 
 

@@ -70,7 +70,7 @@ def test_shell_snippets_print_the_documented_output() -> None:
     printed = {
         "Sessions": ("true",),
         "Searching all data types": ('{"items": [{"key": "flags/dark-mode", "kind": "kv", "size": 4}], …',),
-        "Waiting for replicas": ("HTTP/1.1 202 Accepted", "Kv-Copies: 1/1"),
+        "Waiting for replicas": ("HTTP/1.1 503 Service Unavailable", "…the cluster has only 1…"),
         "Batches": ('…"status":201…', '…"value_base64":"dGV4dA=="…', '…"status":201…', '…"status":204…'),
     }
     with serving(memory_node()) as server:

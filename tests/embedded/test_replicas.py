@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kvgossip import Conflict, Node, TooFewReplicasError, Unavailable
+from kvgossip import Node, TooFewReplicasError, Unavailable
 from kvgossip.node.interface.status import ReadQuorumReport
 from tests.api.server import memory_node, serving
 from tests.service.three_nodes import peer_address
@@ -54,9 +54,9 @@ def test_a_missed_goal_raises_as_it_does_in_a_client():
                 lambda: both.batch().set("k", 2).run(),
                 lambda: both.delete_prefix("k"),
             ):
-                with pytest.raises(TooFewReplicasError):
+                with pytest.raises(Unavailable, match="nothing was stored"):
                     await write()
-            assert await node.get("k") is None
+            assert await node.get("k") == 1
 
     asyncio.run(main())
 
@@ -86,9 +86,9 @@ def test_a_rejection_says_that_the_node_has_not_caught_up(monkeypatch):
             view = node.with_replicas("majority")
             assert await view.touch("k", 60) is False
             monkeypatch.setattr(node._node, "catch_up_with", catch_up_with)
-            with pytest.raises(Unavailable, match="nothing was written"):
+            with pytest.raises(Unavailable, match="nothing was stored"):
                 await view.touch("k", 60)
-            with pytest.raises(Conflict, match="nothing was written"):
+            with pytest.raises(Unavailable, match="nothing was stored"):
                 await view.set("k", 1, if_match='"old"')
 
     asyncio.run(main())

@@ -19,7 +19,7 @@ class ScriptedNode:
         self.queries, self.results = [], []
         self.has_refreshed = asyncio.Event()
         self.refresh = self.has_refreshed.set
-        self.queue = AckQueue(self, AckGoal(2), WAIT_MS / 1_000, is_stalled=False)
+        self.queue = AckQueue(self, AckGoal(2), WAIT_MS / 1_000)
         self.write(*counters)
 
     def write(self, *counters):

@@ -83,7 +83,7 @@ def test_an_impossible_goal_is_explained(alone, copies, detail):
     assert detail in refused.json()["detail"]
 
 
-def test_a_node_that_stays_behind_refuses_reads_and_accepts_deletes(alone, monkeypatch):
+def test_a_node_that_stays_behind_refuses_reads_and_deletes(alone, monkeypatch):
     async def catch_up_with(goal, **options):
         return ReadQuorumReport(False, 3, 2, 2, 1, ("c",))
 
@@ -92,9 +92,8 @@ def test_a_node_that_stays_behind_refuses_reads_and_accepts_deletes(alone, monke
     refused = alone.get("/v1/kv/behind?copies=majority")
     assert (refused.status, refused.problem, refused.headers["retry-after"]) == (503, "behind-replicas", "1")
     deleted = alone.call("DELETE", "/v1/kv/behind?copies=majority")
-    assert deleted.status == 202
-    assert "may have missed writes" in deleted.headers["kv-missing"]
-    assert alone.get("/v1/kv/behind").status == 404
+    assert (deleted.status, deleted.problem) == (503, "behind-replicas")
+    assert alone.get("/v1/kv/behind").status == 200
 
 
 DELETES = {
@@ -128,7 +127,7 @@ def test_a_delete_removes_what_only_other_nodes_had(nodes, case):
 
 @pytest.mark.parametrize("case", DELETES)
 def test_a_repeated_delete_waits_for_the_first(nodes, monkeypatch, case):
-    """Catching up succeeds, so only the missing acknowledgments of the first delete can cause the 202."""
+    """Catching up succeeds, so only the missing acknowledgments of the first delete can cause the error."""
 
     async def catch_up_with(goal, **options):
         return ReadQuorumReport(True, 3, 2, 2, 2, ())
@@ -136,12 +135,12 @@ def test_a_repeated_delete_waits_for_the_first(nodes, monkeypatch, case):
     (create_method, create_target, _), element, method, target, body = delete_case(case, "again")
     assert nodes.c.call(create_method, with_query(create_target, "copies=all&max-wait=30")).status < 202
     with nodes.cutting_off_c():
-        assert nodes.c.call(method, with_query(target, NO_WAIT), body).status == 202
+        assert nodes.c.call(method, target, body).status in (200, 204)
         assert nodes.c.get(element).status == 404
         with monkeypatch.context() as patch:
             patch.setattr(nodes.c.node, "catch_up_with", catch_up_with)
             repeated = nodes.c.call(method, with_query(target, NO_WAIT), body)
-        assert (repeated.status, repeated.headers["kv-copies"]) == (202, "1/3")
+        assert (repeated.problem, repeated.headers["kv-copies"]) == ("outcome-unknown", "1/3")
     assert nodes.c.call(method, with_query(target, "copies=all&max-wait=30"), body).status in (200, 204)
     assert [server.get(element).status for server in (nodes.a, nodes.b)] == [404, 404]
 
@@ -150,17 +149,18 @@ def test_a_delete_of_what_never_existed_depends_only_on_catching_up(nodes):
     assert nodes.c.call("DELETE", f"/v1/set/never?member=m&{MAJORITY}").status == 204
     with nodes.cutting_off_c():
         deleted = nodes.c.call("DELETE", f"/v1/set/never?member=m&{NO_WAIT}")
-    assert (deleted.status, deleted.headers["kv-copies"]) == (202, "1/3")
+    assert (deleted.status, deleted.problem) == (503, "too-few-replicas")
 
 
 @pytest.mark.parametrize("case", DELETES)
-def test_a_delete_that_could_not_catch_up_says_that_it_must_be_repeated(nodes, case):
-    (create_method, create_target, _), _, method, target, body = delete_case(case, "partly")
+def test_a_delete_that_could_not_catch_up_deletes_nothing(nodes, case):
+    (create_method, create_target, _), element, method, target, body = delete_case(case, "partly")
     with nodes.cutting_off_c():
         nodes.c.call(create_method, create_target)
         deleted = nodes.c.call(method, with_query(target, NO_WAIT), body)
-    assert deleted.status == 202
-    assert "so repeat it" in deleted.headers["kv-missing"]
+    assert (deleted.status, deleted.problem) == (503, "too-few-replicas")
+    assert "nothing was stored" in deleted.json()["detail"]
+    assert nodes.c.get(element).status in (200, 204)
 
 
 def test_a_delete_that_could_not_catch_up_does_not_report_a_failed_precondition(nodes):
@@ -171,9 +171,46 @@ def test_a_delete_that_could_not_catch_up_does_not_report_a_failed_precondition(
 
 
 @pytest.mark.parametrize("copies", ["4", "zone:nowhere"])
-def test_a_write_with_an_impossible_goal_says_so(nodes, copies):
-    written = nodes.a.call("PUT", f"/v1/kv/impossible?copies={copies}", b"1")
-    assert (written.status, "too few members" in written.headers["kv-missing"]) == (202, True)
+@pytest.mark.parametrize(("method", "target"), [("PUT", "kv/no"), ("PUT", "mv/no"), ("POST", "kv/no?add=1")])
+def test_a_write_with_an_impossible_goal_stores_nothing(nodes, copies, method, target):
+    refused = nodes.a.call(method, with_query(f"/v1/{target}", f"copies={copies}"))
+    assert (refused.status, refused.problem) == (503, "too-few-replicas")
+    assert nodes.a.get(f"/v1/{target.partition('?')[0]}").status == 404
+
+
+@pytest.mark.parametrize(
+    ("method", "target", "body", "result"),
+    [
+        ("PUT", "/v1/kv/lone", b"1", None),
+        ("PUT", "/v1/mv/lone", b"1", None),
+        ("POST", "/v1/kv/lone-count?add=5", b"", 5),
+        ("PUT", "/v1/set/lone?member=m", b"", None),
+        ("POST", "/v1/set/lone", b'{"add": ["n"]}', {"added": 1, "removed": 0}),
+    ],
+)
+def test_a_stored_write_that_lacks_its_copies_is_an_error_that_says_so(nodes, method, target, body, result):
+    with nodes.cutting_off_c():
+        failed = nodes.c.call(method, with_query(target, NO_WAIT), body, {"Kv-Session": "new"})
+    assert (failed.status, failed.problem, failed.headers["kv-copies"]) == (503, "outcome-unknown", "1/3")
+    assert (failed.json()["stored"], failed.json().get("result")) == (True, result)
+    assert "kv-session" in failed.headers
+    assert ("kv-dot" in failed.headers) == (not body.startswith(b"{"))
+    assert "retry-after" not in failed.headers
+
+
+def test_an_increment_of_a_field_is_not_hidden_by_a_delete_that_its_node_had_missed(nodes):
+    target = "/v1/map/dropped?field=n"
+    for write in (f"{target}&add=5", "/v1/map/dropped?ttl=3600"):
+        assert nodes.a.call("POST", f"{write}&copies=all&max-wait=30").status < 300
+    nodes.write_without_c(("DELETE", "/v1/map/dropped", b""))
+    assert nodes.c.call("POST", f"{target}&add=1&{MAJORITY}").body == b"1\n"
+
+
+def test_removing_a_member_keeps_the_ttl_of_members_that_the_node_had_missed(nodes):
+    assert nodes.a.call("PUT", "/v1/set/timed?member=a&copies=all&max-wait=30").status == 201
+    nodes.write_without_c(("POST", "/v1/set/timed?ttl=3600", b""), ("PUT", "/v1/set/timed?member=b", b""))
+    assert nodes.c.call("DELETE", f"/v1/set/timed?member=a&{MAJORITY}").status == 204
+    assert "kv-expires" in nodes.c.get(f"/v1/set/timed?member=b&{MAJORITY}").headers
 
 
 def test_each_line_of_a_batch_has_the_status_of_a_single_request(nodes):
@@ -186,17 +223,22 @@ def test_each_line_of_a_batch_has_the_status_of_a_single_request(nodes):
     )
     assert [result["status"] for result in batch(nodes.c, MAJORITY, *lines)] == [200, 204, 204, 200]
     assert nodes.a.get(f"/v1/set/line?member=m&{MAJORITY}").status == 404
+
+
+def test_a_batch_that_cannot_catch_up_stores_nothing(nodes):
     with nodes.cutting_off_c():
-        results = batch(nodes.c, NO_WAIT, *lines)
-    assert [result["status"] for result in results] == [503, 202, 202, 503]
-    assert results[0]["problem"]["type"] == "/problems/too-few-replicas"
-    assert results[2]["copies"] == "1/3"
-    assert "so repeat it" in results[1]["missing"]
-    assert results[2]["missing"].startswith("missing on ")
+        refused = nodes.c.call("POST", f"/v1/batch?{NO_WAIT}", b'{"key": "unbatched", "value": "1"}')
+    assert (refused.status, refused.problem) == (503, "too-few-replicas")
+    assert nodes.c.get("/v1/kv/unbatched").status == 404
 
 
-def test_a_batch_does_not_advise_repeating_an_increment(nodes):
+def test_a_line_that_lacks_its_copies_is_an_error_that_says_that_it_is_stored(nodes, monkeypatch):
+    async def catch_up_with(goal, **options):
+        return ReadQuorumReport(True, 3, 2, 2, 2, ())
+
+    monkeypatch.setattr(nodes.c.node, "catch_up_with", catch_up_with)
     with nodes.cutting_off_c():
         (result,) = batch(nodes.c, NO_WAIT, {"op": "add", "key": "visits", "add": 1})
-    assert (result["status"], result["copies"]) == (202, "1/3")
+    assert (result["status"], result["copies"], result["number"]) == (503, "1/3", 1)
+    assert (result["problem"]["type"], result["problem"]["stored"]) == ("/problems/outcome-unknown", True)
     assert "repeat" not in result["missing"]

@@ -55,11 +55,15 @@ def spy(server, monkeypatch):
         ("GET", "kv/k?watch&wait=0&copies=all", {}, [0]),
         ("GET", "history/kv/k?copies=all", {}, [0]),
         ("DELETE", "kv?prefix=k&copies=all", {}, [0]),
-        ("DELETE", "set/s?member=m&copies=all", {}, [0]),
+        ("DELETE", "set/s?member=m&copies=all", {}, [2]),
+        ("POST", "set/s?ttl=60&copies=1", {}, [0]),
+        ("POST", "kv/n?add=1&ttl=60&copies=1", {}, [1]),
+        ("POST", "map/m?field=n&add=1&copies=1", {}, [2]),
+        ("PUT", "map/m?field=g&copies=all", {}, []),
         ("PUT", "kv/k?copies=all", {}, []),
-        ("PUT", "kv/k?copies=1", IF_ABSENT, []),
+        ("PUT", "kv/k?copies=1", IF_ABSENT, [1]),
         ("POST", "kv/n?add=1&copies=all", {}, []),
-        ("PUT", "map/m?field=f&copies=all", IF_ABSENT, []),
+        ("PUT", "map/m?field=f&copies=all", IF_ABSENT, [2]),
     ],
 )
 def test_a_request_catches_up_on_what_it_reads(server, spy, method, target, headers, row_counts):
@@ -68,7 +72,7 @@ def test_a_request_catches_up_on_what_it_reads(server, spy, method, target, head
 
 
 @pytest.mark.parametrize("report", [CAUGHT_UP, FAILED, BEHIND])
-def test_only_a_failure_to_catch_up_adds_a_warning(server, spy, report):
+def test_a_write_that_fails_to_catch_up_stores_nothing(server, spy, report):
     spy.report = report
     server.call("DELETE", "/v1/kv/w")
     for method, query, headers, status in [
@@ -78,13 +82,8 @@ def test_only_a_failure_to_catch_up_adds_a_warning(server, spy, report):
         ("POST", "&ttl=60", {}, 204),
     ]:
         response = server.call(method, f"/v1/kv/w?copies=majority{query}", headers=headers)
-        warning = response.headers.get("kv-missing", "")
-        if report is CAUGHT_UP:
-            assert (response.status, warning) == (status, "")
-        elif status < 400:
-            assert (response.status, "may have replaced a newer value" in warning) == (202, True)
-        else:
-            assert (response.status, "nothing was written" in warning) == (status, True)
+        assert response.status == (status if report is CAUGHT_UP else 503)
+    assert server.get("/v1/kv/w").status == (200 if report is CAUGHT_UP else 404)
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,9 @@
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+
+import pytest
 
 from tests.api.server import RunningServer, memory_node, serving
 from tests.waiting import until
@@ -45,6 +47,16 @@ def three_nodes() -> Iterator[ThreeNodes]:
         for server in (first, *others):
             until(lambda: _is_ready(server), "the nodes know each other")  # noqa: B023
         yield ThreeNodes(first, *others)
+
+
+def lose_acknowledgments(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make each write with ``copies`` at a single node miss its goal after it is stored."""
+    find_copies = server.node.begin_find_copies
+
+    def find_two_copies(dot, goal, wait_ms, reply):
+        find_copies(dot, goal and replace(goal, count=2), wait_ms, reply)
+
+    monkeypatch.setattr(server.node, "begin_find_copies", find_two_copies)
 
 
 def peer_address(server: RunningServer) -> str:

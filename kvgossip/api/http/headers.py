@@ -10,7 +10,7 @@ ROUTER_HEADERS = frozenset({"content-encoding", "content-range", "kv-copies", "k
 STABLE_HEADERS = ROUTER_HEADERS | {
     *("host", "connection", "transfer-encoding", "expect", "content-type", "accept", "authorization"),
     *("origin", "sec-fetch-site", "access-control-request-method", "prefer", "kv-fragile-segments"),
-    *("kv-delete", "user-agent", "accept-encoding"),
+    *("kv-delete", "accept-encoding"),
     *("proxy-connection", "upgrade"),  # read by httptools
 }
 """A client repeats their values, so they are parsed once and cached."""

@@ -86,3 +86,25 @@ def test_elements_are_counted_whatever_they_contain(
     text = json.dumps(body, indent=indent)
     assert exceeds_element_limit(text, count - 1, is_set=is_set)
     assert not exceeds_element_limit(text, count, is_set=is_set)
+
+
+@pytest.mark.parametrize(("kind", "noun"), [("set", "member"), ("map", "field")])
+@pytest.mark.parametrize(
+    ("headers", "is_deleted"),
+    [
+        ({"Accept": "*/*"}, False),
+        ({"Accept-Encoding": "gzip"}, False),
+        ({"Kv-Delete": "none"}, False),
+        ({"Accept": "*/*", "Kv-Delete": "all"}, True),
+        ({"Accept-Encoding": "identity"}, True),  # all that the client and the commands of 0.16.0 send
+    ],
+)
+def test_deleting_a_whole_collection_needs_a_header(
+    server: RunningServer, kind: str, noun: str, headers: dict[str, str], is_deleted: bool
+) -> None:
+    element = f"/v1/{kind}/guarded?{noun}=a"
+    server.put(element, b"")
+    response = server.call("DELETE", f"/v1/{kind}/guarded", headers=headers)
+    assert response.status == (200 if is_deleted else 400)
+    assert (server.get(element).status == 404) == is_deleted
+    assert is_deleted or "Kv-Delete: all" in response.json()["detail"]

@@ -49,18 +49,17 @@ def test_a_delete_waits_too(cluster):
     assert [server.get("/v1/kv/gone").status for server in cluster] == [404] * 3
 
 
-def test_write_with_too_few_acks_is_202_and_stored(server, monkeypatch):
+def test_write_for_more_copies_than_members_stores_nothing(server, monkeypatch):
     """No wait can help a node that is alone, so it responds without waiting."""
     monkeypatch.setattr("kvgossip.api.http.query.MAX_WAIT_S_MAX", 3_600.0)
     written = server.put("/v1/kv/lonely?copies=2&max-wait=3600", b"1")
-    assert (written.status, written.headers["kv-copies"], written.body) == (202, "1/1", b"")
-    assert "kv-dot" in written.headers
-    assert server.get("/v1/kv/lonely").body == b"1"
+    assert (written.status, written.problem) == (503, "too-few-replicas")
+    assert server.get("/v1/kv/lonely").status == 404
 
 
 def test_copies_does_not_affect_rejected_write(server):
     server.put("/v1/kv/there", b"1")
-    rejected = server.put("/v1/kv/there?copies=2", b"2", If_None_Match="*")
+    rejected = server.put("/v1/kv/there?copies=1", b"2", If_None_Match="*")
     assert (rejected.status, rejected.problem) == (412, "precondition-failed")
 
 

@@ -56,7 +56,7 @@ def test_a_stopped_member_is_counted_and_named_until_it_is_forgotten(
 
         for query in ("copies=majority&max-wait=0.05", "copies=all&max-wait=0.05&ttl=60"):
             status, copies, missing = put(url, query)
-            assert (status, copies) == (202, "1/2")
+            assert (status, copies) == (503, "1/2")
             assert missing.startswith(MISSING)
         assert put(url, "copies=1") == (204, "1/2", "")
         with Client(url) as client, pytest.raises(TooFewReplicasError) as raised:

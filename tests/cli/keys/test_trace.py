@@ -8,6 +8,7 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
+from tests.service.three_nodes import lose_acknowledgments
 
 Captured = pytest.CaptureFixture[str]
 Run = Callable[..., int]
@@ -49,17 +50,19 @@ def test_trace_of_an_unknown_key_is_not_found(run: Run, capfd: Captured) -> None
 
 
 def test_unmet_copies_goal_reports_the_replica_count(
-    run: Run, server: RunningServer, capfd: Captured
+    run: Run, server: RunningServer, capfd: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert run("set", "trace/b", "1", "--replicas", "1") == ExitCode.OK
     assert capfd.readouterr().err == ""
-    assert run("set", "trace/b", "2", "--replicas", "2", "--ttl", "90s") == ExitCode.UNDER_REPLICATED
-    assert capfd.readouterr().err.startswith(
-        "written, and stored on 1 of 1 nodes so far; the cluster has fewer than 2 nodes\n"
-    )
+    for unreachable in ("2", "zone:far"):
+        assert run("set", "trace/b", "3", "--replicas", unreachable) == ExitCode.UNHEALTHY
+        assert "nothing was stored" in capfd.readouterr().err
+    lose_acknowledgments(server, monkeypatch)
+    assert run("set", "trace/b", "2", "--replicas", "1", "--ttl", "90s") == ExitCode.UNDER_REPLICATED
+    assert capfd.readouterr().err.startswith("written, and stored on 1 of 1 nodes so far\n")
     assert server.get("/v1/kv/trace/b").body == b"2"
-    assert run("set", "trace/b", "3", "--replicas", "zone:far") == ExitCode.UNDER_REPLICATED
-    assert "none of them in zone:far" in capfd.readouterr().err
+    assert run("incr", "trace/n", "5", "--replicas", "1") == ExitCode.UNDER_REPLICATED
+    assert capfd.readouterr().out == "5\n"
     for wrong in ("some", "0", "zone:"):
         with pytest.raises(SystemExit) as exit_info:
             run("set", "trace/b", "3", "--replicas", wrong)

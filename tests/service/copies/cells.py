@@ -29,6 +29,8 @@ class Cells:
         self._results: dict[Cell, Future[Result]] = {}
         self._holders: dict[Cell, list[str]] = {}
         """The nodes that showed a cell's effect right after its response."""
+        self._earlier_holders: dict[Cell, list[str]] = {}
+        """Those that seemed to show it before, such as a node that never had the key to delete."""
 
     # -- the data
 
@@ -71,6 +73,8 @@ class Cells:
     @contextmanager
     def sending(self, goal: Goal) -> Iterator[None]:
         """Start all requests, and wait for their results after the block."""
+        deletes = (cell for cell in self._cells if cell.request.role is Role.DELETE)
+        self._earlier_holders = {cell: ["own"] for cell in deletes if self._has_effect("own", cell)}
         with instrumented(goal) as fast_keys, ThreadPoolExecutor(len(self._cells)) as threads:
             self._results = {cell: threads.submit(self._send, cell, goal) for cell in self._cells}
             yield
@@ -120,14 +124,18 @@ class Cells:
         lines = []
         for cell, future in self._results.items():
             result, expected = future.result(), outcomes[cell.request.role]
-            if expected is Outcome.NOT_FOUND and not is_goal_met and cell.is_python:
-                expected = Outcome.REFUSED  # ``touch`` raises, because False cannot carry the warning
+            if cell.is_batch and outcomes[Role.DELETE] is Outcome.REFUSED:
+                expected = Outcome.REFUSED  # a batch catches up, whatever its lines are
             if result.outcome not in expected:
                 problems = [f"{result.outcome.name} instead of {expected.name}"]
             else:
                 problems = [*_text_problems(cell, result), *_header_problems(result, is_goal_met, reachable)]
-                if cell in self._holders and len(self._holders[cell]) < stored_on:
+                is_due = cell in self._holders and result.outcome is not Outcome.REFUSED
+                if is_due and len(self._holders[cell]) < stored_on:
                     problems.append(f"only {self._holders[cell]} have the right state")
+            new_holders = set(self._holders.get(cell, ())) - set(self._earlier_holders.get(cell, ()))
+            if result.outcome is Outcome.REFUSED and cell.request.changes_data and new_holders:
+                problems.append("it was refused, but has taken effect")
             if problems:
                 lines.append(f"{cell.key}: {', '.join(problems)}: {result.text[:300]!r}")
         if lines:

@@ -35,7 +35,6 @@ class Outcome(Flag):
 
 
 BY_STATUS = dict.fromkeys((200, 201, 204), Outcome.SUCCESS) | {
-    202: Outcome.UNCONFIRMED,
     404: Outcome.NOT_FOUND,
     412: Outcome.CONFLICT,
     503: Outcome.REFUSED,
@@ -86,10 +85,6 @@ class Cell:
     @property
     def is_batch(self) -> bool:
         return self.front_end == "batch" or not self.request.http
-
-    @property
-    def is_python(self) -> bool:
-        return self.front_end in ("client", "async-client", "embedded")
 
     def fill(self, text: str) -> str:
         text = text.replace("KEY", self.key)
@@ -144,23 +139,27 @@ class _ThreadOutput(threading.local):
         return getattr(self._stream, name)
 
 
+def _outcome_of(status: int, body: bytes) -> Outcome:
+    is_stored = status == 503 and b'"stored":' in body
+    return Outcome.UNCONFIRMED if is_stored else BY_STATUS.get(status, Outcome.OTHER)
+
+
 def _send_http(cluster: Cluster, cell: Cell, goal: Goal) -> Result:
     headers = {name: cell.fill(value) for name, value in cell.request.headers.items()}
     response = cluster.call("own", *cell.http_request(cell.request.http, goal), headers=headers)
     text = unquote(response.headers.get("kv-missing", "")) + response.body.decode()
-    return Result(BY_STATUS.get(response.status, Outcome.OTHER), text, response.headers)
+    return Result(_outcome_of(response.status, response.body), text, response.headers)
 
 
 def _send_batch(cluster: Cluster, cell: Cell, goal: Goal) -> Result:
     """The outcome is the union of those of the lines."""
     response = cluster.call("own", "POST", f"/v1/batch?{goal.query}", cell.batch_body())
-    statuses = [response.status]
-    if response.status == 200:
-        statuses = [json.loads(line)["status"] for line in response.body.splitlines()]
-        assert len(statuses) == len(cell.request.lines), response.body
-    outcome = Outcome(0)
-    for status in statuses:
-        outcome |= BY_STATUS.get(status, Outcome.OTHER)
+    if response.status != 200:
+        return Result(_outcome_of(response.status, response.body), response.body.decode())
+    lines, outcome = response.body.splitlines(), Outcome(0)
+    assert len(lines) == len(cell.request.lines), response.body
+    for line in lines:
+        outcome |= _outcome_of(json.loads(line)["status"], line)
     return Result(outcome, response.body.decode())
 
 

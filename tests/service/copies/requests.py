@@ -25,7 +25,7 @@ class Role(Enum):
     DELETE = auto()
     """Both, because it removes what they have stored."""
     DEPENDENT = auto()
-    """Both, because it has a condition, resets a TTL, or has an idempotency key."""
+    """Both, because it has a condition, resets a TTL, has an idempotency key, or increments a field."""
     CONFLICT = auto()
     """Their writes, which fail its condition."""
     MISS = auto()
@@ -66,7 +66,12 @@ class Request:
 
     @property
     def is_for_one_key(self) -> bool:
-        return " /v1/kv/" in self.http or " /v1/mv/" in self.http
+        is_element_write = self.role is not Role.READ and ("member=" in self.http or "field=" in self.http)
+        return is_element_write or " /v1/kv/" in self.http or " /v1/mv/" in self.http
+
+    @property
+    def changes_data(self) -> bool:
+        return self.role in (Role.WRITE, Role.DELETE, Role.DEPENDENT) and not self.is_repeat
 
 
 def _put_lines(count: int) -> str:
@@ -169,7 +174,7 @@ REQUESTS = (
         python=lambda kv, cell: kv.maps[cell.key].set("f", "mine"),
     ),
     Request(
-        "field-increment", Role.WRITE, NOTHING, Effect("/v1/map/KEY?field=f", body="1"),
+        "field-increment", Role.DEPENDENT, NOTHING, Effect("/v1/map/KEY?field=f", body="1"),
         http="POST /v1/map/KEY?field=f&add=1", headers=IDEMPOTENCY_KEY,
         python=lambda kv, cell: kv.maps[cell.key].add("f", idempotency_key="once"),
     ),

@@ -30,14 +30,7 @@ GOAL_MET = {
     Role.CONFLICT: Outcome.CONFLICT,
     Role.MISS: Outcome.NOT_FOUND,
 }
-GOAL_MISSED = {
-    Role.READ: Outcome.REFUSED,
-    Role.WRITE: Outcome.UNCONFIRMED,
-    Role.DELETE: Outcome.UNCONFIRMED,
-    Role.DEPENDENT: Outcome.UNCONFIRMED,
-    Role.CONFLICT: Outcome.CONFLICT,
-    Role.MISS: Outcome.NOT_FOUND,
-}
+GOAL_MISSED = dict.fromkeys(Role, Outcome.REFUSED) | {Role.WRITE: Outcome.UNCONFIRMED}
 STOPPED_BEFORE_WRITING = dict.fromkeys(Role, Outcome.REFUSED)
 STOPPED_AFTER_WRITING = dict.fromkeys(Role, Outcome.UNCONFIRMED)
 
@@ -68,7 +61,7 @@ def needs_no_backlog(cell):
 
 
 def changes_data(cell):
-    return cell.request.role in (Role.WRITE, Role.DELETE, Role.DEPENDENT) and not cell.request.is_repeat
+    return cell.request.changes_data
 
 
 # -- selections of messages
@@ -122,14 +115,10 @@ def stop_peer(cluster):
     assert cluster.call("own", "PUT", f"/v1/kv/unrelated?{MAJORITY.query}").headers["kv-copies"] == "2/3"
 
 
-def check_warnings(cells):
-    """A write that could not check its key's state warns of that, and a plain write does not."""
-    warned = cells.mentioning("newer value")
-    dependent = cells.keys(lambda cell: cell.request.role is Role.DEPENDENT and not cell.is_batch)
-    assert dependent & cells.keys(changes_data) <= warned
-    assert not cells.keys(lambda cell: cell.request.role is Role.WRITE) & warned
-    rejected = cells.keys(lambda cell: cell.request.role in (Role.CONFLICT, Role.MISS) and not cell.is_batch)
-    assert rejected <= cells.mentioning("may be out of date")
+def check_explanations(cells):
+    """Each write that is refused says that it has stored nothing."""
+    refused = cells.keys(lambda cell: cell.request.role not in (Role.READ, Role.WRITE))
+    assert refused <= cells.mentioning("nothing was stored")
 
 
 # -- the states
@@ -215,7 +204,7 @@ def test_all_is_missed_while_a_peer_is_down(cluster):
     stop_peer(cluster)
     cells.send(Goal("all", SHORT_WAIT_S))
     cells.check(GOAL_MISSED, stored_on=1, reachable=2)
-    check_warnings(cells)
+    check_explanations(cells)
 
 
 @pytest.mark.parametrize("select", [sample, long(every_cell)])
@@ -225,7 +214,7 @@ def test_a_majority_is_missed_while_both_peers_are_silent(cluster, select):
     cells.send(Goal("majority", SHORT_WAIT_S))
     until(lambda: cluster.inboxes["own"].held, "a message is held")
     cells.check(GOAL_MISSED, stored_on=1, reachable=1)
-    check_warnings(cells)
+    check_explanations(cells)
 
 
 @pytest.mark.long
