@@ -253,7 +253,7 @@ def test_members_that_left_do_not_count_against_the_majority() -> None:
 @pytest.mark.long
 def test_a_new_node_learns_how_long_a_member_has_been_gone() -> None:
     tuning = with_tuning(forget_after_ms=3 * DAY_MS)
-    n1, n2, _ = cluster(3, tuning)
+    n1, n2, gone = cluster(3, tuning)
     run([n1, n2], 30_000)
     advance_days([n1, n2], 2)
     new = ManualReplica("n4", seeds=("n1",), start=4, tuning=tuning, wall_ms=n1.now.wall_ms)
@@ -262,7 +262,8 @@ def test_a_new_node_learns_how_long_a_member_has_been_gone() -> None:
     n1.replica.leave(n1.now)
     n1.pump()
     run([n1, n2, new], 1_000)
-    advance_days([new], 1)
+    assert new.replica.absent_ms(table_of(gone).local_member.replica, new.now) >= 2 * DAY_MS
+    advance_days([n2, new], 1)
     assert "n3" not in states(new)
 
 
