@@ -8,6 +8,7 @@ from collections.abc import Callable
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.idempotency_record import idempotency_record_key
 from kvgossip.model.ids import Key
+from kvgossip.model.member import EPHEMERAL_TAG
 from kvgossip.node.write_path.operations import DropCollection, Increment, Touch, Write
 from kvgossip.sim.datatypes.cluster import DOWN_MS, ThreeNodeCluster
 from kvgossip.sim.datatypes.partition_cases import KEY, MAP, X, Y
@@ -94,6 +95,43 @@ def wrong_clock(seed: int) -> None:
     cluster.heal()
     _expect(cluster, X, "1")
     _expect(cluster, Y, "new")
+
+
+def ttl_after_fast_clock(seed: int) -> None:
+    """A TTL removes what a fast clock has stamped, and nothing that is written after it has run out."""
+    cluster = ThreeNodeCluster(seed, skews_ms=(60_000, 0))
+    ahead, other = cluster.nodes
+    cluster.change(ahead, Write(X, Value(b"old")))
+    cluster.change(ahead, Increment(KEY, 5))
+    ahead.skew_ms = 0
+    cluster.heal()
+    _expect(cluster, KEY, "5")
+    for key in (MAP, KEY):
+        cluster.change(other, Touch(key, cluster.wall_ms(other) + 1_000))
+    cluster.advance(2_000)
+    cluster.change(other, Write(Y, Value(b"new")))
+    cluster.change(other, Increment(KEY, 1))
+    cluster.heal()
+    for key, expected in ((X, None), (Y, "new"), (KEY, "1")):
+        _expect(cluster, key, expected)
+
+
+def ephemeral_member_returns(seed: int) -> None:
+    """The write of an ephemeral node that was cut off and forgotten loses to a later delete."""
+    cluster = ThreeNodeCluster(seed)
+    other, _, worker = cluster.nodes
+    worker.replica.set_tags((EPHEMERAL_TAG,), cluster.now(worker))
+    cluster.perform(worker)
+    cluster.advance(5_000)
+    cluster.isolate_and_forget(worker)
+    cluster.change(worker, Write(KEY, Value(b"old")))
+    cluster.advance(1_000)
+    cluster.change(other, Write(KEY, None))
+    cluster.advance(COLLECTED_MS)
+    cluster.isolated = frozenset()
+    cluster.advance(DOWN_MS)
+    cluster.heal()
+    _expect(cluster, KEY, None)
 
 
 def expiry_with_hlc_ahead(seed: int) -> None:
@@ -202,6 +240,8 @@ CASES: tuple[Callable[[int], None], ...] = (
     idempotent_retries,
     expiry_while_member_removed,
     ttl_cleared_while_member_removed,
+    ttl_after_fast_clock,
+    ephemeral_member_returns,
 )
 
 

@@ -291,7 +291,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         new="    return ttl.at_ms > gc_horizon.cleared_ms",
         invariant="LateNews",
         experiment="late_news",
-        first_seed=29,
+        first_seed=9,
     ),
     # An old TTL that did take effect is discarded, so elements that only the returning node has survive it.
     Mutant(
@@ -301,7 +301,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         new="    if True:\n",
         invariant="LateNews",
         experiment="late_news",
-        first_seed=18,
+        first_seed=8,
     ),
     # A returning node runs anti-entropy before it has removed the elements of expired sets and maps.
     Mutant(
@@ -372,5 +372,25 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         new="",
         invariant="RangeDeletes",
         experiment="ranges",
+    ),
+    # The TTL of a set or map is stamped below the elements that a fast clock wrote.
+    Mutant(
+        name="ttl-ignores-fast-elements",
+        path="node/write_path/datatypes/ttl_writes.py",
+        old="stamp = max(stamp, Stamp(latest + 1))",
+        new="pass",
+        invariant="LateNews",
+        experiment="late_news",
+        first_seed=10,
+    ),
+    # Tombstones do not wait for an ephemeral member once it is forgotten.
+    Mutant(
+        name="forgotten-ephemeral-holds-nothing",
+        path="node/gc/coordinator.py",
+        old="return not peer.claim.is_forgotten_after_leaving",
+        new="return False",
+        invariant="LateNews",
+        experiment="late_news",
+        first_seed=11,
     ),
 )

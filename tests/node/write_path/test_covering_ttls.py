@@ -112,12 +112,16 @@ def test_a_later_ttl_replaces_it(subject: Subject, later_ttl_ms: int, is_concurr
     assert {subject.read(node) for node in nodes} == {2 if subject.is_counter else 1}
 
 
-def test_the_scrubber_finds_timestamps_of_which_the_node_has_no_record(subject: Subject) -> None:
+@pytest.mark.parametrize("needs_scrubber", [False, True])
+def test_it_covers_timestamps_of_which_the_node_has_no_record(subject: Subject, needs_scrubber: bool) -> None:
     nodes = after_fast_clock(subject)
     nodes[0].replica._group_commit.hlc.latest_ahead = STAMP_ZERO
-    nodes[0].replica._components.scrubber.census.restart()
-    nodes[0].replica._components.scrubber._next_ms = 0
-    run(nodes, 300)
+    if needs_scrubber:
+        if subject.key != subject.ttl_key:  # the touch finds this element, whose timestamp is right
+            nodes[0].write(make_element_key(subject.ttl_key, b"other"), b"")
+        nodes[0].replica._components.scrubber.census.restart()
+        nodes[0].replica._components.scrubber._next_ms = 0
+        run(nodes, 300)
     subject.touch(nodes[0])
     run(nodes, TTL_MS)
     assert subject.read(nodes[0]) is None
