@@ -188,6 +188,7 @@ def memory_node(
     log_to: TextIO | None = None,
     tls: str | None = None,
     tls_cert: Path | None = None,
+    wait_for_seeds: float | None = None,
 ) -> Node:
     """Create an unstarted in-memory node that uses ephemeral loopback ports."""
     settings = Settings(
@@ -205,6 +206,7 @@ def memory_node(
         allow_host=allow_host,
         tls=tls,
         tls_cert=tls_cert,
+        wait_for_seeds=wait_for_seeds,
     )
     return Node(settings, log=Log(node=name, cluster="kvgossip", stream=log_to or StringIO()))
 

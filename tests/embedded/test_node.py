@@ -93,6 +93,18 @@ def test_a_client_package_from_another_release_is_reported(monkeypatch):
         Node()
 
 
+def test_a_node_whose_seed_is_down_raises_instead_of_serving(monkeypatch):
+    monkeypatch.setattr(node, "STUCK_S_MAX", 0.0)
+    (seed,) = free_addresses(1)
+
+    async def main():
+        with pytest.raises(kvgossip.UnreachableError, match=f"no response from {seed}: start a seed"):
+            async with Node(peer_listen="127.0.0.1:0", seeds=seed):
+                pass
+
+    asyncio.run(main())
+
+
 def test_a_default_peer_port_rejects_public_peers(monkeypatch, caplog):
     monkeypatch.setattr(local_discovery, "DISCOVERY_PORTS", ())
     monkeypatch.setattr(link_opener, "is_public_address", lambda _: True)
@@ -102,7 +114,9 @@ def test_a_default_peer_port_rejects_public_peers(monkeypatch, caplog):
             await first.set("private", 1)
             bound = first._node.peer_bound
             assert first._node.settings.peer_address(bound) == str(bound)
-            async with Node(node="b", peer_listen="127.0.0.1:0", seeds=str(bound)) as second:
+            async with Node(
+                node="b", peer_listen="127.0.0.1:0", seeds=str(bound), wait_for_seeds=0
+            ) as second:
                 assert not second._node.has_joined
                 await until_async(lambda: "peer-refused" in caplog.text)
 

@@ -1,4 +1,4 @@
-"""``kvgossip declare-complete``: accept the data of a partially bootstrapped or restored node as complete."""
+"""``kvgossip declare-complete``: accept the data of a node that waits for its cluster as complete."""
 
 import argparse
 
@@ -10,9 +10,9 @@ def add_command(commands: Commands) -> None:
     parser = commands.add_parser(
         "declare-complete",
         help="accept a node's incomplete copy of the data as complete",
-        description="A node that lost its source while bootstrapping rejects requests that depend on the"
-        " absence of a key, and a node that was restored from a backup does not serve until it has synced."
-        " Use this command only if all nodes with a complete copy are permanently lost."
+        description="A node that is new, restored or repaired, or that started on a full disk, rejects some"
+        " or all requests until it has synced with a complete node."
+        " Use this command only if there is no such node, or if all are permanently lost."
         " The keys that were not copied then count as absent, so watchers drop them. It cannot be undone.",
         epilog="example: kvgossip declare-complete --url http://n4.example:7700",
     )

@@ -25,7 +25,7 @@ from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
 
 AWAITED_INTERVAL_S = 1.0
-"""The lookup interval while ``--wait-for-seeds`` delays readiness."""
+"""The lookup interval while an empty node waits for its seeds."""
 
 
 class SeedResolver:

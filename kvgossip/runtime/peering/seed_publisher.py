@@ -1,7 +1,7 @@
 """Tells the replica the addresses of its seeds, and which seeds may still respond.
 
-An empty node waits at startup to learn whether its seeds have data. It should keep waiting for a slow seed,
-but not for one that refuses connections. A seed is therefore reported as *pending* for as long as its DNS
+An empty node waits at startup to learn whether its seeds have data. Even one that may do without a silent
+seed should keep waiting for a slow one. A seed is therefore reported as *pending* for as long as its DNS
 lookup is running, or a connection to it is open or may still open. A rejected handshake normally rules that
 out, but a timeout does not.
 """
@@ -28,7 +28,7 @@ async def publish_seeds(
 
     def publish_addresses() -> None:
         if not replica.is_waiting_for_seeds:
-            seeds.requires_all_seeds = False  # ``--wait-for-seeds`` applies only to the first wait
+            seeds.requires_all_seeds = False  # only the first wait needs them all
         publish_seed_addresses(seeds, transport, engine)
 
     async def publish_pending_seeds() -> None:

@@ -72,8 +72,10 @@ cannot determine:
   ``SpaceComesBack`` skip a group without a complete copy if a disk is lost or away, and a lone node that may
   still have a cluster. The first also skips a minority, and the second a group with a member that is down.
 * ``OnlyMajoritiesForget`` and ``ForgettingWaits`` skip a member if a live one has the same name.
+* ``AbsenceIsKnown`` skips a node that an operator has declared complete or told not to wait for its seeds,
+  and nodes of another cluster.
 * ``WholeBeforeServing`` skips:
-  * a node that has not learned that the cluster holds data;
+  * a node that has not learned that the cluster holds data, which ``AbsenceIsKnown`` judges;
   * keys that a copy lacks after a member was forgotten or a disk was replaced, if the node has lost its
     source or knows none;
   * the versions of keys. It compares only which keys are present, and having the keys of any one data-holding

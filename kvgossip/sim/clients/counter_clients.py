@@ -56,7 +56,7 @@ class CounterClients:
             self._cluster.scheduler.after(int(rng.expovariate(1 / PAUSE_MS) * MS), partial(self._act, rng))
 
     def _act(self, rng: Random) -> None:
-        nodes = [node for node in self._cluster.up_nodes() if node.is_started and not node.is_frozen]
+        nodes = self._cluster.responsive_nodes()
         if nodes and not self._has_stopped:
             node = rng.choice(nodes)
             if rng.random() < EXPIRING_PROBABILITY:

@@ -50,7 +50,7 @@ class IdleKeyClients:
     def _act(self) -> None:
         if self._has_stopped:
             return
-        nodes = [node for node in self._cluster.up_nodes() if node.is_started and not node.is_frozen]
+        nodes = self._cluster.responsive_nodes()
         self._round_count += 1
         if self._round_count <= INITIAL_ROUNDS:
             for node in nodes:

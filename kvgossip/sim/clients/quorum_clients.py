@@ -210,7 +210,7 @@ class QuorumClients:
 
 
 def is_serving(cluster: Cluster, node: SimNode) -> bool:
-    return node.is_started and not node.is_frozen and node.name not in cluster.oracle.foreign.nodes
+    return node in cluster.responsive_nodes() and node.name not in cluster.oracle.foreign.nodes
 
 
 def stored_state(node: SimNode) -> StoredState:

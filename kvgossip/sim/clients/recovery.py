@@ -12,6 +12,7 @@ from typing import TypeVar
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Address, Key
+from kvgossip.node.gc.coordinator import EPHEMERAL_HOLD_MS
 from kvgossip.node.interface.status import ConvergenceReport, ReadQuorumReport
 from kvgossip.node.replication.write_acks import AckGoal, Quorum
 from kvgossip.sim.clients.convergence_checks import begin_check
@@ -47,9 +48,13 @@ def wait_for_recovery(
             for checker in checkers:
                 checker.on_recovered(groups)
             good_count += 1
-        except Violation:
+        except Violation as violation:
             if cluster.scheduler.now_us >= end_us:
                 raise
+            if violation.invariant == "SpaceComesBack" and _awaits_only_forgotten_ephemerals(cluster):
+                cluster.skip_time(EPHEMERAL_HOLD_MS + 1)
+            if cluster.scheduler.now_us >= end_us - RECOVERY_US_MAX // 2:
+                _give_up_on_lost_seeds(cluster)
             good_count = 0
         if good_count == good_poll_count:
             return groups
@@ -91,6 +96,20 @@ def wait_for_quiet(cluster: Cluster) -> None:
 def read_groups(cluster: Cluster) -> list[Group]:
     groups = form_groups(_read_condition(cluster, node) for node in cluster.up_nodes())
     return [Group(each, len(each) == len(cluster.nodes) and not cluster.has_lost_disk) for each in groups]
+
+
+def _give_up_on_lost_seeds(cluster: Cluster) -> None:
+    """Run ``declare-complete`` on one empty node that waits for a seed which is not running."""
+    running = {node.address for node in cluster.up_nodes()}
+    for node in cluster.up_nodes():
+        if node.running.is_waiting_for_seeds and node.running.may_skip_wait and set(node.seeds) - running:
+            cluster.requests.declare_complete(node)
+            return
+
+
+def _awaits_only_forgotten_ephemerals(cluster: Cluster) -> bool:
+    statuses = [node.running.gc_status() for node in cluster.up_nodes()]
+    return any(status.awaits_failed_ephemeral and not status.blocked_by for status in statuses)
 
 
 def _read_condition(cluster: Cluster, node: SimNode) -> Condition:

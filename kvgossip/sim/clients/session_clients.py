@@ -105,7 +105,7 @@ class SessionClients:
         if self._has_stopped:
             return
         rng = client.rng
-        nodes = [node for node in self._cluster.up_nodes() if node.is_started and not node.is_frozen]
+        nodes = self._cluster.responsive_nodes()
         nodes = [node for node in nodes if node.name not in self._cluster.oracle.foreign.nodes]
         if not nodes:
             self._schedule_next(client)

@@ -137,7 +137,7 @@ class WatchClients:
             self._cluster.feed(old, lambda replica, now: replica.end_watch(watch))
         watcher.node = watcher.watch = None
         watcher.is_caught_up = watcher.is_disconnected = False
-        nodes = [node for node in self._cluster.up_nodes() if node.is_started and not node.is_frozen]
+        nodes = self._cluster.responsive_nodes()
         if nodes:
             node = watcher.rng.choice(nodes)
             watcher.node, watcher.start_count = node, node.start_count

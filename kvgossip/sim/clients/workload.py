@@ -142,11 +142,11 @@ class Workload:
     def _act(self, client: _Client) -> None:
         client.is_thinking = False
         rng = client.rng
-        up = self._cluster.up_nodes()
+        up = [node for node in self._cluster.nodes if node.takes_clients]
         if not up:
             self._think(client)
             return
-        if not client.node.is_up or rng.random() < self._profile.moves:
+        if not client.node.takes_clients or rng.random() < self._profile.moves:
             client.node = rng.choice(up)
         key = rng.choice(self._keys)
         if rng.random() < 0.25:

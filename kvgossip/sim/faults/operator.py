@@ -213,7 +213,7 @@ class Operator:
     def _replace_disk(self, node: SimNode, view: DiskView | None, description: str) -> None:
         """Report that the disk now holds ``view``, or nothing, and mark the writes that this has erased."""
         cluster = self._cluster
-        node.disk.has_lost_rows = False
+        node.disk.has_lost_rows = node.lacks_data = False
         cluster.has_lost_disk = True
         cluster.log(node, description)
         cluster.oracle.replace(node.name, view)

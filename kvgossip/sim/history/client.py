@@ -78,7 +78,7 @@ class HistoryWorkload:
             return
         rng, requests = self._rng, self._cluster.requests
         self._cluster.scheduler.after(int(rng.expovariate(1 / PAUSE_MS) * MS), self._act)
-        nodes = [node for node in self._cluster.up_nodes() if node.is_started and not node.is_frozen]
+        nodes = self._cluster.responsive_nodes()
         if not nodes:
             return
         node, key = rng.choice(nodes), rng.choice(self._keys)

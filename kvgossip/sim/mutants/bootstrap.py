@@ -3,6 +3,31 @@
 from kvgossip.sim.world.mutant import Mutant
 
 BOOTSTRAP_MUTANTS = (
+    # An empty node takes a silent seed for a new cluster.
+    Mutant(
+        "silent-seed-not-awaited",
+        "node/lifecycle/seed_wait.py",
+        "awaits_silent_seeds and not discovery.has_ever_had_data",
+        "False",
+        "AbsenceIsKnown",
+    ),
+    # An empty node trusts a seed that is itself waiting for a silent one.
+    Mutant(
+        "waiting-seed-trusted",
+        "node/lifecycle/seed_wait.py",
+        "if hello.discovery is DiscoveryState.LOOKING]",
+        "if False]",
+        "AbsenceIsKnown",
+        "silent_seed",
+    ),
+    # A node that has lost rows reports them as absent.
+    Mutant(
+        "lost-rows-reported-absent",
+        "node/lifecycle/bootstrap.py",
+        "(lost_rows and stored is None)",
+        "False",
+        "AbsenceIsKnown",
+    ),
     # An old member record is trusted although the peer's Hello reveals a copy.
     Mutant(
         "copy-in-hello-ignored",

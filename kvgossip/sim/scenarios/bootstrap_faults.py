@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 
 from kvgossip.config import Tuning
 from kvgossip.node.lifecycle.bootstrap_peers import SOURCE_TIMEOUT_MS
+from kvgossip.sim.checkers.absence import AbsenceIsKnown
 from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
 from kvgossip.sim.experiments.harness import Harness
 from kvgossip.sim.world.checker import Violation
@@ -23,7 +24,11 @@ def run(scenario: Callable[[Harness], None], seed: int) -> None:
     """Run ``scenario`` on an established site that has data. Raises ``Violation``."""
     count = 1 + seed % 3
     harness = Harness(
-        count, seed, SLOW_BOOTSTRAP, zones=["old"] * count if seed % 2 else (), checkers=[WholeBeforeServing]
+        count,
+        seed,
+        SLOW_BOOTSTRAP,
+        zones=["old"] * count if seed % 2 else (),
+        checkers=[WholeBeforeServing, AbsenceIsKnown],
     )
     for number in range(KEY_COUNT):
         harness.write(harness.nodes[0], f"old/{number}")
@@ -33,8 +38,8 @@ def run(scenario: Callable[[Harness], None], seed: int) -> None:
 
 
 def new_site(harness: Harness) -> None:
-    """A new site accepts a write before its link comes up. The link then fails again for a while."""
-    old, new = _add_site(harness)
+    """A new site that does not wait for its seeds accepts a write. Its link comes up, and fails again."""
+    old, new = _add_site(harness, awaits_silent_seeds=False)
     heal = harness.partition(old, new)
     harness.run(4_000)
     harness.write(harness.rng.choice(new), "heartbeat")
@@ -47,6 +52,17 @@ def new_site(harness: Harness) -> None:
     harness.run(harness.rng.choice((5_000, 2 * SOURCE_TIMEOUT_MS)))
     heal()
     harness.network.quality.loss = 0.0
+    _wait(harness, old, lambda: _are_complete(harness.nodes))
+
+
+def silent_seed(harness: Harness) -> None:
+    """A new site starts before its link comes up. Only its first node has a seed in the old site."""
+    old, new = _add_site(harness)
+    heal = harness.partition(old, new)
+    harness.run(2 * SOURCE_TIMEOUT_MS)
+    if not all(node.is_bootstrapping for node in new):
+        raise Violation("AbsenceIsKnown", "a node of the new site serves without having reached the old one")
+    heal()
     _wait(harness, old, lambda: _are_complete(harness.nodes))
 
 
@@ -64,13 +80,13 @@ def restart(harness: Harness) -> None:
     _wait(harness, old, lambda: _are_complete(harness.nodes))
 
 
-def _add_site(harness: Harness) -> tuple[list[SimNode], list[SimNode]]:
+def _add_site(harness: Harness, *, awaits_silent_seeds: bool = True) -> tuple[list[SimNode], list[SimNode]]:
     """Start new nodes, each with the previous node as its only seed. Return the old and the new nodes."""
     old = list(harness.nodes)
     for _ in range(harness.rng.randrange(2, 4)):
-        harness.cluster.start(
-            harness.add_node(len(harness.nodes), [harness.nodes[-1].address], "new" if old[0].zone else "")
-        )
+        node = harness.add_node(len(harness.nodes), [harness.nodes[-1].address], "new" if old[0].zone else "")
+        node.awaits_silent_seeds = awaits_silent_seeds
+        harness.cluster.start(node)
     return old, harness.nodes[len(old) :]
 
 

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
+from kvgossip.sim.checkers.absence import AbsenceIsKnown
 from kvgossip.sim.checkers.convergence import Convergence
 from kvgossip.sim.checkers.convergence_checks import ChecksPassTruly
 from kvgossip.sim.checkers.deletes import LiveValuesStay, NoResurrection
@@ -54,7 +55,14 @@ MEMBERSHIP_CHECKERS: tuple[type[Checker], ...] = (
     RefutedMembersStay,
     ConflictsAreReported,
 )
-CHECKERS = (*MEMBERSHIP_CHECKERS, Convergence, ChecksPassTruly, NoResurrection, LiveValuesStay)
+CHECKERS = (
+    *MEMBERSHIP_CHECKERS,
+    AbsenceIsKnown,
+    Convergence,
+    ChecksPassTruly,
+    NoResurrection,
+    LiveValuesStay,
+)
 CONFLICT_MS = 50_000
 """How long a copy runs. This exceeds the wait before a replaced member is forgotten."""
 

@@ -107,6 +107,8 @@ class SimNode:
     seed_names: SeedNames | None = None
     """The configured seeds with their addresses, which may include this node's own."""
     scans_local_ports: bool = False
+    awaits_silent_seeds: bool = True
+    """False stands for ``--wait-for-seeds 0``."""
     copied_address: Address | None = None
     """Another node's address, which this one advertises by mistake."""
     replica: Replica | None = None
@@ -117,6 +119,8 @@ class SimNode:
     """True if this process was given a ``join`` before it had any data."""
     is_bootstrapping: bool = False
     """True while the node must not serve clients, because it may be missing data."""
+    lacks_data: bool = False
+    """True from a start on an empty or damaged disk until the node first reports keys as absent."""
     bootstrap_state: BootstrapState | None = None
     """The last state that was reported to the checkers."""
     deadline_ms: int | None = None
@@ -136,6 +140,13 @@ class SimNode:
     @property
     def is_up(self) -> bool:
         return self.replica is not None
+
+    @property
+    def takes_clients(self) -> bool:
+        """True if the node is up, and past the wait for its seeds, in which a real node rejects all requests."""
+        return self.replica is not None and not (
+            self.awaits_silent_seeds and self.replica.is_waiting_for_seeds
+        )
 
     @property
     def advertised(self) -> Address:
@@ -166,6 +177,7 @@ class SimNode:
             announces_visible=True,
             snapshot_rows_min=self.snapshot_rows_min,
             delta_dots_min=self.delta_dots_min,
+            awaits_silent_seeds=self.awaits_silent_seeds and not self.scans_local_ports,
             scans_local_ports=self.scans_local_ports,
         )
         self.replica = Replica(

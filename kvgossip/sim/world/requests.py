@@ -179,6 +179,18 @@ class Requests:
 
         self._request(node, begin, lambda left: self._scheduler.after(0, partial(on_left, left)))
 
+    def declare_complete(self, node: SimNode) -> None:
+        """Accept what the node has as all the data, so that it may report any other key as absent."""
+
+        def begin(replica: Replica, now: Now) -> Ticket:
+            if node.lacks_data:
+                node.lacks_data = False
+                for checker in self._checkers:
+                    checker.on_reporting_absence(node.name, set())
+            return replica.declare_complete(now)
+
+        self._request(node, begin, lambda _: None)
+
     def handle_done(self, node: SimNode, done: Done) -> None:
         on_result = self._result_callbacks.pop((node, done.ticket), None)
         if on_result is not None:

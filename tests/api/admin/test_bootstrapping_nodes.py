@@ -99,8 +99,24 @@ def test_unjoined_node_serves_but_rejects_backups(
     assert latest.read_bytes() == b"the good one"
 
 
+@pytest.mark.parametrize("remedy", ["declare-complete", "join"])
+def test_a_new_node_with_a_silent_seed_serves_only_after_an_operator_acts(remedy: str) -> None:
+    with socket.socket() as silent, serving(memory_node()) as other:
+        silent.bind(("127.0.0.1", 0))
+        seed = f"127.0.0.1:{silent.getsockname()[1]}"
+        with serving(memory_node("new", seeds=(seed,))) as new:
+            until(lambda: b"kvgossip declare-complete" in new.get("/v1/kv/k").body)
+            assert new.get("/v1/kv/k").status == new.get("/readyz").status == 503
+            assert seed in str(new.get("/v1/status").json()["incomplete_because"])
+            if remedy == "join":
+                assert new.call("POST", f"/v1/cluster/join/{other.node.peer_bound}").status == 202
+            else:
+                assert run(new, "declare-complete") == ExitCode.OK
+            until(lambda: new.get("/v1/kv/k").status == 404)
+
+
 def check_alone(seed: str, capsys: Captured, latest: Path, command: tuple[str, ...]) -> None:
-    with serving(memory_node(seeds=(seed,))) as alone:
+    with serving(memory_node(seeds=(seed,), wait_for_seeds=0)) as alone:
         assert alone.put("/v1/kv/k", b"1").status == 201
         assert (
             b"this node may lack data: it has not yet reached any of its seeds" in alone.get("/readyz").body
@@ -117,7 +133,9 @@ def alone() -> Iterator[RunningServer]:
     """A node with one key that has reached none of its seeds."""
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
-        with serving(memory_node(seeds=(f"127.0.0.1:{silent.getsockname()[1]}",))) as server:
+        with serving(
+            memory_node(seeds=(f"127.0.0.1:{silent.getsockname()[1]}",), wait_for_seeds=0)
+        ) as server:
             assert server.put("/v1/kv/k", b"1").status == 201
             yield server
 

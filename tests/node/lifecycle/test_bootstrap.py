@@ -74,7 +74,7 @@ def test_restored_node_serves_after_syncing_deletes_and_peers_keep_their_digest_
 
 
 @pytest.mark.long
-def test_restored_node_serves_once_all_other_members_are_down() -> None:
+def test_restored_node_keeps_waiting_while_all_other_members_are_down() -> None:
     n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
     run([n1, n2], 3_000)
     alone = ManualReplica("n3", store=restore_backup(n1.store), start=3)
@@ -83,7 +83,8 @@ def test_restored_node_serves_once_all_other_members_are_down() -> None:
     restarted = alone.crash_and_restart(start=4)
     assert restarted.replica.is_bootstrapping, "a restart changes nothing"
     run([restarted], 30_000)
-    assert not restarted.replica.is_bootstrapping
+    assert restarted.replica.is_bootstrapping
+    assert restarted.replica.may_skip_wait
 
 
 def test_restored_node_keeps_waiting_while_peers_reject_it() -> None:
@@ -96,7 +97,7 @@ def test_restored_node_keeps_waiting_while_peers_reject_it() -> None:
         run([alone], 5_000)
         assert alone.replica.is_bootstrapping
     run([alone], 30_000)
-    assert not alone.replica.is_bootstrapping, "the peers are gone"
+    assert alone.replica.is_bootstrapping, "the peers may merely be unreachable now"
 
 
 def test_backup_without_members_waits_for_its_seeds() -> None:

@@ -31,10 +31,10 @@ def logged_remedies(node):
 
 def test_silent_seeds_are_awaited_until_an_operator_decides(restored):
     run([restored], DISCOVERY_MS // 2)
-    assert not restored.replica.may_skip_restore_sync, "a seed may still respond"
+    assert not restored.replica.may_skip_wait, "a seed may still respond"
     run([restored], 2 * SOURCE_TIMEOUT_MS)
     assert restored.replica.is_bootstrapping
-    assert restored.replica.may_skip_restore_sync
+    assert restored.replica.may_skip_wait
     (logged,) = logged_remedies(restored)
     assert restored.replica.bootstrap_remedy in logged
     restored.replica.declare_complete(restored.now)
@@ -48,26 +48,25 @@ def test_a_rejection_changes_the_remedy(restored):
     restored.replica.handle_refused(restored.now)
     run([restored], 6 * DISCOVERY_MS)
     assert ["--secret-file" in text for text in logged_remedies(restored)] == [False, True]
-    assert restored.replica.may_skip_restore_sync
+    assert restored.replica.may_skip_wait
 
 
 def test_a_seed_that_appears_withdraws_the_remedy(source, restored, monkeypatch):
     monkeypatch.setattr(Bootstrap, "handle_synced", lambda *_: None)
     run([restored], 2 * DISCOVERY_MS)
-    assert restored.replica.may_skip_restore_sync
+    assert restored.replica.may_skip_wait
     run([source, restored], 2 * SOURCE_TIMEOUT_MS)
     assert restored.replica.is_restoring
     assert restored.replica.bootstrap_remedy is None
-    assert not restored.replica.may_skip_restore_sync
+    assert not restored.replica.may_skip_wait
 
 
-def test_a_peer_without_a_complete_copy_is_given_time_to_sync(restored, monkeypatch):
-    monkeypatch.setattr(Bootstrap, "handle_synced", lambda *_: None)
+def test_a_peer_without_a_complete_copy_does_not_end_the_wait(restored):
     empty = ManualReplica("n4", seeds=("n3",), start=4)
     run([restored, empty], SOURCE_TIMEOUT_MS // 2)
-    assert restored.replica.bootstrap_remedy is empty.replica.bootstrap_remedy is None
+    assert empty.replica.bootstrap_remedy is None
     run([restored, empty], SOURCE_TIMEOUT_MS)
-    assert restored.replica.may_skip_restore_sync
+    assert restored.replica.may_skip_wait
     for node in restored, empty:
         assert node.replica.bootstrap_remedy in logged_remedies(node)[-1]
 

@@ -1,0 +1,199 @@
+"""The ``DISCOVERING`` phase of the bootstrap: how long an empty node waits for its seeds.
+
+An empty node cannot tell a new cluster from one whose seeds are unreachable. If it served too early, it would
+report existing keys as missing. So it allows ``DISCOVERY_MS`` for the seeds' Hellos, and then keeps waiting
+**without a limit** while a seed is silent, or a peer says that one of its own seeds is. A peer that already
+serves has settled the question, and ends that wait. So does an operator, with ``declare-complete``.
+
+Three more waits have a limit. If several apply, the longest counts.
+
+* A member has sent no Hello, and may be the one with a silent seed. The node waits for up to
+  ``UNMET_MS_MAX``, because not all members need be able to reach each other.
+* A connection to a seed is still in progress. The node waits for up to ``CONNECT_MS_MAX``, unless it has rows
+  of its own to serve.
+* ``--wait-for-seeds`` is set, and a seed has not responded or all seeds point to this node. Either can be due
+  to a stale DNS record.
+
+A node that has ever stored a write has served before, so it waits only for a connection in progress.
+"""
+
+from collections.abc import Callable, Sequence
+
+from kvgossip.model.ids import Address
+from kvgossip.node.interface.effects import EffectQueue
+from kvgossip.node.lifecycle.bootstrap_peers import (
+    DISCOVERY_MS,
+    SOURCE_TIMEOUT_MS,
+    BootstrapPeers,
+    reports_complete,
+)
+from kvgossip.node.membership.seed_discovery import SeedDiscovery
+from kvgossip.protocol.swim.member_table import MemberTable
+from kvgossip.wire.messages import DiscoveryState
+
+CONNECT_MS_MAX = 20_000
+"""How long an empty node waits while it is connecting to a seed. Covers the DNS and connect timeouts."""
+UNMET_MS_MAX = 5_000
+NO_SEED_REMEDY = (
+    "start a seed, correct --seeds or --secret-file or, if no other node has data, run"
+    " `kvgossip declare-complete`"
+)
+
+
+class SeedWait:
+    """Decides when an empty node stops waiting for its seeds.
+
+    At each ``next_check_ms``, the caller does the first of these that applies:
+
+    1. If ``must_wait`` is False, start to serve.
+    2. If ``has_timed_out``, call ``log_timeout`` and start to serve.
+    3. Call ``retry_if_due``, and keep waiting.
+    """
+
+    def __init__(
+        self,
+        table: MemberTable,
+        discovery: SeedDiscovery,
+        peers: BootstrapPeers,
+        effects: EffectQueue,
+        *,
+        send_hello: Callable[[Address], None],
+        awaits_silent_seeds: bool,
+        wait_for_seeds_ms: int,
+    ) -> None:
+        self._members = table
+        self._discovery = discovery
+        self._peers = peers
+        self._effects = effects
+        self._send_hello = send_hello
+        self._awaits_silent_seeds = awaits_silent_seeds and not discovery.has_ever_had_data
+        self._wait_for_seeds_ms = 0 if discovery.has_ever_had_data else wait_for_seeds_ms
+        """The duration given by ``--wait-for-seeds``, or 0 if it is unset or does not apply."""
+        self._next_retry_ms: int | None = None
+        """None during the first ``DISCOVERY_MS``, in which a delay is normal."""
+        self._is_remedy_pending = True
+        self.connecting_seeds: Sequence[Address] = ()
+        """The seeds that may still respond: their DNS lookup is running, or a connection may yet succeed."""
+
+    @property
+    def is_requested_by_operator(self) -> bool:
+        return self._wait_for_seeds_ms != 0
+
+    @property
+    def remedy(self) -> str | None:
+        """What this node waits for and how to end that, or None while a delay is still normal."""
+        if self._next_retry_ms is None:
+            return None
+        return f"{self._describe_cause()}: {NO_SEED_REMEDY}"
+
+    def must_wait(self) -> bool:
+        """Return True if this node cannot tell yet that its seeds hold no data."""
+        if self._is_connecting() or self._waits_without_limit() or self._unmet_peers():
+            return True
+        if not self.is_requested_by_operator:
+            return False
+        if self._has_remote_seeds():
+            return bool(self._unresponsive_seeds())
+        # The seeds lead only to this node, which may be a stale DNS result too.
+        return not self._has_serving_peer_without_data()
+
+    def has_timed_out(self, *, started_ms: int, now_ms: int) -> bool:
+        return now_ms >= started_ms + self._timeout_ms() and not self._waits_without_limit()
+
+    def next_check_ms(self, *, started_ms: int) -> int:
+        if self._next_retry_ms is None:
+            return started_ms + DISCOVERY_MS
+        if self._waits_without_limit():
+            return self._next_retry_ms
+        return min(self._next_retry_ms, started_ms + self._timeout_ms())
+
+    def retry_if_due(self, now_ms: int) -> None:
+        """Request a Hello from the awaited nodes every ``DISCOVERY_MS``. The first call logs the wait."""
+        if self._next_retry_ms is None:
+            self._log_waiting()
+        elif now_ms < self._next_retry_ms:
+            return
+        else:  # not at once, or each node of a new cluster would connect to all the others
+            for address in self._unmet_peers():
+                self._send_hello(address)
+        self._next_retry_ms = now_ms + DISCOVERY_MS
+        for address in (*self._unresponsive_seeds(), *self._peers_with_silent_seeds()):
+            self._send_hello(address)
+
+    def _waits_without_limit(self) -> bool:
+        if not self._awaits_silent_seeds or self._has_serving_peer_without_data():
+            return False
+        return bool(self._unresponsive_seeds() or self._peers_with_silent_seeds())
+
+    def _unmet_peers(self) -> list[Address]:
+        if not self._awaits_silent_seeds or self._has_serving_peer_without_data():
+            return []
+        return [peer.member.peer for peer in self._members.live() if not self._peers.has_hello_from(peer)]
+
+    def _peers_with_silent_seeds(self) -> list[Address]:
+        """Return the peers whose response proves nothing, because they still miss a seed themselves."""
+        hellos = self._peers.hellos
+        return [address for address, hello in hellos.items() if hello.discovery is DiscoveryState.LOOKING]
+
+    def _timeout_ms(self) -> int:
+        """Return the length of the extended wait from ``started_ms``, or 0 if no extension applies."""
+        if self._is_connecting():
+            return max(self._wait_for_seeds_ms, CONNECT_MS_MAX)
+        return max(self._wait_for_seeds_ms, UNMET_MS_MAX if self._unmet_peers() else 0)
+
+    def _has_remote_seeds(self) -> bool:
+        return bool(self._discovery.seeds.silent())
+
+    def _has_serving_peer_without_data(self) -> bool:
+        """Return True if a peer has finished its own wait and is empty, so that there is nothing to copy."""
+        serving_peers = (peer for peer in self._members.live() if reports_complete(peer))
+        return any(self._peers.is_known_empty(peer) for peer in serving_peers)
+
+    def _is_connecting(self) -> bool:
+        """Return True if this node has no rows of its own, and a seed is still being connected to."""
+        return not self._peers.had_rows_before_peers and bool(self._unresponsive_connecting())
+
+    def _unresponsive_seeds(self) -> list[Address]:
+        return self._discovery.seeds.silent(self._peers.hellos)
+
+    def _unresponsive_connecting(self) -> list[Address]:
+        return self._discovery.seeds.silent_among(self.connecting_seeds, self._peers.hellos)
+
+    # -- log messages
+
+    def log_timeout(self) -> None:
+        cause, timeout = self._describe_cause(), self._describe_timeout()
+        advice = NO_SEED_REMEDY if self._has_remote_seeds() else "check --seeds"
+        reason = f"{cause} within {timeout}: this node is now serving, but may lack data; {advice}"
+        self._effects.log("seeds-silent", reason=reason)
+        self._is_remedy_pending = False
+
+    def log_remedy_if_due(self, alone_ms: int) -> None:
+        """Warn once if this node has served alone for longer than the nodes of a cluster take to start."""
+        if self._is_remedy_pending and alone_ms >= SOURCE_TIMEOUT_MS:
+            self._is_remedy_pending = False
+            if self._has_remote_seeds():
+                reason = f"this node has joined none of its seeds, and may lack their data; {NO_SEED_REMEDY}"
+                self._effects.log("seeds-silent", reason=reason)
+
+    def _log_waiting(self) -> None:
+        limit = "until then" if self._waits_without_limit() else f"for up to {self._describe_timeout()}"
+        reason = f"{self._describe_cause()}: this node is empty, and stays unready {limit}; {NO_SEED_REMEDY}"
+        self._effects.log("waiting-for-seeds", reason=reason)
+
+    def _describe_cause(self) -> str:
+        unresponsive = self._unresponsive_seeds() or self._unresponsive_connecting()
+        if unresponsive:
+            return f"no response from {', '.join(self._discovery.seeds.describe(unresponsive)[:3])}"
+        if waiting := self._peers_with_silent_seeds():
+            return f"no response from a seed of {', '.join(waiting[:3])}"
+        if unmet := self._unmet_peers():
+            return f"no response from {', '.join(unmet[:3])}"
+        return "all seeds point to this node, and no other has appeared"
+
+    def _describe_timeout(self) -> str:
+        timeout_ms = self._timeout_ms()
+        setting = (
+            "--wait-for-seeds" if timeout_ms == self._wait_for_seeds_ms else "--wait-for-seeds raises it"
+        )
+        return f"{timeout_ms / 1_000:g} s ({setting})"
