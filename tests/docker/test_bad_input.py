@@ -67,16 +67,18 @@ def test_port_that_is_taken_is_reported(image: str, cleanup: ExitStack) -> None:
 
 
 def test_a_seed_that_cannot_be_reached_is_waited_for(image: str, cleanup: ExitStack) -> None:
-    """The node serves meanwhile, says so once, and finds the seed once its name resolves."""
+    """The node is unready meanwhile, says so once, and finds the seed once its name resolves."""
     network = f"kvgossip-seed-{os.getpid()}"
     run("docker", "network", "create", "--internal", network)
     cleanup.callback(run, "docker", "network", "rm", network)
     early = _start(image, cleanup, "--network", network, "--env", "KVGOSSIP_SEEDS=late:7701")
-    until(lambda: _responds(early), "a node without its seed answers")
+    until(lambda: "waiting-for-seeds" in _log(early), "a node without its seed says that it waits")
+    assert not _responds(early)
     until(lambda: "seed-unresolved" in _log(early), "it says that the seed does not resolve")
     late = _start(image, cleanup, "--network", network, "--network-alias", "late")
     until(lambda: len(_members(early)) == 2, "the early node knows the late one")
     until(lambda: len(_members(late)) == 2, "and the late one the early one")
+    until(lambda: _responds(early), "the early node serves")
     assert _log(early).count("seed-unresolved") == 1
 
 

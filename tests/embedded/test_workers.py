@@ -109,7 +109,7 @@ def test_an_unreachable_seed_is_a_warning_and_an_unused_port_of_the_range_is_not
     records: pytest.LogCaptureFixture, ports: list[int], seed: str, level: int
 ) -> None:
     async def main() -> None:
-        async with Node(seeds=seed.format(ports[-1])):
+        async with Node(seeds=seed.format(ports[-1]), wait_for_seeds=0):
             await until_async(lambda: levels(records, "peer-unreachable"))
 
     asyncio.run(main())
@@ -125,7 +125,7 @@ def test_a_lone_worker_waits_only_if_it_has_a_seed_besides_the_local_ports(
     seeds = ["127.0.0.1", *filter(None, [other_seed.format(port=ports[-1])])]
 
     async def scenario() -> None:
-        async with Node(seeds=seeds) as worker:
+        async with Node(seeds=seeds, wait_for_seeds=0 if other_seed else None) as worker:
             node = worker._node
             assert node is not None
             await until_async(

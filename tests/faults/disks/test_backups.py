@@ -39,21 +39,22 @@ def wait_converged(nodes: list[NodeProcess]) -> None:
 
 
 def restore(backup: Path, node: NodeProcess) -> None:
-    """Restore a stopped node from a backup and start it.
-
-    It becomes ready once it has bootstrapped, or has given up on all members that the backup lists.
-    """
-    shutil.rmtree(node.data_dir, ignore_errors=True)
-    kvgossip("restore", backup, "--into", node.data_dir)
-    node.start()
+    """Restore a stopped node from a backup, and wait until it has synced with a peer."""
+    start_from(backup, node)
     node.wait_ready(DEADLINE_S)
 
 
 def restore_alone(backup: Path, node: NodeProcess) -> None:
-    """Restore a node that will find no peer. It waits until they are all down, but not for its seeds."""
-    assert isinstance(node, ForkedNode)
-    node.constants["kvgossip.node.lifecycle.restore_wait.SOURCE_TIMEOUT_MS"] = 1_000
-    restore(backup, node)
+    """Restore a node that will find no peer, and declare it complete once it accepts that."""
+    start_from(backup, node)
+    until(lambda: main(["declare-complete", "--url", node.url]) == ExitCode.OK, "it is declared complete")
+    node.wait_ready(DEADLINE_S)
+
+
+def start_from(backup: Path, node: NodeProcess) -> None:
+    shutil.rmtree(node.data_dir, ignore_errors=True)
+    kvgossip("restore", backup, "--into", node.data_dir)
+    node.start()
 
 
 def write_and_back_up(cluster: LocalCluster) -> Path:

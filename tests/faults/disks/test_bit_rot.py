@@ -111,6 +111,7 @@ def load(corrupted: NodeProcess, healthy: NodeProcess) -> Rows:
     older: dict[str, bytes] = {}
     for node in (corrupted, healthy):
         node.start()
+    for node in (corrupted, healthy):
         node.wait_ready(DEADLINE_S)
     for part in range(3):  # a start moves what is in the log to tables
         lines = []

@@ -75,6 +75,7 @@ def test_cloned_directory_becomes_a_second_member_and_nothing_is_lost(make_clust
     cluster = make_cluster(3)
     first, second, copy = cluster.nodes
     for node in (first, second):
+        node.command += ["--wait-for-seeds", "0"]  # the third seed is the future copy
         node.start()
         node.wait_ready(DEADLINE_S)
     written = write(first, "before")

@@ -24,6 +24,7 @@ def started_behind_proxies(nodes: list[NodeProcess], kind: type[Tap]) -> Iterato
         for node, tap in zip(nodes, taps, strict=True):
             seeds = ",".join(other.address for other in taps if other is not tap)
             node.command += ["--advertise-peer", tap.address, "--seeds", seeds]
+            node.command += ["--wait-for-seeds", "0"]  # some proxies prevent the link
             node.start()
         for node in nodes:
             node.wait_ready(DEADLINE_S)

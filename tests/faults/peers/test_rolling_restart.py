@@ -25,6 +25,7 @@ def test_rolling_restart_loses_nothing_despite_a_dead_seed_an_unknown_host_and_a
         on_machine(nodes[2], "vm3")
         for node in nodes:
             node.command += ["--seeds", f"gone.test:7701,{nodes[0].peer},{nodes[1].peer}"]
+            node.command += ["--wait-for-seeds", "0"]  # a new cluster would wait for the dead seed
         with name_server(net, {"vm3": UNKNOWN}):  # queries for gone.test time out
             cluster.start()
             cluster.wait_ready(DEADLINE_S)
