@@ -80,8 +80,10 @@ RECOVERY_MUTANTS = (
     Mutant(
         "stored-members-make-a-majority",
         "node/membership/absent_members.py",
-        "may_forget = self._has_steady_majority(now.monotonic_ms)",
-        "may_forget = self._membership.table.has_majority",
+        " or not may_forget:\n"
+        "                self._due_ms.pop(replica, None)\n"
+        "            elif self._has_heard_majority(peer.member, now.monotonic_ms):",
+        ":\n                pass\n            elif table.has_majority:",
         "OnlyMajoritiesForget",
         "lone_node_forgets_nobody",
     ),

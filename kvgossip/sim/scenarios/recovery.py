@@ -126,18 +126,28 @@ def lone_node_forgets_nobody(seed: int) -> None:
 
 
 def returning_node_forgets_nobody(seed: int) -> None:
-    """A node is cut off for longer than the forget time, and then reaches one member before the other."""
-    deployment = _form_cluster(seed, 3)
-    returning, near, far = deployment.nodes
-    deployment.split([returning])
-    for node in (near, far):
-        _wait_until_seen(deployment, node, "down", by=(returning,))
-    deployment.skip_forget_time()
-    deployment.heal()
-    for node, stall_s in ((near, 2), (far, 5)):
-        for link in links_between([node], deployment.nodes):
-            deployment.harness.network.stall(link, stall_s * SECOND)
-    check_recovery(deployment)
+    """A node is cut off for longer than the forget time, and then reaches one member before the other.
+
+    In the second run, a majority has seen that other member go down beforehand.
+    """
+    for is_witnessed in (False, True):
+        deployment = _form_cluster(seed, 3)
+        returning, near, far = deployment.nodes
+        heals = []
+        if is_witnessed:
+            heals.append(deployment.harness.partition([far], [near]))
+            deployment.split([far])
+            deployment.harness.run(TIMERS_MS)
+        deployment.split([returning])
+        for node in (near, far):
+            _wait_until_seen(deployment, node, "down", by=(returning,))
+        deployment.skip_forget_time()
+        for heal in (deployment.heal, *heals):
+            heal()
+        for node, stall_s in ((near, 2), (far, 8 if is_witnessed else 5)):
+            for link in links_between([node], deployment.nodes):
+                deployment.harness.network.stall(link, stall_s * SECOND)
+        check_recovery(deployment)
 
 
 def cut_off_pair_forgets_nobody(seed: int) -> None:
