@@ -15,7 +15,7 @@ from contextlib import suppress
 from threading import Event
 
 from bench.harness.environment import Figures, write_result
-from kvgossip import Client, RequestError, TooFewReplicasError
+from kvgossip import Client, RequestError, TooFewReplicasError, Unavailable
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 THREADS = 4
@@ -77,7 +77,7 @@ def _measure(nodes: Sequence[NodeProcess], fault: Fault) -> tuple[float, int]:
 
 
 def _is_everywhere(kv: Client) -> bool:
-    with suppress(TooFewReplicasError):
+    with suppress(TooFewReplicasError, Unavailable):
         return kv.set("config", 1, replicas=3).replicas == 3
     return False
 

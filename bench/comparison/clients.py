@@ -17,7 +17,6 @@ _TTL_QUERY = b"?ttl=%d" % TTL_S
 _MAJORITY_PARAMETERS = b"copies=majority&max-wait=15"
 _READS = (Get, Miss)
 _WRITE_STATUSES = (b"200", b"201", b"204")
-"""202 is a failure here: the write has fewer copies than were requested."""
 
 
 class ResponseError(RuntimeError):
