@@ -283,7 +283,9 @@ def test_empty_nodes_adopt_the_cluster_of_a_restored_node(
     until(lambda: all(len(members(url)) == 2 for url in new), "they have met")
     assert run("restore", file, "--into", nodes.directory("n0")) == ExitCode.OK
     first = nodes.start("n0", addresses[0], seeds=seeds)
-    until(lambda: is_ready(first), "it has given up the old members, or met the new ones")
+    until(lambda: len(members(first)) > 3, "it has met the new nodes")
+    assert not is_ready(first), "only an operator knows that the old members are lost"
+    until(lambda: run("declare-complete", "--url", first) == ExitCode.OK, "it is declared complete")
     until(lambda: all(keys(url) == set("abc") for url in (first, *new)), "all hold the backup")
     assert {cluster_id(url) for url in (first, *new)} == {before}
 

@@ -88,6 +88,14 @@ def test_the_nodes_of_a_new_cluster_start_in_any_order(order, seeds):
     assert all(map(reports_absence, nodes))
 
 
+def test_a_node_behind_nat_does_not_wait_for_its_own_public_address():
+    n1, n2 = start(1, "public1", "n2"), start(2, "n1", "public2")
+    run([n1, n2], 5 * DISCOVERY_MS)
+    assert not reports_absence(n1)
+    n1.replica.handle_reached_at("public1:1")
+    settle(n1, n2)
+
+
 def test_declaring_one_new_node_complete_releases_the_others():
     n1, n2 = start(1, "n2", "n3"), start(2, "n1", "n3")
     run([n1, n2], 5 * DISCOVERY_MS)

@@ -240,7 +240,7 @@ def test_an_empty_node_is_unready_while_it_connects_to_a_seed(set_dns: SetDnsRec
     async def main() -> None:
         async with AsyncExitStack() as stack:
             hanging = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-            node = LoopbackNode("n1", seeds=(f"{host}:{hanging.getsockname()[1]}",))
+            node = LoopbackNode("n1", seeds=(f"{host}:{hanging.getsockname()[1]}",), wait_for_seeds=0)
             await start_nodes(stack, node)
             await until_async(lambda: node.is_ready or "waiting-for-seeds" in node.lines.getvalue())
             assert not node.is_ready
