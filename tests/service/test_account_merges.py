@@ -1,5 +1,6 @@
 """Opting in, merges, restores and old files neither revive a token nor turn valid clients away."""
 
+import asyncio
 import socket
 import threading
 from collections.abc import Iterator
@@ -63,6 +64,12 @@ def join(port: Port, target: Port) -> None:
     on_loop(port, lambda: port.node.join(target.node.peer_bound.address))
 
 
+def declare_complete(port: Port) -> None:
+    """Tell a restored node that its old members are lost, without needing an account for that."""
+    on_loop(port, lambda: asyncio.ensure_future(port.node.declare_complete()))
+    until(lambda: port.node.is_ready, "the restored node serves")
+
+
 def is_complete(port: Port) -> bool:
     return port.node.is_ready and not port.node.replica.is_incomplete
 
@@ -90,6 +97,7 @@ def test_a_merge_with_an_unconfirmed_backup_keeps_the_two_sides_accounts_apart(
     restore(cluster, lost, "n1")
     cluster.stop(lost)
     restored, live = cluster.start("n1", is_on_disk=True), start_alone(cluster, "n2", "edited")
+    declare_complete(restored)
     join(live, restored)
     until(lambda: "leaked" in live.node.accounts.ledger and is_complete(live), "the clusters have merged")
     assert login_statuses(leaked, live, restored) == [503, 503]
@@ -162,6 +170,7 @@ def test_a_backup_from_before_the_opt_in_revives_no_account(
     }
     restored = cluster.start("n1", is_on_disk=True, **settings)
     assert login_statuses("app", restored) == [503]
+    declare_complete(restored)
     until(lambda: restored.node.accounts.ledger, "the file is up for review")
     cluster.stop(restored)
     restored = cluster.start("n1", is_on_disk=True, **settings)

@@ -10,6 +10,7 @@ BOOTSTRAP_MUTANTS = (
         "awaits_silent_seeds and not discovery.has_ever_had_data",
         "False",
         "AbsenceIsKnown",
+        "silent_seed",
     ),
     # An empty node trusts a seed that is itself waiting for a silent one.
     Mutant(
@@ -27,6 +28,7 @@ BOOTSTRAP_MUTANTS = (
         "(lost_rows and stored is None)",
         "False",
         "AbsenceIsKnown",
+        "lost_rows",
     ),
     # An old member record is trusted although the peer's Hello reveals a copy.
     Mutant(

@@ -11,6 +11,7 @@ from kvgossip.node.lifecycle.bootstrap_peers import SOURCE_TIMEOUT_MS
 from kvgossip.sim.checkers.absence import AbsenceIsKnown
 from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
 from kvgossip.sim.experiments.harness import Harness
+from kvgossip.sim.faults.operator import Operator
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.node import SimNode
 
@@ -60,8 +61,23 @@ def silent_seed(harness: Harness) -> None:
     old, new = _add_site(harness)
     heal = harness.partition(old, new)
     harness.run(2 * SOURCE_TIMEOUT_MS)
-    if not all(node.is_bootstrapping for node in new):
+    if not all(node.is_bootstrapping for node in new):  # the checker knows only each node's own contacts
         raise Violation("AbsenceIsKnown", "a node of the new site serves without having reached the old one")
+    heal()
+    _wait(harness, old, lambda: _are_complete(harness.nodes))
+
+
+def lost_rows(harness: Harness) -> None:
+    """A node loses half of its rows, and restarts while it is cut off."""
+    old, new = _add_site(harness)
+    _wait(harness, old, lambda: _are_complete(harness.nodes))
+    harness.run(2_000)
+    damaged = harness.rng.choice(new)
+    heal = harness.partition([damaged], [node for node in harness.nodes if node is not damaged])
+    operator = Operator(harness.cluster, lambda view: harness.make_node(len(harness.nodes), (), view=view))
+    operator.damage(damaged, harness.rng, 0.5)
+    harness.cluster.start(damaged)
+    harness.run(2 * SOURCE_TIMEOUT_MS)
     heal()
     _wait(harness, old, lambda: _are_complete(harness.nodes))
 
