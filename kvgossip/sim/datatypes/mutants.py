@@ -301,7 +301,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         new="    if True:\n",
         invariant="LateNews",
         experiment="late_news",
-        first_seed=8,
+        first_seed=20,
     ),
     # A returning node runs anti-entropy before it has removed the elements of expired sets and maps.
     Mutant(
