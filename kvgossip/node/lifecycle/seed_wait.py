@@ -135,9 +135,12 @@ class SeedWait:
         return bool(self._unresponsive_seeds() or self._peers_with_silent_seeds())
 
     def _unmet_peers(self) -> list[Address]:
+        """Return the members without a Hello, and the peers whose member table has yet to arrive."""
         if not self._awaits_silent_seeds or self._has_serving_peer_without_data():
             return []
-        return [peer.member.peer for peer in self._members.live() if not self._peers.has_hello_from(peer)]
+        unmet = [peer.member.peer for peer in self._members.live() if not self._peers.has_hello_from(peer)]
+        members = self._peers.member_addresses()
+        return unmet + [address for address in self._peers.hellos if address not in members]
 
     def _peers_with_silent_seeds(self) -> list[Address]:
         """Return the peers whose response proves nothing, because they still miss a seed themselves."""
