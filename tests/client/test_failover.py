@@ -302,6 +302,7 @@ def test_a_rejected_token_starts_a_new_session():
     session, rejection = Session("s1, s2"), make_response(400, "bad-token")
     attempts = session.send(make_node_order(), READ, 1)
     assert next_session_header(attempts) == "s1, s2"
+    assert next_session_header(attempts, rejection) == "s2", "only the other token may be foreign"
     assert next_session_header(attempts, rejection) == "new"
     finish(attempts, make_response(200, session="s3"))
     assert session.text == "s3"

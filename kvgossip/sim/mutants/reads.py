@@ -113,8 +113,8 @@ READ_MUTANTS = (
     Mutant(
         "conditional-write-does-not-catch-up",
         _ROWS,
-        " or change.condition is not NO_CONDITION",
-        "",
+        "return change.condition is not NO_CONDITION or (",
+        "return (",
         _CHECKER,
         "dependent_writes",
     ),
@@ -122,7 +122,7 @@ READ_MUTANTS = (
     Mutant(
         "idempotency-record-is-not-polled",
         _ROWS,
-        "return change.key, change.idempotency_key",
+        "return (*keys, change.idempotency_key)",
         "pass",
         _CHECKER,
         "retried_increment",

@@ -46,7 +46,7 @@ def test_repeated_write_stays_within_call_budget(
         ([Write(kv("c"), Value(b"new")), Touch(kv("c"), STAMP_MS_MAX)], ["get_many"]),
         ([Write(kv("a"), Value(b"new"))], ["get_summaries"]),
         ([Increment(kv("b"), 1)], ["get_summaries", "get"]),
-        (FIELD_WRITES[:1], ["get_summaries", "get"]),
+        (FIELD_WRITES[:1], ["get_summaries", "get", "get"]),  # the field, and the expiry of its map
     ],
     ids=["renewal", "persist", "put and touch", "new key and touch", "put", "counter", "field"],
 )
