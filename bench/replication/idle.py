@@ -96,7 +96,7 @@ def start(nodes: Sequence[NodeProcess]) -> None:
         others = [seed for seed in seeds if seed != node.peer][:SEEDS]
         node.command[node.command.index("--seeds") + 1] = ",".join(others)
     for node in nodes[:START_BATCH]:
-        node.command += ["--wait-for-seeds", "0"]  # some of their seeds start in the next batch
+        node.command += ["--serve-incomplete"]  # some of their seeds start in the next batch
     for number in range(0, len(nodes), START_BATCH):
         batch = nodes[number : number + START_BATCH]
         for node in batch:
