@@ -5,10 +5,9 @@ need a cluster with a runtime (``world/runtime.py``).
 """
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.member import EPHEMERAL_TAG, STOP_INCARNATION_STEP, MemberClaim, MemberState
+from kvgossip.model.member import EPHEMERAL_TAG, MemberClaim, MemberState
 from kvgossip.node.interface.effects import Event, MemberEvent
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.history import History
@@ -158,8 +157,6 @@ class RefutedMembersStay(Checker):
 
     def on_member_forgotten(self, forgetting: Forgetting) -> None:
         replica, claim = forgetting.member.replica, forgetting.claim
-        if claim.is_forgotten_after_leaving and EPHEMERAL_TAG in forgetting.member.tags:
-            claim = replace(claim, incarnation=claim.incarnation - STOP_INCARNATION_STEP)  # no refutation
         sampled = self._sampled.get(forgetting.process.node)
         if sampled is not None and replica in sampled.counted:
             claim = claim.merge(sampled.counted[replica].claim)  # the node knew of a later refutation
