@@ -63,7 +63,7 @@ def test_a_node_with_a_wrong_secret_is_not_healthy_until_it_has_the_right_one(
     correct_command = [*second.command]
     wrong = cluster.directory / "wrong"
     wrong.write_text("another secret of this test")
-    second.command += ["--secret-file", str(wrong)]
+    second.command += ["--secret-file", str(wrong), "--wait-for-seeds", "0"]
     start(first, second)
     with (
         WriteLoad(first, "first", 1, pause_s=0.01) as first_load,

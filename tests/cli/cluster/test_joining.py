@@ -44,7 +44,7 @@ def test_a_seed_that_redirects_is_not_followed() -> None:
         redirect = f"HTTP/1.1 302 Found\r\nLocation: http://{redirect_target}/\r\nContent-Length: 0\r\n\r\n"
         with (
             canned_server(redirect.encode()) as (seed, seed_requests),
-            command("serve", *EPHEMERAL_PORTS, "--seeds", seed) as process,
+            command("serve", *EPHEMERAL_PORTS, "--seeds", seed, "--wait-for-seeds", "0") as process,
         ):
             read_until(process, "is ready")
             until(lambda: len(seed_requests) >= 2, "the seed is tried again")
