@@ -141,7 +141,7 @@ def run_until_output(capfd: Captured, expected: str, *argv: str) -> tuple[int, s
 
 def test_cluster_name_mismatch_is_logged_by_both_nodes(cluster: LocalCluster) -> None:
     first, second = cluster.nodes
-    second.command += ["--cluster", "other"]
+    second.command += ["--cluster", "other", "--wait-for-seeds", "0"]
     start(first, second)
     until(lambda: events(first, "peer-refused") and events(second, "peer-refused"), "both logged it")
     names = {"n1": cluster.directory.name, "n2": "other"}
