@@ -13,8 +13,6 @@ from random import Random
 
 import pytest
 
-from tests.rocksdb import EXPECTS_ROCKSDICT, needs_rocksdict
-
 CI_CASES_MIN = 2
 """CI runs at least this many cases of a test, including those of ``make test``."""
 
@@ -61,8 +59,7 @@ def mark_surplus_cases(items: Iterable[pytest.Item]) -> None:
 
 
 def one_case_of_each_test(items: Iterable[pytest.Item]) -> set[pytest.Item]:
-    """Prefer a case that is not skipped for the lack of rocksdict."""
-    return {min(cases, key=_is_marked_as_lacking_rocksdict) for cases in _group_by_test(items)}
+    return {cases[0] for cases in _group_by_test(items)}
 
 
 def _group_by_test(items: Iterable[pytest.Item]) -> Iterable[list[pytest.Item]]:
@@ -71,10 +68,6 @@ def _group_by_test(items: Iterable[pytest.Item]) -> Iterable[list[pytest.Item]]:
     for item in sorted(items, key=lambda item: sha256(item.name.encode()).digest()):
         tests[item.nodeid.partition("[")[0]].append(item)
     return tests.values()
-
-
-def _is_marked_as_lacking_rocksdict(case: pytest.Item) -> bool:
-    return not EXPECTS_ROCKSDICT and needs_rocksdict.mark in case.iter_markers()
 
 
 def _is_long(case: pytest.Item) -> bool:

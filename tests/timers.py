@@ -10,15 +10,13 @@ from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from unittest.mock import patch
 
-from tests.rocksdb import EXPECTS_ROCKSDICT
 from tests.waiting import DEADLINE_S
 
 PATIENT_TIMERS = {
     "kvgossip.runtime.pause_detector.PAUSE_MS": round(1_000 * DEADLINE_S),
     "kvgossip.runtime.telemetry.watchdog.STALL_S": DEADLINE_S,
 }
-if EXPECTS_ROCKSDICT:
-    PATIENT_TIMERS["kvgossip.store.rocks.snapshot_transfer.SLOW_SYNC_S"] = DEADLINE_S
+PATIENT_TIMERS["kvgossip.store.rocks.snapshot_transfer.SLOW_SYNC_S"] = DEADLINE_S
 
 
 def read_timers() -> dict[str, float]:

@@ -22,7 +22,6 @@ from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport.websocket import bind
-from tests.rocksdb import require_rocksdict
 from tests.waiting import DEADLINE_S
 
 T = TypeVar("T")
@@ -213,7 +212,6 @@ def memory_node(
 
 def disk_node(data_dir: Path, *, cluster: str = "kvgossip") -> Node:
     """Create an unstarted node that uses ephemeral loopback ports and stores data in ``data_dir``."""
-    require_rocksdict()
     settings = Settings(
         node="n1", cluster=cluster, listen="127.0.0.1:0", peer_listen="127.0.0.1:0", data_dir=data_dir
     )

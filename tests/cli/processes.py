@@ -9,7 +9,6 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.forked_process import ForkedProcess
-from tests.rocksdb import require_rocksdict
 from tests.waiting import DEADLINE_S
 
 ROOT = Path(__file__).parents[2]
@@ -18,8 +17,6 @@ ROOT = Path(__file__).parents[2]
 @contextmanager
 def command(*argv: object, env: Mapping[str, str] | None = None) -> Iterator[subprocess.Popen[str]]:
     """Run a command. A node is forked, unless ``env`` configures its interpreter."""
-    if "--data-dir" in argv:
-        require_rocksdict()
     is_forked = argv[:1] == ("serve",) and not any(name.startswith("PYTHON") for name in env or {})
     process = (ForkedProcess if is_forked else subprocess.Popen)(
         [sys.executable, "-m", "kvgossip", *map(str, argv)],

@@ -5,12 +5,10 @@ from pathlib import Path
 from tests.docs.console import ConsoleStep, parse_steps
 from tests.docs.markdown import read, scripts, section
 from tests.docs.nodes import has_curl, has_redis_cli, on_free_ports, shell
-from tests.rocksdb import needs_rocksdict
 
 
 @has_curl
 @has_redis_cli
-@needs_rocksdict
 def test_curl_reads_what_redis_cli_has_written(tmp_path: Path) -> None:
     page = section(read("docs/guides/redis.md"), "Getting started")
     text, api, peer = on_free_ports(f"{page}\n127.0.0.1:7700\n127.0.0.1:7701").rsplit("\n", 2)

@@ -9,7 +9,6 @@ import pytest
 from kvgossip import Node
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.runtime import graceful_leave
-from tests.rocksdb import needs_rocksdict
 from tests.waiting import until_async
 
 
@@ -35,7 +34,6 @@ def test_short_lived_nodes_that_each_add_one_and_close_lose_nothing(monkeypatch:
     assert asyncio.run(count_visits(24, concurrency=6)) == 24
 
 
-@needs_rocksdict
 def test_closing_without_a_confirmation_warns_and_counts_but_does_not_raise(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:

@@ -9,7 +9,6 @@ from kvgossip import AsyncClient, Node
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.runtime.settings import Settings
-from tests.rocksdb import needs_rocksdict
 
 
 @pytest.fixture
@@ -20,7 +19,6 @@ def elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "elsewhere"
 
 
-@needs_rocksdict
 def test_a_node_keeps_its_data_directory_and_a_follower_its_file(
     elsewhere: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -40,7 +38,6 @@ def test_a_node_keeps_its_data_directory_and_a_follower_its_file(
     assert not list(elsewhere.iterdir())
 
 
-@needs_rocksdict
 def test_paths_refer_to_the_working_directory_at_the_start(
     elsewhere: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

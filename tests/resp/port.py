@@ -15,7 +15,6 @@ from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport.websocket import bind
 from tests.api.server import RunningServer, serving
-from tests.rocksdb import require_rocksdict
 from tests.waiting import DEADLINE_S, until
 
 """It covers a whole ``sendall``, which takes seconds for a large pipeline under backpressure."""
@@ -102,8 +101,6 @@ class Port:
 
 @contextmanager
 def redis_port(name="n1", *, make_loop=uvloop.new_event_loop, **settings):
-    if settings.get("data_dir") is not None:
-        require_rocksdict()
     log = StringIO()
     node = Node(
         Settings(node=name, listen="127.0.0.1:0", peer_listen="127.0.0.1:0", **settings),

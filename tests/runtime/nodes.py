@@ -15,7 +15,6 @@ from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from tests.convergence import Convergence, Roots
-from tests.rocksdb import require_rocksdict
 from tests.waiting import until_async
 
 FAST_TUNING = Tuning(
@@ -45,8 +44,6 @@ class LoopbackNode(Node):
         zone: str = "",
         peer_compression: str = "auto",
     ) -> None:
-        if data_dir is not None:
-            require_rocksdict()
         settings = Settings(
             node=name,
             cluster=cluster,

@@ -29,13 +29,10 @@ from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry import resource_usage
 from kvgossip.runtime.telemetry.log import Log, LogHandler
-from tests.rocksdb import EXPECTS_ROCKSDICT
+from kvgossip.store.rocks.store import RocksStore
 from tests.runtime.nodes import FAST_TUNING, kv
 from tests.security.certificates import write_certificate
 from tests.waiting import DEADLINE_S, until, until_async
-
-if EXPECTS_ROCKSDICT:
-    from kvgossip.store.rocks.store import RocksStore
 
 INTERVALS = (
     "asyncio.constants.ACCEPT_RETRY_DELAY",

@@ -9,20 +9,16 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from rocksdict import Cache
 
 from kvgossip import Node
 from kvgossip.config import Tuning
 from kvgossip.runtime import startup
 from kvgossip.runtime.disk.disk_writer import StoreWriter
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
+from kvgossip.store.rocks import database
 from tests.api.server import disk_node, serving
-from tests.rocksdb import EXPECTS_ROCKSDICT, needs_rocksdict
 from tests.waiting import DEADLINE_S
-
-if EXPECTS_ROCKSDICT:
-    from rocksdict import Cache
-
-    from kvgossip.store.rocks import database
 
 MIB = 1 << 20
 V1, V2 = "cgroup cgroup rw,memory", "cgroup2 cgroup2 rw"
@@ -96,7 +92,6 @@ def test_physical_memory_is_a_limit_too(
     assert read_memory_limit(process) == limit_mib * MIB
 
 
-@needs_rocksdict
 def test_an_embedded_node_fits_a_small_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     sizes: list[int] = []
     set_physical_pages(monkeypatch, 160 * MIB // 4_096)
@@ -123,7 +118,6 @@ def test_a_setting_overrides_the_limit() -> None:
     ) == (1 << 30, 5, 1)
 
 
-@needs_rocksdict
 def test_block_cache_size_is_derived_from_the_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     sizes: list[int] = []
     monkeypatch.setattr(startup, "read_memory_limit", lambda: 160 * MIB)

@@ -7,14 +7,11 @@ from pathlib import Path
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.crdt.value import Value
 from kvgossip.runtime.event_loop import run
-from tests.rocksdb import EXPECTS_ROCKSDICT, needs_rocksdict
+from kvgossip.store.rocks.repair import repair_directory
+from kvgossip.store.rocks.schema import Family
+from kvgossip.store.rocks.store import RocksStore
 from tests.runtime.nodes import LoopbackNode, converged, kv, pair_on_disk, start_nodes
 from tests.waiting import until_async
-
-if EXPECTS_ROCKSDICT:
-    from kvgossip.store.rocks.repair import repair_directory
-    from kvgossip.store.rocks.schema import Family
-    from kvgossip.store.rocks.store import RocksStore
 
 ROWS = 400
 
@@ -55,7 +52,6 @@ def read_all(node: LoopbackNode) -> tuple[set[int], set[int]]:
     return readable, corrupt
 
 
-@needs_rocksdict
 def test_corrupt_rows_are_reported_and_restored_from_a_peer_after_repair(tmp_path: Path) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:

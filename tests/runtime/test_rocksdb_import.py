@@ -11,7 +11,6 @@ import pytest
 from kvgossip import Client
 from kvgossip.cli.local_cluster import free_addresses
 from tests.cli.processes import ROOT, command, read_until, signal_and_wait
-from tests.rocksdb import needs_rocksdict
 from tests.waiting import DEADLINE_S, until
 
 REPORT_IMPORT = """
@@ -70,7 +69,6 @@ def copy_to_new_peer(seed: str, data_dir: Path) -> None:
         assert signal_and_wait(peer, signal.SIGTERM) == 0
 
 
-@needs_rocksdict
 @pytest.mark.long
 @pytest.mark.every_case
 @pytest.mark.parametrize("has_data_dir", [False, True], ids=["memory", "disk"])

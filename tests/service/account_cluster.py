@@ -13,7 +13,6 @@ from kvgossip.model.member import AccountMode
 from kvgossip.runtime.settings import Settings
 from tests.api.server import HttpResult
 from tests.resp.port import Client, Port, redis_port
-from tests.rocksdb import require_rocksdict
 from tests.runtime.nodes import FAST_TUNING
 from tests.security.accounts import token, write_accounts
 from tests.waiting import DEADLINE_S, until
@@ -41,8 +40,6 @@ class AccountCluster(ExitStack):
         return path
 
     def start(self, name: str, *seeds: Port, is_on_disk: bool = False, **settings: object) -> Port:
-        if is_on_disk:
-            require_rocksdict()
         settings = {
             "seeds": tuple(str(seed.node.peer_bound) for seed in seeds),
             "data_dir": self.directory / name if is_on_disk else None,

@@ -13,7 +13,6 @@ from kvgossip.runtime.accounts import enforcement as runtime_accounts
 from kvgossip.security.auth import authenticator
 from tests.api.keys.event_reader import open_watch
 from tests.api.server import read_to_end
-from tests.rocksdb import needs_rocksdict
 from tests.security.accounts import token
 from tests.service.account_cluster import (
     AccountCluster,
@@ -173,7 +172,6 @@ def test_the_digest_of_many_accounts_is_published(
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("has_survivor", [True, False])
-@needs_rocksdict
 def test_a_restored_node_waits_for_a_survivor_or_an_operator(
     cluster: AccountCluster, has_survivor: bool
 ) -> None:

@@ -6,12 +6,9 @@ import pytest
 
 from kvgossip.errors import OutcomeUnknownError, StoreFullError
 from kvgossip.store.interface import Batch, Store
-from tests.rocksdb import EXPECTS_ROCKSDICT
+from kvgossip.store.rocks.store import SCAN_ROWS
 from tests.store.conftest import Disk, RocksDisk
 from tests.store.rows import SEED, all_hash_rows, change, commit, key, put, value
-
-if EXPECTS_ROCKSDICT:
-    from kvgossip.store.rocks.store import SCAN_ROWS
 
 OTHER = 99
 

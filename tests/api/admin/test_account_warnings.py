@@ -22,7 +22,6 @@ from kvgossip.runtime.telemetry.log import Log
 from tests.api.admin.test_bootstrapping_nodes import Captured, run
 from tests.api.server import RunningServer, memory_node, serving
 from tests.node_fixtures import server_per_module
-from tests.rocksdb import needs_rocksdict
 from tests.security.accounts import token, write_accounts
 from tests.waiting import until
 
@@ -129,7 +128,6 @@ def test_check_gives_a_change_time_to_spread(
     assert ("the accounts differ" in capsys.readouterr().err) is is_reported
 
 
-@needs_rocksdict
 def test_invite_and_restore_explain_replicated_accounts(tmp_path: Path, capsys: Captured) -> None:
     (tmp_path / "token").write_text("sesame")
     (tmp_path / "secret").write_text("x" * 32)

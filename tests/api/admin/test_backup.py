@@ -16,12 +16,9 @@ from kvgossip.errors import BackupError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.node.write_path.metadata import read_clock
 from kvgossip.store.backup_format import BackupReader
+from kvgossip.store.rocks import disk_space
 from tests.api.server import RunningServer, disk_node, memory_node, read_to_end, serving
-from tests.rocksdb import EXPECTS_ROCKSDICT
 from tests.waiting import DEADLINE_S, until
-
-if EXPECTS_ROCKSDICT:
-    from kvgossip.store.rocks import disk_space
 
 VALUE = b"x" * 500_000
 REQUEST = b"GET /v1/backup HTTP/1.1\r\nHost: x\r\n\r\n"

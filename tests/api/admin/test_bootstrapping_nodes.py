@@ -14,7 +14,6 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
 from kvgossip.node.lifecycle.bootstrap import Bootstrap
 from tests.api.server import RunningServer, disk_node, memory_node, serving
-from tests.rocksdb import needs_rocksdict
 from tests.waiting import until
 
 Captured = pytest.CaptureFixture[str]
@@ -157,7 +156,6 @@ def test_allow_partial_exports_what_the_node_has(
         assert other.get("/v1/kv/k").body == b"1"
 
 
-@needs_rocksdict
 def test_partial_backup_is_marked_and_rewind_requires_allow_partial(
     alone: RunningServer, capsys: Captured, tmp_path: Path
 ) -> None:

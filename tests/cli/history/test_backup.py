@@ -7,10 +7,8 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.api.fake_authenticator import request_as, trusting_node
 from tests.api.server import disk_node, serving
 from tests.cli.history.conftest import Run
-from tests.rocksdb import needs_rocksdict
 
 
-@needs_rocksdict
 def test_a_restored_node_has_the_versions_authors_and_policies(tmp_path: Path, run: Run) -> None:
     backup, data_dir = tmp_path / "backup", tmp_path / "data"
     with serving(trusting_node()) as server:

@@ -6,14 +6,9 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.rocksdb import EXPECTS_ROCKSDICT, needs_rocksdict
-
-if EXPECTS_ROCKSDICT:
-    from kvgossip.store.rocks.schema import Family
-    from kvgossip.store.rocks.store import RocksStore
-    from tests.store.rocks.test_repair import KEYS, SEED, fill, flip_bit
-
-pytestmark = needs_rocksdict
+from kvgossip.store.rocks.schema import Family
+from kvgossip.store.rocks.store import RocksStore
+from tests.store.rocks.test_repair import KEYS, SEED, fill, flip_bit
 
 
 def test_repair_lists_the_lost_rows(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

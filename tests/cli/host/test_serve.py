@@ -11,13 +11,10 @@ import pytest
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.store.rocks.database import NICE_INCREMENT
 from tests.cli.in_process import run_in_process
 from tests.cli.processes import command, read_until, signal_and_wait
-from tests.rocksdb import EXPECTS_ROCKSDICT
 from tests.waiting import DEADLINE_S, until
-
-if EXPECTS_ROCKSDICT:
-    from kvgossip.store.rocks.database import NICE_INCREMENT
 
 pytestmark = pytest.mark.long
 

@@ -11,7 +11,6 @@ import pytest
 import trustme
 
 from kvgossip.cli.main import main
-from tests.rocksdb import require_rocksdict
 
 Captured = pytest.CaptureFixture[str]
 PREFIX = "kvgossip: serve would not start: "
@@ -48,8 +47,6 @@ def _files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def report(capsys: Captured, flags: str) -> str:
     """Return stderr, after checking the exit code, stdout, and that no file was created."""
-    if "--data-dir" in flags or "--invitation" in flags:
-        require_rocksdict()
     files = sorted(Path().rglob("*"))
     assert main(["serve", *flags.split(), "--print-config"]) == 0
     output = capsys.readouterr()

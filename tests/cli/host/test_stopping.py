@@ -8,10 +8,7 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.stdout import StdoutError
-from tests.rocksdb import EXPECTS_ROCKSDICT, require_rocksdict
-
-if EXPECTS_ROCKSDICT:
-    from tests.store.rocks.test_repair import fill
+from tests.store.rocks.test_repair import fill
 
 
 @pytest.mark.parametrize("cause", [KeyboardInterrupt(), StdoutError(BrokenPipeError())])
@@ -30,7 +27,6 @@ def test_a_stopped_command_reports_its_changes(
     tmp_path: Path, monkeypatch, capsys, cause: BaseException, command: str, step: str, report: str
 ) -> None:
     if "--data-dir" in command:
-        require_rocksdict()
         fill(tmp_path)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(f"kvgossip.{step}", Mock(side_effect=cause))

@@ -15,14 +15,9 @@ from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.disk import compactor
 from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.runtime.event_loop import run
-from tests.rocksdb import EXPECTS_ROCKSDICT, needs_rocksdict
+from kvgossip.store.rocks.store import CompactionResult, RocksStore
 from tests.store.rows import SEED
 from tests.waiting import DEADLINE_S, until_async
-
-if EXPECTS_ROCKSDICT:
-    from kvgossip.store.rocks.store import CompactionResult, RocksStore
-
-pytestmark = needs_rocksdict
 
 
 @asynccontextmanager

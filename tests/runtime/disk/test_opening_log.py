@@ -11,14 +11,11 @@ import pytest
 from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.disk import opening_log
 from kvgossip.runtime.disk.opening_log import log_slow_opening
+from kvgossip.store.rocks import database
 from kvgossip.store.rocks.progress import Step
-from tests.rocksdb import EXPECTS_ROCKSDICT, needs_rocksdict
+from kvgossip.store.rocks.store import RocksStore
 from tests.store.rows import SEED, put, value
 from tests.waiting import DEADLINE_S
-
-if EXPECTS_ROCKSDICT:
-    from kvgossip.store.rocks import database
-    from kvgossip.store.rocks.store import RocksStore
 
 
 def test_a_long_step_is_logged_repeatedly(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -34,7 +31,6 @@ def test_a_long_step_is_logged_repeatedly(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.parametrize("limit", [None, "QUICK_REPLAY_BYTES", "SLOW_SYNC_S"])
-@needs_rocksdict
 def test_only_a_slow_replay_is_announced(
     tmp_path: Path, limit: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -48,7 +44,6 @@ def test_only_a_slow_replay_is_announced(
     assert [str(event.fields["step"]).split()[0] for event in events] == (["replaying"] if limit else [])
 
 
-@needs_rocksdict
 def test_a_store_reports_its_steps_in_order(tmp_path: Path) -> None:
     with closing(RocksStore(tmp_path, SEED)) as store:
         put(store, a=value(b"1"))

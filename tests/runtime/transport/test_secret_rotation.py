@@ -7,12 +7,9 @@ import pytest
 
 from kvgossip.runtime.event_loop import run
 from kvgossip.store.memory import MemoryStore
-from tests.rocksdb import EXPECTS_ROCKSDICT
+from kvgossip.store.rocks.store import RocksStore
 from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
 from tests.waiting import until_async
-
-if EXPECTS_ROCKSDICT:
-    from kvgossip.store.rocks.store import RocksStore
 
 OLD, NEW = "the old secret of all", "the new secret of all"
 NONE = "no-secret"
@@ -35,7 +32,7 @@ def test_three_step_rotation_keeps_the_merkle_tree(
 ) -> None:
     """An in-memory node restarts empty, and derives its digest seed from its secret until it joins."""
     reseeded: list[int] = []
-    for store in (MemoryStore, RocksStore) if EXPECTS_ROCKSDICT else (MemoryStore,):
+    for store in (MemoryStore, RocksStore):
         reseed = store.reseed
 
         def counting_reseed(self: MemoryStore, seed: int, reseed: object = reseed) -> None:

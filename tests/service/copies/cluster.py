@@ -18,7 +18,6 @@ from kvgossip.runtime.peering.network import PeerNetwork
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import Message
 from tests.api.server import HttpResult, RunningServer
-from tests.rocksdb import require_rocksdict
 from tests.runtime.nodes import alive_count, peer_of
 from tests.waiting import DEADLINE_S, until
 
@@ -79,8 +78,6 @@ class Cluster:
 
     def start_node(self, name: str, *, is_on_disk: bool = False, zone: str = "near") -> None:
         """Return once the node has copied the data."""
-        if is_on_disk:
-            require_rocksdict()
         embedded = Node(
             node=name,
             seeds=[self.inspect("a", peer_of)] if self.servers else [],
