@@ -86,7 +86,7 @@ class ReadFailedError(CorruptRowError):
 
 
 class DamagedError(StoreError):
-    """The database is corrupt, and was left unchanged. ``reason`` is RocksDB's message."""
+    """The database is corrupt, and was left unchanged. ``reason`` says what is wrong with it."""
 
     def __init__(self, path: str = "", reason: str | None = None) -> None:
         """Without a ``reason``, the first argument is the whole message, as for any other exception."""

@@ -25,7 +25,7 @@ from typing import TextIO
 REQUEST_BYTES_MAX = 1 << 20
 PRELOADED = (
     *("kvgossip.cli.main", "kvgossip.cli.host.serve", "kvgossip.cli.host.shutdown", "kvgossip.ports"),
-    *("kvgossip.runtime.node", "kvgossip.api.server", "kvgossip.store.rocks.store", "uvloop"),
+    *("kvgossip.runtime.node", "kvgossip.api.server", "uvloop"),
     *("cryptography.x509", "cryptography.hazmat.backends.openssl.backend", "encodings.idna"),
     "cryptography.hazmat.primitives.serialization",
 )

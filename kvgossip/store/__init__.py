@@ -14,7 +14,7 @@ them. The *fingerprint* of a range is the sum (mod 2**128) of its rows' digests,
 rows.
 
 In reading order: ``interface`` has the ``Store`` protocol and its commit, ``merkle_tree`` and
-``merkle_leaves`` the tree and its layout, and ``memory`` and ``rocks`` the two implementations.
+``merkle_leaves`` the tree and its layout, and ``memory`` and ``sqlite`` the two implementations.
 ``element_index`` caches the live elements of large sets and maps, ``backup_format`` is the backup stream,
 and ``snapshot_stream`` copies a whole store into an empty one.
 

@@ -14,7 +14,7 @@ import yaml
 from kvgossip.node.interface.results import RejectReason
 from kvgossip.runtime.settings import Settings
 from kvgossip.security.tls.contexts import WARN_DAYS, WARN_LIFETIME_DIVISOR
-from kvgossip.store.rocks.limits import VALUES_BYTES_MIN
+from kvgossip.store.directory.limits import VALUES_BYTES_MIN
 from tests.deploy.documents import DOCKER, Yaml, at, items, load, mapping
 from tests.deploy.metrics import SCRAPED, check_expression, cluster_mixers, selectors, series_of_a_node
 

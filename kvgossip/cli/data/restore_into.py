@@ -34,7 +34,7 @@ from kvgossip.node.membership.peer_registry import META_MEMBERS
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.store.backup_format import BackupReader, BackupRow
-from kvgossip.store.rocks.files import JOINED, SECRET
+from kvgossip.store.directory.files import JOINED, SECRET
 
 LISTED_MEMBERS_MAX = 5
 

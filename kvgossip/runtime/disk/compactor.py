@@ -1,11 +1,11 @@
 """Runs compactions, automatically or on request, to reclaim the space of obsolete values.
 
-The store decides when compaction is worthwhile (``store/rocks/compaction.py``). Compactions run on a
-thread, one at a time. A request made during a compaction schedules another, because the running one may
+The store decides when compaction is worthwhile. Compactions run on a thread, one at a time.
+A request made during a compaction schedules another, because the running one may
 predate the latest deletes. Compactions are numbered so that a caller can wait for the one it requested.
 
 After a failure, automatic compaction backs off exponentially, starting at one minute. A corrupt file makes
-every attempt fail, and each failure forces the database to reopen.
+every attempt fail.
 """
 
 import asyncio
@@ -13,15 +13,12 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from kvgossip.config import Tuning
 from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.clock import aligned_delay_s
 from kvgossip.store.memory import MemoryStore
-
-if TYPE_CHECKING:  # a node without a data directory does not load RocksDB
-    from kvgossip.store.rocks.store import RocksStore
+from kvgossip.store.sqlite.store import SqliteStore
 
 POLL_INTERVAL_S = 2.0
 RETRY_S = 60.0
@@ -44,7 +41,7 @@ class Compactor:
     """Compacts one store. For an in-memory store, compaction is a no-op."""
 
     def __init__(
-        self, store: "MemoryStore | RocksStore", log: Callable[[Event], None], tuning: Tuning
+        self, store: MemoryStore | SqliteStore, log: Callable[[Event], None], tuning: Tuning
     ) -> None:
         self._store = None if isinstance(store, MemoryStore) else store
         self._log = log
@@ -86,7 +83,7 @@ class Compactor:
             try:
                 if self._requested.is_set() or await self._is_due(started_s):
                     await self._compact(started_s)
-            except Exception as error:  # the task must survive any error, including RocksDB's
+            except Exception as error:  # the task must survive any error
                 self._handle_failed(started_s, str(error) or repr(error))
 
     async def _is_due(self, now_s: float) -> bool:

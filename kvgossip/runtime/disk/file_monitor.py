@@ -1,24 +1,21 @@
 """Checks periodically that the data directory still has the files that a restart would need.
 
 The store checks its write-ahead log at each commit. This covers the other files and idle nodes, and lets a
-store that has repaired a loss accept writes again (``RocksStore.check_files``).
+store that has repaired a loss accept writes again (``SqliteStore.check_files``).
 """
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.clock import aligned_delay_s
-
-if TYPE_CHECKING:  # a node without a data directory does not load RocksDB
-    from kvgossip.store.rocks.store import RocksStore
+from kvgossip.store.sqlite.store import SqliteStore
 
 CHECK_INTERVAL_S = 2.0
 
 
 async def monitor_files(
-    store: "RocksStore", log: Callable[[Event], None], on_change: Callable[[], None]
+    store: SqliteStore, log: Callable[[Event], None], on_change: Callable[[], None]
 ) -> None:
     """Log each change of ``store.file_problem``, and call ``on_change``. Runs until it is canceled."""
     reported: str | None = None

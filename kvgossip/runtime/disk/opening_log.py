@@ -1,4 +1,4 @@
-"""Logs what the store is doing if it takes long to open, and what its recovery cuts from files."""
+"""Logs what the store is doing if it takes long to open."""
 
 import threading
 import time
@@ -6,25 +6,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from kvgossip.node.interface.effects import Event
-from kvgossip.store.rocks.progress import ReportStep, Step
-from kvgossip.store.rocks.tails import ForeignLog, Tail
+from kvgossip.store.directory.progress import ReportStep, Step
 
 FIRST_LINE_S = 2.0
 INTERVAL_S = 5.0
-HANDOVER_S = 0.02
-"""How long the log's thread gets to write a line before RocksDB takes the GIL."""
-
-
-def describe_tail(tail: Tail | ForeignLog) -> Event:
-    if isinstance(tail, ForeignLog):
-        reason = "RocksDB deletes files with such names: keep other logs outside the data directory"
-        return Event(
-            "foreign-log-kept", {"file": str(tail.file), "copy": str(tail.kept_path), "reason": reason}
-        )
-    outcome = {"copy_error": tail.copy_error} if tail.copy_error else {"copy": str(tail.copy_path)}
-    return Event(
-        "log-truncated", {"file": str(tail.file), "offset": tail.offset, "bytes": tail.size, **outcome}
-    )
 
 
 @contextmanager
@@ -41,9 +26,6 @@ def log_slow_opening(write: Callable[[Event], None]) -> Iterator[ReportStep]:
     def report(step: Step) -> None:
         nonlocal current
         current = step
-        if step.blocks_threads:
-            write_line()
-            time.sleep(HANDOVER_S)
 
     def write_periodically() -> None:
         delay_s = FIRST_LINE_S

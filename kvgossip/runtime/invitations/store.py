@@ -26,7 +26,7 @@ from kvgossip.security.invitation import (
     is_applicant_id,
     is_invitation_id,
 )
-from kvgossip.store.rocks.files import INVITATIONS
+from kvgossip.store.directory.files import INVITATIONS
 
 OPEN_MAX = 256
 _REVOKED_SUFFIX = "taken-back"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from kvgossip.model.health import HealthProblem
 from kvgossip.node.health import Vitals
-from kvgossip.store.rocks.limits import VALUES_BYTES_MIN, free_bytes, size_divisor
+from kvgossip.store.directory.limits import VALUES_BYTES_MIN, free_bytes, size_divisor
 
 STALL_REPORTED_S = 30.0
 """How long a stall is reported as a health problem.

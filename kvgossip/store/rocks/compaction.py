@@ -26,8 +26,8 @@ from rocksdict import CompactOptions, Rdict
 
 from kvgossip.model.gc.deadline import TOMBSTONE_BIT
 from kvgossip.model.ids import Key
+from kvgossip.store.directory.limits import MEMTABLE_BYTES_MAX, RESERVE_BYTES, free_bytes
 from kvgossip.store.interface import RowChange
-from kvgossip.store.rocks.limits import MEMTABLE_BYTES_MAX, RESERVE_BYTES, free_bytes
 from kvgossip.store.rocks.schema import Family
 
 COMPACTION_BYTES_MAX = 32 << 20

@@ -9,14 +9,14 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from kvgossip.errors import StoreFullError
+from kvgossip.store.directory.limits import (
+    MEMTABLE_BYTES_MAX,
+    free_bytes,
+)
 from kvgossip.store.rocks.database import (
     Database,
 )
 from kvgossip.store.rocks.errors import is_fatal
-from kvgossip.store.rocks.limits import (
-    MEMTABLE_BYTES_MAX,
-    free_bytes,
-)
 from kvgossip.store.rocks.live_files import FileLostError
 
 REPORTED_CHECKS = 2

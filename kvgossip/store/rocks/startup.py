@@ -21,6 +21,10 @@ from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.gc.deadline import gc_deadline_of
 from kvgossip.model.ids import Key
+from kvgossip.store.directory.limits import (
+    DISK_BYTES_MIN,
+    capacity_bytes,
+)
 from kvgossip.store.interface import (
     RowChange,
     StoredRow,
@@ -33,10 +37,6 @@ from kvgossip.store.rocks.database import (
     Database,
 )
 from kvgossip.store.rocks.files import RESTORING
-from kvgossip.store.rocks.limits import (
-    DISK_BYTES_MIN,
-    capacity_bytes,
-)
 from kvgossip.store.rocks.markers import GAP_NOTE
 from kvgossip.store.rocks.schema import (
     FORMAT_KEY,

@@ -12,8 +12,8 @@ from shutil import copyfileobj
 from typing import NamedTuple
 
 from kvgossip.durable_sync import sync_durably
+from kvgossip.store.directory.limits import VALUES_BYTES_MIN, free_bytes, size_divisor
 from kvgossip.store.rocks.files import sync_directory
-from kvgossip.store.rocks.limits import VALUES_BYTES_MIN, free_bytes, size_divisor
 
 
 class Tail(NamedTuple):

@@ -14,8 +14,8 @@ import pytest
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.store.directory.files import LOST_LOG
 from kvgossip.store.rocks import database
-from kvgossip.store.rocks.files import LOST_LOG
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S, until
 

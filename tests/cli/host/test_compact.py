@@ -14,7 +14,7 @@ from kvgossip.cli.remote.client import Client
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.errors import StoreError
 from kvgossip.runtime.disk.compactor import Compactor
-from kvgossip.store.rocks.files import used_bytes
+from kvgossip.store.directory.files import used_bytes
 from tests.api.server import RunningServer
 from tests.cli.host.test_serve import EPHEMERAL_PORTS, url_of
 from tests.cli.processes import command, read_until

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from kvgossip.store.rocks.files import used_bytes
+from kvgossip.store.directory.files import used_bytes
 from tests.faults.calls import ACKNOWLEDGED, Client, check_writes_survive, put
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until

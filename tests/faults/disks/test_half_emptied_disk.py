@@ -9,8 +9,8 @@ from threading import Event, Thread
 import pytest
 
 from kvgossip.errors import StoreFullError
+from kvgossip.store.directory.limits import RESERVE_BYTES, VALUES_BYTES_MIN, free_bytes
 from kvgossip.store.interface import Batch
-from kvgossip.store.rocks.limits import RESERVE_BYTES, VALUES_BYTES_MIN, free_bytes
 from kvgossip.store.rocks.store import LOW_SPACE_DIVISOR, RocksStore
 from tests.faults.disks.test_full_disk import fill, small_disk
 from tests.store.rows import SEED, change, commit, key

@@ -19,7 +19,7 @@ from redis.retry import Retry
 from kvgossip import Client
 from kvgossip.client.errors import UnreachableError
 from kvgossip.node.gc.tombstone_collector import STEP_MS
-from kvgossip.store.rocks.limits import RESERVE_BYTES, free_bytes
+from kvgossip.store.directory.limits import RESERVE_BYTES, free_bytes
 from tests.faults.calls import call, get, has_key, members, status
 from tests.faults.disks.test_full_disk import fill, set_data_dir, small_disk
 from tests.faults.health.cluster import (

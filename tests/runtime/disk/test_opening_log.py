@@ -11,8 +11,8 @@ import pytest
 from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.disk import opening_log
 from kvgossip.runtime.disk.opening_log import log_slow_opening
+from kvgossip.store.directory.progress import Step
 from kvgossip.store.rocks import database
-from kvgossip.store.rocks.progress import Step
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.rows import SEED, put, value
 from tests.waiting import DEADLINE_S

@@ -10,7 +10,7 @@ import pytest
 
 from kvgossip.runtime.telemetry import resource_usage
 from kvgossip.runtime.telemetry.resource_usage import ResourceMeter
-from kvgossip.store.rocks.limits import VALUES_BYTES_MIN
+from kvgossip.store.directory.limits import VALUES_BYTES_MIN
 from tests.waiting import DEADLINE_S
 
 

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from kvgossip.store.directory.limits import RESERVE_BYTES
 from kvgossip.store.interface import Batch
 from kvgossip.store.rocks import compaction, disk_space
 from kvgossip.store.rocks import store as rocks_store
@@ -19,7 +20,6 @@ from kvgossip.store.rocks.compaction import (
     is_low_on_space,
 )
 from kvgossip.store.rocks.files import database_files
-from kvgossip.store.rocks.limits import RESERVE_BYTES
 from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.rows import SEED, change, commit, put

@@ -10,11 +10,11 @@ import pytest
 
 from kvgossip.errors import StoreError, StoreFullError
 from kvgossip.runtime.telemetry.resource_usage import ResourceMeter
+from kvgossip.store.directory.limits import RESERVE_BYTES, VALUES_BYTES_MIN
 from kvgossip.store.interface import Batch
 from kvgossip.store.rocks import disk_space
 from kvgossip.store.rocks.database import Database
 from kvgossip.store.rocks.disk_space import REJECT_VALUES_S
-from kvgossip.store.rocks.limits import RESERVE_BYTES, VALUES_BYTES_MIN
 from kvgossip.store.rocks.repair import repair_directory
 from kvgossip.store.rocks.store import RocksStore
 from tests.faults.conftest import cannot_run, need

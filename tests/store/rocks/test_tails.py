@@ -14,8 +14,8 @@ from kvgossip.errors import StoreError
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.startup import open_store
 from kvgossip.runtime.telemetry.log import Log
+from kvgossip.store.directory.limits import VALUES_BYTES_MIN, size_divisor
 from kvgossip.store.rocks.files import CURRENT, LOG_LIST, SYNCED, current_manifest
-from kvgossip.store.rocks.limits import VALUES_BYTES_MIN, size_divisor
 from kvgossip.store.rocks.log_format import read_records
 from kvgossip.store.rocks.repair import repair_directory
 from kvgossip.store.rocks.store import RocksStore

@@ -1,6 +1,6 @@
-"""Returns the files that root creates in a data directory to the user who runs the node.
+"""Keeps a data directory private, and returns the files that root creates there to the node's user.
 
-An operator runs ``repair``, ``restore``, ``rename`` or even ``serve`` with sudo. RocksDB then creates files
+An operator runs ``repair``, ``restore``, ``rename`` or even ``serve`` with sudo. The store then creates files
 that the service cannot open, also if the command fails. Changing their owner afterwards is preferred to
 dropping privileges, because it also cures a directory that an earlier or killed command has left in that
 state.
@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from kvgossip.store.rocks.files import CURRENT, DAMAGED, REPAIRED, is_database_file
+from kvgossip.store.directory.files import CURRENT, DATABASE, SUBDIRECTORIES, is_database_file, is_engine_file
 
 
 class Owner(NamedTuple):
@@ -28,7 +28,7 @@ def find_owner(path: Path) -> Owner | None:
     """Return the user who owns the database or else its directory. None unless root acts for another."""
     if os.geteuid():
         return None
-    for file in (path / CURRENT, path):  # a volume may belong to root, and be writable for a group
+    for file in (path / DATABASE, path / CURRENT, path):  # a volume may be root's, and writable for a group
         with suppress(OSError):
             status = file.stat()
             if status.st_uid:
@@ -41,7 +41,7 @@ def hand_over(path: Path, owner: Owner | None) -> None:
     if owner is not None:
         with suppress(OSError), _open_directory(os.path.realpath(path)) as directory:
             _hand_over_files(directory, owner)
-            for name in (REPAIRED, DAMAGED):
+            for name in SUBDIRECTORIES:
                 with suppress(OSError), _open_directory(name, directory) as subdirectory:
                     _hand_over_files(subdirectory, owner)
                     if not os.fstat(subdirectory).st_uid:
@@ -63,10 +63,29 @@ def keeping_owner(path: Path) -> Iterator[None]:
                     os.fchown(descriptor, *owner)
 
 
+@contextmanager
+def making_private(path: Path) -> Iterator[None]:
+    """If the block creates or converts the database, take all permissions on it from other users.
+
+    Later starts leave the modes alone, so that an operator can widen them. So does this one for a directory
+    that is shared by design, such as ``/dev/shm`` or a volume that the node uses through its group.
+    """
+    is_new = not os.path.exists(path / DATABASE) or os.path.exists(path / CURRENT)
+    yield
+    if is_new:
+        with suppress(OSError):  # some file systems have no modes
+            for name in filter(is_engine_file, os.listdir(path)):
+                if stat.S_ISREG(os.lstat(path / name).st_mode):
+                    os.chmod(path / name, 0o600)
+            status = path.stat()
+            if status.st_uid == (path / DATABASE).stat().st_uid and not status.st_mode & stat.S_ISVTX:
+                path.chmod(stat.S_IMODE(status.st_mode) & ~0o077)
+
+
 def _hand_over_files(directory: int, owner: Owner) -> None:
     for name in filter(is_database_file, os.listdir(directory)):
         with suppress(OSError):
-            # By name, because closing a descriptor of ``LOCK`` would release this process's lock on it.
+            # By name, because closing a descriptor of a file would release this process's locks on it.
             status = os.lstat(name, dir_fd=directory)
             if stat.S_ISREG(status.st_mode) and status.st_nlink == 1 and not status.st_uid:
                 os.chown(name, *owner, dir_fd=directory, follow_symlinks=False)

@@ -6,8 +6,6 @@ from typing import NamedTuple
 
 class Step(NamedTuple):
     description: str
-    blocks_threads: bool = False
-    """True if the step is likely to hold the GIL for long, so that it can only be logged in advance."""
 
 
 ReportStep = Callable[[Step], None]

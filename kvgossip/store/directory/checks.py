@@ -1,0 +1,72 @@
+"""Checks that a directory holds our database or none, and explains why one cannot be used."""
+
+import errno
+import os
+from pathlib import Path
+
+from kvgossip.errors import StoreError, StoreFullError
+from kvgossip.store.directory.files import CURRENT, DATABASE, find_foreign, sync_directory
+from kvgossip.store.directory.swap import finish_swap
+
+_NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP, errno.EINVAL)
+
+
+def check_directory(path: Path) -> None:
+    """Create ``path`` if needed, and finish any interrupted repair. Raises ``StoreError``.
+
+    A directory that contains a database is accepted, whatever else is in it. Any other directory must be
+    empty, apart from common stray files, so that a mistyped ``--data-dir`` cannot mix database files with
+    unrelated ones.
+    """
+    try:
+        if not path.exists():
+            path.mkdir(mode=0o700, parents=True, exist_ok=True)
+            sync_directory(path.parent)
+        finish_swap(path)
+        names = os.listdir(path)
+    except OSError as error:
+        raise open_error(path, error) from None
+    if DATABASE not in names and CURRENT not in names and (foreign := find_foreign(names)) is not None:
+        raise StoreError(
+            f"{path} is not a kvgossip data directory, because it holds {foreign!r}: use an empty directory"
+        )
+
+
+def has_database(path: Path) -> bool:
+    """Return True if ``path`` contains a database, old or new. Raises ``StoreError`` if it is unreadable."""
+    for name in (DATABASE, CURRENT):
+        try:
+            os.stat(path / name)
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except OSError as error:
+            raise open_error(path, error) from None
+        return True
+    return False
+
+
+def open_error(path: Path, error: OSError) -> StoreError:
+    """Build an error that tells the operator why the database in ``path`` cannot be opened."""
+    if error.errno in (errno.ENOSPC, errno.EDQUOT):
+        return StoreFullError(f"no space left for the database in {path}: free some and start again")
+    is_inside = error.filename is not None and Path(str(error.filename)).parent == path
+    file = f"{error.filename}: " if is_inside and os.path.lexists(error.filename) else ""
+    remedy = "; the user of this process must own it" if error.errno == errno.EACCES else ""
+    return StoreError(f"the data directory {path} cannot be used: {file}{error.strerror or error}{remedy}")
+
+
+def in_use_error(path: Path, *, is_this_process: bool) -> StoreError:
+    user = "node in this process: stop it" if is_this_process else "process: stop that process"
+    return StoreError(f"{path} is in use by another {user}, or use another directory")
+
+
+def lock_error(path: Path, error: OSError) -> StoreError:
+    """Explain why ``flock`` or ``lockf`` has failed."""
+    if error.errno in (errno.EAGAIN, errno.EACCES):
+        return in_use_error(path, is_this_process=False)
+    if error.errno in _NO_LOCKS:
+        return StoreError(
+            f"{path} cannot be locked, because its file system offers no locks ({error.strerror}): use a"
+            " local disk, or on NFS, start the lock daemon"
+        )
+    return StoreError(f"{path} cannot be locked: {error.strerror}")

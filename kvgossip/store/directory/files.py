@@ -1,0 +1,102 @@
+"""The files in a data directory, and which of them belong to the database.
+
+The store ignores files that it does not know. A core dump, a README or ``lost+found`` does not prevent a node
+from starting, and is neither read nor removed.
+"""
+
+import os
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from itertools import count
+from pathlib import Path
+
+from kvgossip.durable_sync import sync_durably
+
+DATABASE = "rows.sqlite"
+CURRENT = "CURRENT"
+"""Exists for as long as the directory is old."""
+LOST_LOG = "LOST-LOG"
+"""Marks possible data loss, and contains the reason."""
+RESTORING = "RESTORING"
+"""Marks a restore in progress, which would otherwise look like a new node's directory if it is killed."""
+REPAIRED = "REPAIRED"
+DAMAGED = "DAMAGED"
+"""``REPAIRED`` holds the copy during a repair, and ``DAMAGED`` the old files afterward."""
+EARLIER_DAMAGED = f"{DAMAGED}.[0-9]*"
+"""Matches the directories that hold the old files of earlier repairs."""
+INCOMING = "INCOMING"
+"""Holds a snapshot from another node until it is ingested."""
+CONVERTING = "converting"
+"""Holds the new database while an old directory is converted."""
+SUBDIRECTORIES = (REPAIRED, DAMAGED, INCOMING, CONVERTING)
+SECRET = "secret"
+JOINED = "joined.toml"
+INVITATIONS = "invitations"
+APPLICANT = "applicant"
+"""Holds the ID with which this node redeems an invitation, until it has finished joining."""
+_NODE_FILES = (SECRET, JOINED, INVITATIONS, APPLICANT)
+"""The node's other files: the cluster secret, its join settings and its invitations."""
+
+_ENGINE_FILE = re.compile(rf"{re.escape(DATABASE)}(-wal|-shm|-journal)?|journal\.(\d+|synced)")
+_OLD_FILE = re.compile(
+    r"LOCK|LOG(\.old\.\d+)?|IDENTITY|CURRENT|MANIFEST-\d+|OPTIONS-\d+(\.dbtmp)?|\d+\.(log|sst|dbtmp)"
+    r"|rocksdict-config\.json|CLOSED\.txt|\.synced|\.logs|\.wal-tail|\.manifest-tail"
+)
+_STRAY = (
+    *("lost+found", "aquota.*", "quota.*", "#snapshot", "~snapshot", "@eaDir", ".*"),
+    *("core", "core.*", "*.core", "README*", "*.txt", "*.md"),
+)
+"""Files that file systems, crashes and users commonly leave in an otherwise empty directory."""
+
+
+def is_engine_file(name: str) -> bool:
+    """Return True for SQLite's files and those of the journal."""
+    return _ENGINE_FILE.fullmatch(name) is not None
+
+
+def is_old_file(name: str) -> bool:
+    """Return True for a file that only an old directory has."""
+    return _OLD_FILE.fullmatch(name) is not None
+
+
+def is_database_file(name: str) -> bool:
+    return is_engine_file(name) or is_old_file(name) or name in (LOST_LOG, RESTORING)
+
+
+def database_files(path: Path) -> list[Path]:
+    return [file for file in path.iterdir() if is_database_file(file.name) and not file.is_dir()]
+
+
+def used_bytes(path: Path) -> int:
+    """Return the total size of SQLite's files and the journal."""
+    total = 0
+    for name in filter(is_engine_file, os.listdir(path)):
+        with suppress(FileNotFoundError):
+            total += (path / name).stat().st_size
+    return total
+
+
+def find_foreign(names: Iterable[str]) -> str | None:
+    """Return the first name that suggests that the directory has another use, or None."""
+    for name in sorted(names):
+        is_ours = is_database_file(name) or name in (*SUBDIRECTORIES, *_NODE_FILES)
+        if not is_ours and not any(fnmatchcase(name, pattern) for pattern in (EARLIER_DAMAGED, *_STRAY)):
+            return name
+    return None
+
+
+def unused_path(path: Path, suffix: str = "") -> Path:
+    """Append ``suffix`` to ``path``, preceded by ``.1``, ``.2`` and so on if that name is taken."""
+    names = (f"{path}.{number}{suffix}" if number else f"{path}{suffix}" for number in count())
+    return Path(next(name for name in names if not os.path.lexists(name)))
+
+
+def sync_directory(path: Path) -> None:
+    """Fsync the directory ``path``, so that new or renamed files survive a power loss."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        sync_durably(descriptor)
+    finally:
+        os.close(descriptor)
