@@ -1,4 +1,4 @@
-"""A temporary cluster of node processes on loopback, by default with real data directories.
+"""A temporary cluster of node processes on loopback, with real data directories.
 
 It is used by ``kvgossip demo``, ``kvgossip bench``, the other benchmarks and the multi-process tests, and
 leaves no process or file behind.
@@ -25,7 +25,6 @@ from types import MappingProxyType
 
 import kvgossip
 from kvgossip.cli.flags.setting import PREFIX
-from kvgossip.store.rocks.availability import NEEDS_ROCKSDICT, has_rocksdict
 
 TUNING_PREFIX = f"{PREFIX}TUNING_"
 STOP_TIMEOUT_S = 10.0
@@ -39,7 +38,6 @@ LOG_LINES_SHOWN = 3
 PORTS = range(20_000, 32_000)
 PORT_POOL_COUNT = 16
 """``PORTS`` is split into this many disjoint pools. Each process picks one by its process ID."""
-IN_MEMORY_NOTE = "The nodes run in memory, because rocksdict is not installed."
 
 
 class ClusterError(Exception):
@@ -159,18 +157,13 @@ class LocalCluster:
         flags: Sequence[str] = (),
         joined: bool = True,
         has_secret: bool = True,
-        is_in_memory: bool = False,
         tuning: Mapping[str, object] = MappingProxyType({}),
     ) -> None:
         """Configure ``count`` nodes without starting them.
 
         With ``joined``, each node has all others as seeds. With ``has_secret``, their links are encrypted.
         ``tuning`` overrides fields of ``Tuning``. ``{name}`` and ``{dir}`` are substituted in ``flags``.
-        Unless ``is_in_memory``, it raises ``ClusterError`` if rocksdict is not installed.
         """
-        if not (is_in_memory or has_rocksdict()):
-            raise ClusterError(NEEDS_ROCKSDICT)
-        self.is_in_memory = is_in_memory
         self.directory = Path(tempfile.mkdtemp(prefix="kvgossip-"))
         secret = self.directory / "secret"
         secret.write_text(token_hex(32))
@@ -186,7 +179,7 @@ class LocalCluster:
                 *("--node", name, "--cluster", self.directory.name),
                 *("--listen", api, "--peer-listen", peer),
                 *(("--seeds", seeds) if seeds else ()),
-                *(() if is_in_memory else ("--data-dir", str(data_dir))),
+                *("--data-dir", str(data_dir)),
                 *(("--secret-file", str(secret)) if has_secret else ()),
                 *(flag.format(name=name, dir=self.directory) for flag in flags),
             ]

@@ -32,7 +32,6 @@ class LocalTarget:
     tuning: Mapping[str, object] = field(default_factory=dict)
     """Fields of ``Tuning`` that override the inherited variables."""
     split: Split = field(default_factory=Split)
-    is_in_memory: bool = field(default=False, kw_only=True)
     is_local = True
 
     @property
@@ -62,9 +61,7 @@ class LocalTarget:
 
     async def _start(self, cleanup: AsyncExitStack) -> tuple[Cluster, LocalCluster]:
         sides = self.sides
-        processes = LocalCluster(
-            self.node_count, flags=("--allow-faults",), tuning=self.tuning, is_in_memory=self.is_in_memory
-        )
+        processes = LocalCluster(self.node_count, flags=("--allow-faults",), tuning=self.tuning)
         cleanup.enter_context(processes)
         cleanup.callback(processes.kill)  # a graceful stop would first try to hand over the data
         if self.zone_count > 1:

@@ -18,11 +18,10 @@ from kvgossip.cli.demo.partition_writes import (
 )
 from kvgossip.cli.demo.verification import ExpectedState, compare_all, find_corpus
 from kvgossip.cli.demo.view import DemoView, StatusRow, open_view
-from kvgossip.cli.local_cluster import IN_MEMORY_NOTE, ClusterError, LocalCluster
+from kvgossip.cli.local_cluster import ClusterError, LocalCluster
 from kvgossip.cli.remote.concurrency import for_all
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.runtime.event_loop import run
-from kvgossip.store.rocks.availability import has_rocksdict
 
 NODE_COUNT = 5
 FANOUT = 2
@@ -51,25 +50,19 @@ async def _run_demo(*, must_keep: bool) -> None:
     assert task is not None
     for signum in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         asyncio.get_running_loop().add_signal_handler(signum, task.cancel)
-    cluster = LocalCluster(
-        NODE_COUNT, flags=("--allow-faults",), tuning=TUNING, is_in_memory=not has_rocksdict()
-    )
+    cluster = LocalCluster(NODE_COUNT, flags=("--allow-faults",), tuning=TUNING)
     is_kept = False
     try:
         view = open_view()
         try:
             view.begin("1. Start a cluster")
             view.log(f"Starting {NODE_COUNT} nodes in {cluster.directory}")
-            if cluster.is_in_memory:
-                view.log(IN_MEMORY_NOTE)
             cluster.start()
             with ExitStack() as cleanup:
                 clients = [cleanup.enter_context(closing(DemoClient(node))) for node in cluster.nodes]
                 verdict = await _Scenario(view, clients).play()
         finally:
             view.close()
-        if cluster.is_in_memory:  # the first mention has scrolled away
-            print(IN_MEMORY_NOTE)
         print(verdict, flush=True)
         is_kept = must_keep
     finally:

@@ -1,10 +1,10 @@
-"""A result says if its nodes were in memory, and if no peer had to forward a write."""
+"""A result says if no peer had to forward a write."""
 
 from dataclasses import replace
 
 import pytest
 
-from kvgossip.cli.bench.reporting.report import describe_setup, forwarding_note, memory_note
+from kvgossip.cli.bench.reporting.report import forwarding_note
 from kvgossip.cli.bench.reporting.result import BenchmarkResult
 from kvgossip.config import Mechanism, Tuning
 from kvgossip.runtime.settings import reported_tuning
@@ -44,13 +44,3 @@ def test_a_note_says_when_the_writer_reaches_all(
 def test_a_sweep_names_the_points_at_which_the_writer_reaches_all() -> None:
     note = forwarding_note([result_of(count, Tuning()) for count in (3, 5, 9)])
     assert note.startswith("In the runs with nodes=3 or nodes=5, a writer")
-
-
-@pytest.mark.parametrize("is_in_memory", [False, True])
-def test_every_format_tells_in_memory_nodes_apart(is_in_memory: bool) -> None:
-    result = replace(result_of(3, Tuning()), is_in_memory=is_in_memory)
-    storage = "memory" if is_in_memory else None
-    assert result.document()["parameters"].get("storage") == storage
-    assert result.csv_rows()[0].get("storage") == dict(result.plain_rows()).get("storage") == storage
-    assert ("3 local in-memory nodes" in describe_setup([result])) == is_in_memory
-    assert bool(memory_note([result])) == is_in_memory
