@@ -17,8 +17,8 @@ project = tomllib.load(open("pyproject.toml", "rb"))["project"]
 print(*project["dependencies"], *project["optional-dependencies"]["redis"], sep="\n")
 PYTHON
         "$bin/pip" install --quiet --only-binary :all: -r /tmp/requirements
-        if ! "$bin/pip" show --quiet rocksdict; then
-            echo "The image keeps its data in a directory, which needs rocksdict: use a BASE with Python 3.11 to 3.14." >&2
+        if ! "$bin/python" -c 'import sqlite3'; then
+            echo "The image keeps its data in SQLite: use a BASE whose Python has the module sqlite3." >&2
             exit 1
         fi
         ;;

@@ -8,8 +8,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# These use the image's builds of RocksDB, msgpack, xxhash and llhttp. `make test-oldest` and `test-newest` cover the rest.
-QUICK=(tests/model/encoding tests/wire tests/store/rocks tests/api/http_server)
+# These use the image's builds of SQLite, msgpack, xxhash and llhttp. `make test-oldest` and `test-newest` cover the rest.
+QUICK=(tests/model/encoding tests/wire tests/store tests/api/http_server)
 
 [ $# -gt 0 ] || set -- "${QUICK[@]}"
 

@@ -5,7 +5,6 @@
 #   environment.sh remove DIRECTORY
 #
 # The argument PYTHON is binding. $PYTHON, which other tools use too, is only the first choice for a new environment.
-# Without the argument, Python 3.15 and later come last, because data directories need rocksdict, which does not support them.
 set -eu
 
 action=$1 venv=${2:?} required=${3:-}
@@ -21,13 +20,14 @@ import platform, sys
 kind = "free-threaded Python" if "t" in getattr(sys, "abiflags", "") else platform.python_implementation()
 if kind != "CPython" or sys.version_info < (3, 11):
     print("is %s %s" % (kind, platform.python_version()))
+    sys.exit(3)
+try:
+    import sqlite3
+except ImportError:
+    print("lacks the module sqlite3")
     sys.exit(3)' 2>/dev/null && return
     [ $? = 3 ] || echo "does not run"
     return 1
-}
-
-supports_rocksdict() { # command; the same limit as in pyproject.toml
-    "$@" -c 'import sys; sys.exit(sys.version_info >= (3, 15))'
 }
 
 base_of() { # command; prints the interpreter behind any shims, links and virtual environments
@@ -88,26 +88,16 @@ try() { # command; exits once it has created the environment
     reject "$* cannot install pip: $output"
 }
 
-try_if_preferred() { # command
-    if supports_rocksdict "$@" 2>/dev/null; then try "$@"; fi
-}
-
-try_unless_preferred() { # command
-    if ! supports_rocksdict "$@" 2>/dev/null; then try "$@"; fi
-}
-
-try_installed() { # the function to call with each Python
-    attempt=$1
-    if [ -n "${PYTHON:-}" ]; then with_python "$attempt" "$PYTHON"; fi
+try_installed() {
+    if [ -n "${PYTHON:-}" ]; then with_python try "$PYTHON"; fi
     IFS=:
     # shellcheck disable=SC2086 # split at the colons
     set -- $PATH "${PYENV_ROOT:-${HOME:-}/.pyenv}"/versions/3.*/bin "${UV_PYTHON_INSTALL_DIR:-${HOME:-}/.local/share/uv/python}"/*/bin
     unset IFS
     for directory; do
-        for path in "$directory"/python3 "$directory"/python3.14 "$directory"/python3.13 "$directory"/python3.12 \
-            "$directory"/python3.11 "$directory"/python3.1[5-9] "$directory"/python3.[2-9][0-9] "$directory"/python; do
+        for path in "$directory"/python3 "$directory"/python3.1[1-9] "$directory"/python3.[2-9][0-9] "$directory"/python; do
             if [ "$path" != "$directory/python3" ] && [ "$path" -ef "$directory/python3" ]; then continue; fi
-            if [ -x "$path" ]; then "$attempt" "$path"; fi
+            if [ -x "$path" ]; then try "$path"; fi
         done
     done
 }
@@ -129,11 +119,10 @@ rejected=
 if [ -n "$required" ]; then
     with_python try "$required"
 else
-    try_installed try_if_preferred
-    try_installed try_unless_preferred
+    try_installed
 fi
 rmdir "$venv" 2>/dev/null || true
 fail "Found no usable Python${rejected:+:}$rejected" \
     "Install one with your package manager (Debian and Ubuntu: apt install python3-venv, or python3.N-venv)," \
     "with \`uv python install 3.14\` or with \`pyenv install 3.14\`. Then run make again, without PYTHON= or with its path." \
-    "kvgossip needs Python 3.11 or later (CPython, not free-threaded) with the module venv, and 3.11 to 3.14 for data directories."
+    "kvgossip needs Python 3.11 or later (CPython, not free-threaded) with the modules sqlite3 and venv."

@@ -26,7 +26,6 @@ def test_every_dependency_needs_a_lower_bound() -> None:
         lowest_versions(PYPROJECT.replace("extra>=1", "extra"))
 
 
-def test_rocksdict_has_an_upper_bound_because_recovery_parses_its_files() -> None:
+def test_no_python_gets_fewer_dependencies_than_another() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
-    (requirement,) = (item for item in project["dependencies"] if item.startswith("rocksdict"))
-    assert ",<" in requirement
+    assert not [item for item in project["dependencies"] if "python_version" in item]

@@ -16,12 +16,11 @@ ROOT = Path(__file__).parents[2]
 TOOLS = ("make", "sh", "dirname", "find", "flock", "grep", "head", "ls", "mkdir", "rm", "rmdir", "touch")
 PACKAGES = f".venv/lib/python3.{sys.version_info.minor}/site-packages"
 TOO_OLD = "sys.version_info = (3, 10, 9)"
-PREFERRED = "sys.version_info = (3, 14, 0)"
-WITHOUT_ROCKSDICT = "sys.version_info = (3, 15, 0)"
 UNUSABLE = {
     "too old": TOO_OLD,
     "free-threaded": "sys.abiflags = 't'",
     "PyPy": "import platform; platform.python_implementation = lambda: 'PyPy'",
+    "no sqlite3": "sys.modules.update(sqlite3=None)",
     "no ensurepip": "sys.modules.update(ensurepip=None, pip=None)",
 }
 PYTHON = """#!/bin/sh
@@ -87,27 +86,10 @@ def test_make_names_the_supported_versions_until_one_is_installed(machine: Machi
 
 
 @pytest.mark.parametrize("name", ["python3", "python3.15", "python3.20"])
-def test_a_python_without_rocksdict_is_used_if_there_is_no_other(machine: Machine, name: str) -> None:
-    machine.add_python(name, WITHOUT_ROCKSDICT)
-    assert f"bin/{name} ..." in machine.make()
-
-
-@pytest.mark.parametrize("name", ["python3.14", "../.pyenv/versions/3.14.0/bin/python3"])
-def test_a_python_with_rocksdict_is_preferred_unless_an_argument_names_another(
-    machine: Machine, name: str
-) -> None:
-    machine.add_python("python3", f"sys._base_executable = '/newer'; {WITHOUT_ROCKSDICT}")
-    machine.add_python(name, PREFERRED)
-    assert f"{name.removeprefix('..')} ..." in machine.make(PYTHON="python3")
-    assert "with python3 ..." in machine.make(".venv/bin/python", "PYTHON=python3")
-
-
-def test_a_working_environment_without_rocksdict_stays(installed: Machine) -> None:
-    # check_environment.py must see the real version, from which it derives the directory of the packages.
-    disguise = f"import sys; '-c' in sys.orig_argv and exec({WITHOUT_ROCKSDICT!r})\n"
-    (installed.checkout / PACKAGES / "disguise.pth").write_text(disguise)
-    installed.add_python("python3.14", PREFERRED)
-    assert installed.make() == ""
+def test_the_first_python_on_the_path_is_used_however_new_it_is(machine: Machine, name: str) -> None:
+    machine.add_python(name, "sys.version_info = (3, 20, 0)")
+    machine.add_python("../.pyenv/versions/3.14.0/bin/python3", "sys.version_info = (3, 14, 0)")
+    assert f"with {machine.home}/bin/{name} ..." in machine.make()
 
 
 def test_an_inactive_version_of_pyenv_is_found(machine: Machine) -> None:
@@ -162,9 +144,3 @@ def test_only_a_virtual_environment_is_deleted(installed: Machine) -> None:
         assert "not a virtual environment" in installed.make(target, "VENV=scripts", fails=True)
     installed.make("clean")
     assert sorted(os.listdir(installed.checkout)) == ["Makefile", "pyproject.toml", "scripts"]
-
-
-@pytest.mark.parametrize("words", [(), ("VERSION=",), ("VERSION= ",)], ids=["unset", "empty", "blank"])
-def test_the_tests_of_rocksdict_need_a_version(machine: Machine, words: tuple[str, ...]) -> None:
-    assert "VERSION is empty" in machine.make("test-rocksdict", *words, fails=True)
-    assert not (machine.checkout / "build").exists()
