@@ -47,7 +47,7 @@ def main() -> None:
 def _serve_requests() -> None:
     gc.disable()
     for name in PRELOADED:
-        with suppress(ModuleNotFoundError):  # older releases lack some, and rocksdict may be missing
+        with suppress(ModuleNotFoundError):  # older releases lack some
             import_module(name)
     gc.freeze()  # a collection in a fork would copy every page
     gc.enable()

@@ -1,4 +1,4 @@
-"""Patient timers, which keep a delay of a busy host from looking like a pause, a stalled loop or a slow disk.
+"""Patient timers, which keep a delay of a busy host from looking like a pause or a stalled loop.
 
 They are module constants that have no setting. ``conftest.py`` raises them in the test's process, and
 ``forked_process.py`` passes the values of that process on to each child node. A test that is about one of
@@ -16,7 +16,6 @@ PATIENT_TIMERS = {
     "kvgossip.runtime.pause_detector.PAUSE_MS": round(1_000 * DEADLINE_S),
     "kvgossip.runtime.telemetry.watchdog.STALL_S": DEADLINE_S,
 }
-PATIENT_TIMERS["kvgossip.store.rocks.snapshot_transfer.SLOW_SYNC_S"] = DEADLINE_S
 
 
 def read_timers() -> dict[str, float]:

@@ -1,7 +1,7 @@
 """Identifies the rows that hold changes to replicated accounts, which a full disk still admits.
 
 Otherwise a leaked token that fills the disk could not be revoked. Only administrators write such rows. Like
-tombstones, they are small, and never use the store's reserve (``store/rocks/disk_space.py``).
+tombstones, they are small, and never use the store's reserve.
 """
 
 from kvgossip.model.ids import Key, Kind

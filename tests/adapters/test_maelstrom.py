@@ -101,7 +101,7 @@ def test_unsupported_request_is_rejected() -> None:
 
 @pytest.mark.long
 def test_a_node_that_is_started_imports_neither_asyncio_nor_aiohttp() -> None:
-    seen = "import sys; print(sorted({'asyncio', 'aiohttp', 'uvloop', 'rocksdict'} & sys.modules.keys()))"
+    seen = "import sys; print(sorted({'asyncio', 'aiohttp', 'uvloop', 'sqlite3'} & sys.modules.keys()))"
     code = f"from kvgossip.adapters.maelstrom import main; main([]); {seen}"
     out = subprocess.run([sys.executable, "-c", code], input=INIT, capture_output=True, text=True, check=True)
     response, modules = out.stdout.splitlines()

@@ -94,7 +94,7 @@ def test_the_health_check_turns_healthy_and_imports_nothing_heavy(start: Start) 
         "import sys, kvgossip.cli.main as main; main.main(['status', '-o', 'plain']);"
         " print(*sorted({name.partition('.')[0] for name in sys.modules}))",
     )
-    assert not {"aiohttp", "rocksdict", "rich", "asyncio"} & set(imported.splitlines()[-1].split())
+    assert not {"aiohttp", "sqlite3", "rich", "asyncio"} & set(imported.splitlines()[-1].split())
 
 
 def test_the_health_check_fails_for_a_node_that_is_frozen(start: Start) -> None:

@@ -45,7 +45,7 @@ def test_paths_refer_to_the_working_directory_at_the_start(
         node = Node(data_dir="data", peer_listen="127.0.0.1:0")
         monkeypatch.chdir(elsewhere)
         async with node:
-            assert (elsewhere / "data" / "CURRENT").exists()
+            assert (elsewhere / "data" / "rows.sqlite").exists()
 
     asyncio.run(run())
 

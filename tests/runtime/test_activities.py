@@ -29,7 +29,7 @@ from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry import resource_usage
 from kvgossip.runtime.telemetry.log import Log, LogHandler
-from kvgossip.store.rocks.store import RocksStore
+from kvgossip.store.sqlite.store import SqliteStore
 from tests.runtime.nodes import FAST_TUNING, kv
 from tests.security.certificates import write_certificate
 from tests.waiting import DEADLINE_S, until, until_async
@@ -245,7 +245,7 @@ async def publishing_seeds(trial: Trial) -> None:
 
 async def compacting(trial: Trial) -> None:
     node = await trial.start(data_dir=trial.directory / "data")
-    trial.fail_once(RocksStore, "compact")
+    trial.fail_once(SqliteStore, "compact")
     node.compactor.request()
     assert trial.reason in (await trial.logged("compaction-failed"))["reason"]
     node.compactor.request()
@@ -356,7 +356,7 @@ def test_a_lasting_error_is_a_health_problem(
             owner, name = {
                 "logging": (trial.lines, "write"),
                 "measuring-resources": (node.resource_meter, "measure_disk"),
-                "compacting": (RocksStore, "compact"),
+                "compacting": (SqliteStore, "compact"),
             }[activity]
             with monkeypatch.context() as patch:
                 patch.setattr(owner, name, fail)

@@ -9,14 +9,14 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from rocksdict import Cache
 
 from kvgossip import Node
 from kvgossip.config import Tuning
 from kvgossip.runtime import startup
 from kvgossip.runtime.disk.disk_writer import StoreWriter
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
-from kvgossip.store.rocks import database
+from kvgossip.store.sqlite import opening
+from kvgossip.store.sqlite.store import SqliteStore
 from tests.api.server import disk_node, serving
 from tests.waiting import DEADLINE_S
 
@@ -92,10 +92,21 @@ def test_physical_memory_is_a_limit_too(
     assert read_memory_limit(process) == limit_mib * MIB
 
 
-def test_an_embedded_node_fits_a_small_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def record_cache_sizes(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Return a list that gets the cache size of each store that is opened."""
     sizes: list[int] = []
+
+    def open_store(*arguments, cache_bytes: int, **options) -> SqliteStore:
+        sizes.append(cache_bytes)
+        return SqliteStore(*arguments, cache_bytes=cache_bytes, **options)
+
+    monkeypatch.setattr(opening, "SqliteStore", open_store)
+    return sizes
+
+
+def test_an_embedded_node_fits_a_small_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes = record_cache_sizes(monkeypatch)
     set_physical_pages(monkeypatch, 160 * MIB // 4_096)
-    monkeypatch.setattr(database, "Cache", lambda size: sizes.append(size) or Cache(size))
 
     async def start() -> None:
         async with Node(data_dir=tmp_path / "data", peer_listen="127.0.0.1:0"):
@@ -119,9 +130,8 @@ def test_a_setting_overrides_the_limit() -> None:
 
 
 def test_block_cache_size_is_derived_from_the_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    sizes: list[int] = []
+    sizes = record_cache_sizes(monkeypatch)
     monkeypatch.setattr(startup, "read_memory_limit", lambda: 160 * MIB)
-    monkeypatch.setattr(database, "Cache", lambda size: sizes.append(size) or Cache(size))
     with serving(disk_node(tmp_path / "data")):
         assert sizes == [20 * MIB]
 

@@ -1,6 +1,6 @@
 """The ``RECOVERING`` phase of the bootstrap: when a node that has lost rows is complete again.
 
-After ``kvgossip repair`` or the loss of a write-ahead log, the rows that remain are valid, but a key that is
+After ``kvgossip repair`` or the loss of a journal, the rows that remain are valid, but a key that is
 missing may exist. One sync with a complete peer ends that. If no peer is complete, as after a power loss that
 damaged every disk, the node finishes once it has synced with all members, which hold all the data that is
 left. A node without members therefore finishes at once, unless a silent seed may lead to a lost one.

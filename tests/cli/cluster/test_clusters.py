@@ -15,7 +15,6 @@ from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.store.directory.files import LOST_LOG
-from kvgossip.store.rocks import database
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S, until
 
@@ -83,7 +82,7 @@ def test_unreadable_data_directory_is_reported(
     def deny(path: Path) -> None:
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
 
-    monkeypatch.setattr(database.os, "stat", deny)
+    monkeypatch.setattr(os, "stat", deny)
     for argv in (["rename", "prod"], ["repair"]):
         assert main([*argv, "--data-dir", str(tmp_path)]) == ExitCode.FAILURE
         assert f"{tmp_path} cannot be used: Permission denied" in capsys.readouterr().err

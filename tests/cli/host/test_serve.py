@@ -1,6 +1,5 @@
 """``kvgossip serve``: the ready line, graceful shutdown, and startup errors."""
 
-import os
 import signal
 import socket
 import time
@@ -11,7 +10,6 @@ import pytest
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.store.rocks.database import NICE_INCREMENT
 from tests.cli.in_process import run_in_process
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S, until
@@ -56,18 +54,6 @@ def test_signal_stops_the_node_gracefully_without_data_loss(
         url = url_of(line)
         assert main(["get", "k", "--url", url]) == ExitCode.OK
         assert capfd.readouterr().out == "kept"
-
-
-@pytest.mark.linux
-def test_only_flush_and_compaction_threads_have_lower_priority(tmp_path: Path) -> None:
-    with command("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path / "data") as process:
-        read_until(process, " is ready: ")
-        lowered = {
-            (thread / "comm").read_text().strip(): nice
-            for thread in Path(f"/proc/{process.pid}/task").iterdir()
-            if (nice := os.getpriority(os.PRIO_PROCESS, int(thread.name))) != os.nice(0)
-        }
-    assert lowered == dict.fromkeys(("rocksdb:low", "rocksdb:high"), os.nice(0) + NICE_INCREMENT)
 
 
 def test_second_signal_exits_immediately() -> None:

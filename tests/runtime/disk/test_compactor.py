@@ -15,13 +15,13 @@ from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.disk import compactor
 from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.runtime.event_loop import run
-from kvgossip.store.rocks.store import CompactionResult, RocksStore
+from kvgossip.store.sqlite.store import SqliteStore
 from tests.store.rows import SEED
 from tests.waiting import DEADLINE_S, until_async
 
 
 @asynccontextmanager
-async def running_compactor(store: "RocksStore") -> AsyncIterator[tuple[Compactor, list[str]]]:
+async def running_compactor(store: SqliteStore) -> AsyncIterator[tuple[Compactor, list[str]]]:
     """Yield a running compactor and the names of the events that it logs."""
     logged: list[str] = []
 
@@ -44,11 +44,11 @@ def has_finished(compactor: Compactor, number: int) -> bool:
 
 def test_compaction_runs_again_after_any_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
-        store = RocksStore(tmp_path, SEED)
+        store = SqliteStore(tmp_path, SEED)
         real_compact = store.compact
         errors: list[Exception] = [OSError(5, "Input/output error"), Exception("DB already closed")]
 
-        def compact() -> CompactionResult:
+        def compact() -> tuple[int, int]:
             if errors:
                 raise errors.pop()
             return real_compact()
@@ -73,10 +73,10 @@ def test_each_failure_doubles_the_backoff(tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setattr(compactor, "RETRY_S", 0.05)
 
     async def main() -> None:
-        store = RocksStore(tmp_path, SEED)
+        store = SqliteStore(tmp_path, SEED)
         attempt_times_s: list[float] = []
 
-        def compact() -> CompactionResult:
+        def compact() -> tuple[int, int]:
             attempt_times_s.append(time.monotonic())
             raise Exception("a damaged file")
 
@@ -96,12 +96,12 @@ def test_request_during_a_compaction_schedules_another(
     """The running compaction may predate the latest deletes."""
 
     async def main() -> None:
-        store = RocksStore(tmp_path, SEED)
+        store = SqliteStore(tmp_path, SEED)
         gate = Gate()
 
-        def compact() -> CompactionResult:
+        def compact() -> tuple[int, int]:
             gate.wait(DEADLINE_S)
-            return CompactionResult(1, 2)
+            return 1, 2
 
         monkeypatch.setattr(store, "compact", compact)
         async with running_compactor(store) as (compactor, _):

@@ -7,7 +7,7 @@ import pytest
 
 from kvgossip.runtime.event_loop import run
 from kvgossip.store.memory import MemoryStore
-from kvgossip.store.rocks.store import RocksStore
+from kvgossip.store.sqlite.store import SqliteStore
 from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
 from tests.waiting import until_async
 
@@ -32,7 +32,7 @@ def test_three_step_rotation_keeps_the_merkle_tree(
 ) -> None:
     """An in-memory node restarts empty, and derives its digest seed from its secret until it joins."""
     reseeded: list[int] = []
-    for store in (MemoryStore, RocksStore):
+    for store in (MemoryStore, SqliteStore):
         reseed = store.reseed
 
         def counting_reseed(self: MemoryStore, seed: int, reseed: object = reseed) -> None:
