@@ -14,6 +14,8 @@ from pathlib import Path
 
 from kvgossip.durable_sync import sync_durably
 
+DEFAULT_PARENT = "kvgossip-data"
+"""Holds the data directories of the nodes that ``serve`` starts without ``--data-dir``."""
 DATABASE = "rows.sqlite"
 CURRENT = "CURRENT"
 """Exists for as long as the directory is old."""
@@ -39,7 +41,7 @@ APPLICANT = "applicant"
 _NODE_FILES = (SECRET, JOINED, INVITATIONS, APPLICANT)
 """The node's other files: the cluster secret, its join settings and its invitations."""
 
-_ENGINE_FILE = re.compile(rf"{re.escape(DATABASE)}(-wal|-shm|-journal)?|journal\.(\d+|synced)")
+_ENGINE_FILE = re.compile(rf"{re.escape(DATABASE)}(-wal|-shm|-journal|-sums|-new)?|journal\.(\d+|synced)")
 _OLD_FILE = re.compile(
     r"LOCK|LOG(\.old\.\d+)?|IDENTITY|CURRENT|MANIFEST-\d+|OPTIONS-\d+(\.dbtmp)?|\d+\.(log|sst|dbtmp)"
     r"|rocksdict-config\.json|CLOSED\.txt|\.synced|\.logs|\.wal-tail|\.manifest-tail"
