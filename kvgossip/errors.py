@@ -73,6 +73,10 @@ class StoreFullError(CommitRefusedError):
     """There is no space for a batch. The store is as it was before the batch."""
 
 
+class DirectoryInUseError(StoreError):
+    """Another node or command holds the lock of the data directory."""
+
+
 class OutcomeUnknownError(StoreError):
     """A batch may or may not be durable, because its sync failed. Writes are rejected until a restart."""
 

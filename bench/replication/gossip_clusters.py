@@ -35,8 +35,8 @@ class KvgossipCluster:
         cluster = cleanup.enter_context(LocalCluster(count))
         cleanup.callback(cluster.kill)
         for node in cluster.nodes:  # like Serf, they keep everything in memory
-            node.command.remove("--data-dir")
-            node.command.remove(str(node.data_dir))
+            at = node.command.index("--data-dir")
+            node.command[at : at + 2] = ["--in-memory"]
         cluster.start()
         cluster.wait_ready(TIMEOUT_S)
         check = f"check --url {cluster.nodes[0].url} --members {count} --wait {TIMEOUT_S:.0f}"

@@ -13,7 +13,7 @@ kvgossip is an eventually consistent, leaderless key-value store built on CRDTs.
 
 Common commands:
   demo                   watch a local cluster survive a network partition
-  serve --data-dir DIR   run a node; add --seeds HOST to join a cluster
+  serve                  run a node; add --seeds HOST to join a cluster
   set KEY TEXT           set a key to a text value
   get KEY                read a key
   delete KEY             delete a key
@@ -38,7 +38,7 @@ kvgossip is an eventually consistent, leaderless key-value store built on CRDTs.
 
 First steps:
   kvgossip demo                   watch a local cluster survive a partition
-  kvgossip serve --data-dir data  start a node; then, in another terminal:
+  kvgossip serve                  start a node; then, in another terminal:
   kvgossip set greeting hello     write a key
   kvgossip get greeting           read it
   kvgossip help set               show a command's options and examples

@@ -15,7 +15,9 @@ ROOT = Path(__file__).parents[2]
 
 
 @contextmanager
-def command(*argv: object, env: Mapping[str, str] | None = None) -> Iterator[subprocess.Popen[str]]:
+def command(
+    *argv: object, env: Mapping[str, str] | None = None, cwd: Path = ROOT
+) -> Iterator[subprocess.Popen[str]]:
     """Run a command. A node is forked, unless ``env`` configures its interpreter."""
     is_forked = argv[:1] == ("serve",) and not any(name.startswith("PYTHON") for name in env or {})
     process = (ForkedProcess if is_forked else subprocess.Popen)(
@@ -23,7 +25,7 @@ def command(*argv: object, env: Mapping[str, str] | None = None) -> Iterator[sub
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-        cwd=ROOT,
+        cwd=cwd,
         env={**os.environ, **(env or {})},
         preexec_fn=restore_default_signals,
     )

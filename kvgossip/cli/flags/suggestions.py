@@ -192,7 +192,7 @@ _FLAG_HINTS = {
         "There is no leader, and all nodes are equal. To form a cluster, use --seeds HOST.": (
             "server bootstrap bootstrap-expect initial-cluster-state election-timeout cluster-enabled"
         ),
-        "Omit it: without flags, a node listens on loopback and keeps its data in memory.": "dev",
+        "Use --in-memory for a node that keeps no data. By default, a node listens only on loopback.": "dev",
         "Omit it: every node serves the web UI at /ui.": "ui",
         "A node runs in the foreground. Use a service manager, such as systemd.": "daemonize",
     },

@@ -144,8 +144,8 @@ async def waitaof(client: RedisClient, local: bytes, replicas: bytes, timeout: b
     timeout_s = _parse_timeout_s(timeout)
     if parse_integer(local) and not has_disk:
         raise CommandError(
-            "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled: this node has no"
-            " --data-dir"
+            "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled: this node runs in"
+            " memory"
         )
     return [int(has_disk), await _wait_for_replicas(client, replica_count, timeout_s, on_disk=True)]
 

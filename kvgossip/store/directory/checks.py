@@ -2,10 +2,11 @@
 
 import errno
 import os
+from contextlib import suppress
 from pathlib import Path
 
-from kvgossip.errors import StoreError, StoreFullError
-from kvgossip.store.directory.files import CURRENT, DATABASE, find_foreign, sync_directory
+from kvgossip.errors import DirectoryInUseError, StoreError, StoreFullError
+from kvgossip.store.directory.files import CURRENT, DATABASE, DEFAULT_PARENT, find_foreign, sync_directory
 from kvgossip.store.directory.swap import finish_swap
 
 _NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP, errno.EINVAL)
@@ -20,8 +21,7 @@ def check_directory(path: Path) -> None:
     """
     try:
         if not path.exists():
-            path.mkdir(mode=0o700, parents=True, exist_ok=True)
-            sync_directory(path.parent)
+            _create_directory(path)
         finish_swap(path)
         names = os.listdir(path)
     except OSError as error:
@@ -57,7 +57,7 @@ def open_error(path: Path, error: OSError) -> StoreError:
 
 def in_use_error(path: Path, *, is_this_process: bool) -> StoreError:
     user = "node in this process: stop it" if is_this_process else "process: stop that process"
-    return StoreError(f"{path} is in use by another {user}, or use another directory")
+    return DirectoryInUseError(f"{path} is in use by another {user}, or use another directory")
 
 
 def lock_error(path: Path, error: OSError) -> StoreError:
@@ -70,3 +70,15 @@ def lock_error(path: Path, error: OSError) -> StoreError:
             " local disk, or on NFS, start the lock daemon"
         )
     return StoreError(f"{path} cannot be locked: {error.strerror}")
+
+
+def _create_directory(path: Path) -> None:
+    """Create ``path`` and its parents durably. The default parent is private too, and git ignores it."""
+    missing = [directory for directory in (path, *path.parents) if not directory.exists()]
+    if path.parent.name == DEFAULT_PARENT:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with suppress(FileExistsError), (path.parent / ".gitignore").open("x") as file:
+            file.write("*\n")
+    path.mkdir(mode=0o700, parents=True, exist_ok=True)
+    for directory in missing:
+        sync_directory(directory.parent)

@@ -280,9 +280,9 @@ def test_invalid_invitation_gives_a_one_line_error(
 
 def test_an_invitation_needs_a_directory_and_a_node_that_is_up(nodes: list[NodeSpec], tmp_path: Path) -> None:
     text = f"cf3841cc{'00' * 16}@{nodes[1].peer}"
-    result = nodes[0].run("serve", "--invitation", text)
+    result = nodes[0].run("serve", "--in-memory", "--invitation", text)
     assert result.returncode == ExitCode.USAGE
-    assert "an invitation needs --data-dir DIR" in result.stderr
+    assert "an invitation needs a directory" in result.stderr
     result = nodes[0].run(*nodes[0].flags, "--invitation", text)
     assert result.returncode == ExitCode.UNREACHABLE
     assert "connection refused" in result.stderr
@@ -381,7 +381,7 @@ def test_invite_requires_access_to_the_data_directory(
     nodes: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:
     n1, n2, _ = nodes
-    with command("serve", "--listen", n1.api, "--peer-listen", n1.peer) as in_memory:
+    with command("serve", "--in-memory", "--listen", n1.api, "--peer-listen", n1.peer) as in_memory:
         read_until(in_memory, "is ready")
         assert "has no data directory in which to store a secret" in n1.run("invite").stderr
     start(n1)

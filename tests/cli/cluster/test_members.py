@@ -252,7 +252,7 @@ def test_leave_makes_the_node_leave_and_exit(capfd: Captured) -> None:
         assert main(["leave", "--url", n2]) == ExitCode.UNREACHABLE
         assert main(["leave", "--url", n1]) == ExitCode.OK
         assert (
-            "n1 is the last node, so it could not hand its data over: it ran without --data-dir"
+            "n1 is the last node, so it could not hand its data over: it ran in memory"
             in capfd.readouterr().err
         )
 
@@ -277,7 +277,7 @@ def test_leave_prints_how_many_writes_a_paused_peer_has_not_confirmed_and_exits_
             first.send_signal(signal.SIGCONT)
         out, err = capfd.readouterr()
         assert out == "n2 is leaving with 3 unreplicated writes\n"
-        assert "without --data-dir, so writes that no other node has received are lost" in err
+        assert "in memory, so writes that no other node has received are lost" in err
         assert second.wait(DEADLINE_S) == 0
 
 

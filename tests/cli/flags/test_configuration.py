@@ -86,7 +86,7 @@ def test_an_empty_variable_counts_as_not_set(capfd: Captured, monkeypatch: pytes
 
 def test_every_setting_of_serve_can_come_from_each_source(capfd: Captured, write: Write) -> None:
     names = {field.name for field in fields(Settings)} - {"tuning"}
-    names |= {"profile", "invitation", "invitation_file"}
+    names |= {"profile", "in_memory", "invitation", "invitation_file"}
     assert {setting.key for setting in TABLES["serve"]} == names
     config = printed(capfd, "serve")
     assert {field.name for field in fields(Tuning)} <= config.keys()

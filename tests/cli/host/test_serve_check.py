@@ -27,7 +27,7 @@ REFUSED = {
     "certificate": ("--tls-cert short", "tls-cert short"),
     "subnet": ("--advertise-peer 192.0.2.77/32:7701", "cannot be advertised"),
     "metadata": (WIDE_TAGS, "shorten the tags"),
-    "invitation without a directory": (f"--invitation {INVITATION}", "an invitation needs --data-dir"),
+    "invitation without a directory": (f"--in-memory --invitation {INVITATION}", "needs a directory"),
     "invitation": ("--data-dir data --invitation hunter2", "this is not an invitation"),
     "invitation file": ("--data-dir data --invitation-file short", "this is not an invitation"),
     "unfinished join": ("--data-dir joining", "has not finished joining"),
@@ -84,6 +84,8 @@ def test_the_report_is_the_error_of_serve(flags: str, capsys: Captured) -> None:
         "--profile wan --seeds n1,n2 --listen 0.0.0.0:0",
         "--data-dir data --trace trace --secret-file secret",
         f"--data-dir data --invitation {INVITATION}",
+        f"--invitation {INVITATION}",
+        "--in-memory",
         "--data-dir member --invitation ignored",
     ],
 )

@@ -33,7 +33,7 @@ class Fleet:
         name, (api, peer) = f"n{len(self.started)}", free_addresses(2)
         seeds = ["--seeds", ",".join(node.peer for node in self.running[-2:])] if self.running else []
         command = [*PROGRAM, "serve", "--node", name, "--listen", api, "--peer-listen", peer, *seeds]
-        command += ["--forget-after", "5s"]
+        command += ["--in-memory", "--forget-after", "5s"]
         log = self._directory / f"{name}.log"
         node = ForkedNode(name, api, peer, self._directory, log, command, tuning=TUNING)
         node.start()
