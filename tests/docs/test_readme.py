@@ -33,22 +33,24 @@ def commands(script: str) -> list[str]:
 
 @pytest.mark.long
 @has_curl
-def test_curl_reads_at_another_node_and_resolves_a_conflict(tmp_path: Path) -> None:
+def test_curl_reads_at_another_node_and_resolves_a_conflict_twice(tmp_path: Path) -> None:
     api, peer, page = on_free_ports(f"127.0.0.1:7700 127.0.0.1:7701 {PAGE}").split(" ", 2)
     settings = {"KVGOSSIP_LISTEN": api, "KVGOSSIP_PEER_LISTEN": peer, "KVGOSSIP_URL": f"http://{api}"}
     (script, shown), (conflict, resolution) = steps(section(page, HTTP))
     (get,) = re.findall(r"^curl -w.*", script, re.MULTILINE)
     (wait,) = re.findall(r"scripts should run `(.*?)` before reading at another node", PAGE)
     with shell(tmp_path, settings) as terminal:
-        output = terminal.run("set -e\n" + script.replace(get, f"{wait}\n{get}"))
-        assert is_shown(output, shown), output
-        assert '"status": 404' in terminal.run(get)
-        output = terminal.run(conflict.replace("curl -i", f"{wait} >/dev/null 2>&1\ncurl -i"))
-        assert is_shown(output, resolution), output
-        (ui,) = re.findall(r"<(http://.*?/ui)>", page)
-        assert "<html" in terminal.run(f"curl --fail {ui}")
-        (stop,) = re.findall(r"`(kill %.*?)`", PAGE)
-        assert terminal.run(f"{stop}; wait; jobs -r").strip() == ""
+        for _ in range(2):  # the second time, the nodes have data and know each other
+            output = terminal.run("set -e\n" + script.replace(get, f"{wait}\n{get}"))
+            assert is_shown(output, shown), output
+            assert '"status": 404' in terminal.run(get)
+            output = terminal.run(conflict.replace("curl -i", f"{wait} >/dev/null 2>&1\ncurl -i"))
+            assert is_shown(output, resolution), output
+            (ui,) = re.findall(r"<(http://.*?/ui)>", page)
+            assert "<html" in terminal.run(f"curl --fail {ui}")
+            (stop,) = re.findall(r"`(kill %.*?)`", PAGE)
+            assert terminal.run(f"{stop}; wait; jobs -r").strip() == ""
+    assert sorted(os.listdir(tmp_path / "kvgossip-data")) == [".gitignore", "a", "b"]
 
 
 @pytest.mark.long

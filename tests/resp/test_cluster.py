@@ -90,7 +90,7 @@ def test_wait_counts_only_nodes_that_have_all_writes_of_the_connection(tmp_path)
         leaving.sock.sendall(b"set b 1\r\nwait 2 0\r\n")
         leaving.sock.shutdown(socket.SHUT_WR)
         assert leaving.file.read() == b"+OK\r\n"  # it is not kept waiting for the missing node
-        assert "--data-dir" in ports[2].connect()("waitaof 1 0 0")
+        assert "runs in memory" in ports[2].connect()("waitaof 1 0 0")
 
 
 @pytest.mark.long
