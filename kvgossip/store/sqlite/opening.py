@@ -24,7 +24,7 @@ def open_directory(
     """
     with making_private(path), keeping_owner(path):
         check_directory(path)
-        migrate(path, digest_seed)
+        migrate(path, digest_seed, report)
         return SqliteStore(
             path,
             digest_seed,

@@ -1,0 +1,259 @@
+"""Offline repair: builds a new database from what is readable in a damaged one.
+
+The rows and the node clock are copied unchanged, and derived data is computed anew. To its peers the node
+simply lacks the lost rows, and its first anti-entropy exchange restores them.
+
+Rows are read from their table in order of rowid, which needs no index. Each *gap*, an unreadable range, is
+skipped by exponential and binary search. The table *hashes* lists every key again, and so reveals what a gap
+contained. A key that it lists and the copy lacks is retried with a point read, and is lost if that fails too.
+
+If the schema or the node's metadata (replica ID, node clock) is unreadable, all files are set aside. The node
+then starts as a new replica and bootstraps from its peers.
+"""
+
+import fcntl
+import os
+import sqlite3
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from shutil import rmtree
+from typing import Any
+
+import msgpack
+
+from kvgossip.durable_sync import sync_durably
+from kvgossip.errors import CorruptRowError, StoreError
+from kvgossip.model.ids import Key
+from kvgossip.store.directory.checks import has_database, lock_error, open_error
+from kvgossip.store.directory.files import DATABASE, LOST_LOG, REPAIRED, RESTORING
+from kvgossip.store.directory.ownership import keeping_owner
+from kvgossip.store.directory.swap import begin_copy, finish_swap, mark_complete
+from kvgossip.store.merkle_leaves import HEADER_RECORD, TreeHeader, seed_check
+from kvgossip.store.sqlite.bulk_load import BulkLoader, DigestSeed, loading
+from kvgossip.store.sqlite.journal import Journal
+from kvgossip.store.sqlite.migration import is_old, migrate
+from kvgossip.store.sqlite.view import checked
+
+LOST_KEYS_LISTED_MAX = 1_000
+_UNREADABLE = (sqlite3.DatabaseError, MemoryError, UnicodeDecodeError)
+"""Damage can make a value seem huge, and put any bytes in an error message."""
+_INTEGER_MIN, _INTEGER_END = -(1 << 63), 1 << 63
+
+
+@dataclass(slots=True)
+class RepairResult:
+    """The rows that a repair kept and lost. ``lost`` lists at most ``LOST_KEYS_LISTED_MAX`` keys."""
+
+    kept_count: int = 0
+    lost_count: int = 0
+    lost: list[Key] = field(default_factory=list)
+    gap_count: int = 0
+    """The number of unreadable ranges, in the rows, their indexes and the journal."""
+    discard_reason: str | None = None
+    """If set, the reason why nothing was kept. The directory then no longer contains a database."""
+
+
+def repair_directory(path: Path, digest_seed: DigestSeed = 0) -> RepairResult:
+    """Rebuild the database in ``path`` from its readable rows. No node may be using it.
+
+    Raises ``StoreError`` and leaves the directory unchanged if it has no database of this release, is in use,
+    or is not writable.
+    """
+    try:
+        with keeping_owner(path), ExitStack() as stack:
+            if not is_old(path):
+                migrate(path, digest_seed)  # finishes an interrupted conversion
+            if path.is_dir():
+                _lock(path, stack)
+                finish_swap(path)
+            _check_repairable(path)
+            try:
+                result = _copy(path, digest_seed)
+            except BaseException:
+                rmtree(path / REPAIRED, ignore_errors=True)
+                raise
+            mark_complete(path)
+            finish_swap(path)
+    except OSError as error:
+        raise open_error(path, error) from None
+    return result
+
+
+def _lock(path: Path, stack: ExitStack) -> None:
+    directory = os.open(path, os.O_RDONLY)
+    stack.callback(os.close, directory)
+    try:
+        fcntl.flock(directory, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        raise lock_error(path, error) from None
+
+
+def _check_repairable(path: Path) -> None:
+    if is_old(path):
+        raise StoreError(
+            f"{path} is from an earlier release, whose files this version only converts: repair it with"
+            " kvgossip 0.16.0, or start with an empty directory, which is then filled from the peers"
+        )
+    if not has_database(path):
+        raise StoreError(f"{path} holds no database")
+    if (path / RESTORING).exists():
+        raise StoreError(f"{path} is from an unfinished restore: delete it, and restore again")
+    for file in filter(Path.is_file, path.glob(f"{DATABASE}*")):
+        file.open("rb").close()  # a lack of permission is no damage
+
+
+def _copy(path: Path, digest_seed: DigestSeed) -> RepairResult:
+    target = begin_copy(path)
+    uri = f"{(path / DATABASE).absolute().as_uri()}?mode=ro"
+    with closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as connection:
+        try:
+            damaged = _DamagedDatabase(path, connection)
+        except (*_UNREADABLE, CorruptRowError) as error:
+            _raise_unless_damage(path, error)
+            return RepairResult(discard_reason=f"the node's own metadata cannot be read: {error}")
+        with loading(target, damaged.records, digest_seed) as copy:
+            damaged.salvage(copy)
+    result, header = damaged.result, damaged.header
+    is_whole = header is not None and header.row_count == result.kept_count
+    if header is not None:  # it also counts the rows whose keys are unknown
+        result.lost_count = max(result.lost_count, header.row_count - result.kept_count)
+        is_whole &= (
+            header.seed_check != seed_check(copy.store.digest_seed) or header.sum == copy.store.tree.root.sum
+        )
+    if result.lost_count:
+        _mark_loss(target, f"a repair lost {result.lost_count} {'row' if result.lost_count == 1 else 'rows'}")
+    elif damaged.has_lost_commits or (path / LOST_LOG).exists() or not is_whole:
+        _mark_loss(target, "files were damaged, and recent commits may be missing")
+    return result
+
+
+def _mark_loss(path: Path, reason: str) -> None:
+    """Make the node take a new writer ID at its next start."""
+    with (path / LOST_LOG).open("w") as file:
+        file.write(reason)
+        file.flush()
+        sync_durably(file.fileno())
+
+
+def _raise_unless_damage(path: Path, error: BaseException) -> None:
+    """Raise ``StoreError`` if another attempt could succeed, so that no intact data is set aside."""
+    name = getattr(error, "sqlite_errorname", "")
+    if name.startswith(
+        ("SQLITE_CANTOPEN", "SQLITE_BUSY", "SQLITE_FULL", "SQLITE_IOERR_SHM", "SQLITE_READONLY")
+    ):
+        raise StoreError(f"the data directory {path} cannot be used: {error}") from None
+
+
+class _DamagedDatabase:
+    def __init__(self, path: Path, connection: sqlite3.Connection) -> None:
+        """Read the metadata and the journal. Raises ``CorruptRowError`` or one of ``_UNREADABLE``."""
+        self._connection = connection
+        self.result = RepairResult()
+        connection.text_factory = bytes
+        # With a writable schema, SQLite accepts a file that is shorter than its header says.
+        connection.executescript("PRAGMA writable_schema = ON; PRAGMA cell_size_check = ON; BEGIN")
+        state = connection.execute("SELECT sequence, salt FROM state").fetchall()
+        if len(state) != 1 or not all(type(number) is int and number >= 0 for number in state[0]):
+            raise CorruptRowError("its position in the journal is damaged")
+        [(sequence, salt)] = state
+        self.records = self._read_records()
+        page = self._read_one("SELECT page FROM tree WHERE number = ?", HEADER_RECORD)
+        self.header = TreeHeader.decode(page[0]) if page and type(page[0]) is bytes else None
+        self._recent: dict[bytes, bytes | None] = {}
+        with closing(Journal(path, salt)) as journal:
+            for payload in journal.recover(sequence):
+                self._replay(payload)
+            self.has_lost_commits = journal.has_lost_records
+        self.result.gap_count += self.has_lost_commits
+
+    def salvage(self, copy: BulkLoader) -> None:
+        for key, data in self._recent.items():
+            if data is not None:
+                self._keep(copy, key, data)
+        for _, key, crc, data in self._read_past_gaps("rowid", "key, crc, data FROM entries"):
+            try:
+                checked(key, crc, data)
+            except CorruptRowError:
+                self.result.gap_count += 1
+                continue
+            if key not in self._recent and key not in copy:
+                self._keep(copy, key, data)
+        lost: dict[Key, None] = {}
+        for _, key in self._read_past_gaps("hash", "key FROM hashes"):
+            if type(key) is not bytes or key in self._recent or key in lost or key in copy:
+                continue
+            if not self._retry(copy, key):
+                self.result.lost_count += 1
+                if len(lost) < LOST_KEYS_LISTED_MAX:
+                    lost[Key(key)] = None
+        self.result.lost = sorted(lost)
+
+    def _keep(self, copy: BulkLoader, key: bytes, data: bytes) -> None:
+        copy.add(key, data)
+        self.result.kept_count += 1
+
+    def _retry(self, copy: BulkLoader, key: bytes) -> bool:
+        with suppress(CorruptRowError):
+            if row := self._read_one("SELECT crc, data FROM entries WHERE key = ?", key):
+                self._keep(copy, key, checked(key, *row))
+                return True
+        return False
+
+    def _read_records(self) -> dict[str, bytes]:
+        stored = self._connection.execute("SELECT name, crc, data FROM meta NOT INDEXED").fetchall()
+        records = {name: checked(name, crc, data) for name, crc, data in stored}
+        with suppress(*_UNREADABLE):  # the index reveals a record that has vanished from the table
+            if len(self._connection.execute("SELECT name FROM meta ORDER BY name").fetchall()) > len(records):
+                raise CorruptRowError("a record is missing")
+        return {name.decode(): data for name, data in records.items()}
+
+    def _replay(self, payload: bytes) -> None:
+        rows, records, leaves, _ = msgpack.unpackb(payload, use_list=False, strict_map_key=False)
+        self._recent.update({row[0]: row[4] for row in rows})
+        self.records = {name: data for name, data in (self.records | records).items() if data is not None}
+        if HEADER_RECORD in leaves:
+            self.header = TreeHeader.decode(leaves[HEADER_RECORD])
+
+    def _read_one(self, statement: str, argument: object) -> tuple[Any, ...] | None:
+        """Return the first row, an empty tuple if there is none, or None if it is unreadable."""
+        try:
+            return self._connection.execute(statement, (argument,)).fetchone() or ()
+        except _UNREADABLE:
+            return None
+
+    def _read_past_gaps(self, position: str, source: str) -> Iterator[tuple[Any, ...]]:
+        """Yield the readable rows in order of the integer column ``position``, and count the gaps."""
+        statement = f"SELECT {position}, {source} WHERE {position} >= ? ORDER BY {position}"
+        start = _INTEGER_MIN
+        while start < _INTEGER_END:
+            with suppress(*_UNREADABLE):
+                for row in self._connection.execute(statement, (start,)):
+                    yield row
+                    if type(row[0]) is int:
+                        start = max(start, row[0] + 1)
+                return
+            # A cursor reads one row ahead, so it has withheld the last intact one.
+            while start < _INTEGER_END and (row := self._read_one(f"{statement} LIMIT 1", start)):
+                yield row
+                if type(row[0]) is not int or row[0] < start:
+                    break
+                start = row[0] + 1
+            self.result.gap_count += 1
+            start = self._find_gap_end(f"{statement} LIMIT 1", start)
+
+    def _find_gap_end(self, statement: str, start: int) -> int:
+        """Return a position after ``start`` at which reading succeeds again."""
+
+        def is_readable(position: int) -> bool:
+            return position >= _INTEGER_END or self._read_one(statement, position) is not None
+
+        step = 1
+        while not is_readable(start + step):
+            step *= 2
+        bad, good = start + step // 2, start + step
+        while good - bad > 1:
+            middle = (bad + good) // 2
+            bad, good = (bad, middle) if is_readable(middle) else (middle, good)
+        return good
