@@ -18,7 +18,6 @@ from random import SystemRandom
 from shlex import quote
 
 from kvgossip.cli.files.backup_input import checked_rows, format_backup_time, opened_backup, warn_if_partial
-from kvgossip.cli.host.storage import require_rocksdict
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import confirm
 from kvgossip.errors import BackupError, EncodingError, StoreError
@@ -29,12 +28,13 @@ from kvgossip.model.ledger_row import ROW_PREFIX
 from kvgossip.model.member import AccountMode, MemberRow, MemberState, SuspensionCause
 from kvgossip.node.lifecycle.bootstrap import META_RESTORED
 from kvgossip.node.membership.handshake import META_ACCOUNTS, encode_account_mode
-from kvgossip.node.membership.local_cluster import META_CLUSTER
+from kvgossip.node.membership.local_cluster import META_CLUSTER, stored_digest_seed
 from kvgossip.node.membership.peer_registry import META_MEMBERS
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.store.backup_format import BackupReader, BackupRow
 from kvgossip.store.directory.files import JOINED, SECRET
+from kvgossip.store.sqlite.restore import restore_directory
 
 LISTED_MEMBERS_MAX = 5
 
@@ -46,9 +46,6 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confir
 
     Raises ``CommandError``, and then leaves ``path`` unchanged.
     """
-    require_rocksdict()
-    from kvgossip.store.rocks.repair import restore_directory
-
     has_accounts = False
 
     def inspect(rows: list[BackupRow]) -> list[BackupRow]:
@@ -71,7 +68,7 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confir
                 print("kvgossip: nothing was restored", file=sys.stderr)
                 return ExitCode.FAILURE
         try:
-            restore_directory(path, map(inspect, checked_rows(reader)), records)
+            restore_directory(path, map(inspect, checked_rows(reader)), records, stored_digest_seed)
         except StoreError as error:
             raise CommandError(str(error)) from None
     print(

@@ -291,3 +291,9 @@ class Join(NamedTuple):
     introducer: Introducer
     was_established: bool
     """True if clients probably rely on this node already, so that it should keep serving while it copies."""
+
+
+def stored_digest_seed(store: Store) -> int:
+    """Return the seed of the stored cluster. Without one, any seed will do until the node starts."""
+    stored = store.get_meta(META_CLUSTER)
+    return 0 if stored is None else ClusterRecord.decode(stored).identity.digest_seed

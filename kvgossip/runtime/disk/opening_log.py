@@ -26,6 +26,8 @@ def log_slow_opening(write: Callable[[Event], None]) -> Iterator[ReportStep]:
     def report(step: Step) -> None:
         nonlocal current
         current = step
+        if step.is_milestone:
+            write_line()
 
     def write_periodically() -> None:
         delay_s = FIRST_LINE_S

@@ -6,7 +6,14 @@ from contextlib import suppress
 from pathlib import Path
 
 from kvgossip.errors import DirectoryInUseError, StoreError, StoreFullError
-from kvgossip.store.directory.files import CURRENT, DATABASE, DEFAULT_PARENT, find_foreign, sync_directory
+from kvgossip.store.directory.files import (
+    CURRENT,
+    DATABASE,
+    DEFAULT_PARENT,
+    RESTORING,
+    find_foreign,
+    sync_directory,
+)
 from kvgossip.store.directory.swap import finish_swap
 
 _NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP, errno.EINVAL)
@@ -30,6 +37,12 @@ def check_directory(path: Path) -> None:
         raise StoreError(
             f"{path} is not a kvgossip data directory, because it holds {foreign!r}: use an empty directory"
         )
+
+
+def check_not_restoring(path: Path) -> None:
+    """Raise ``StoreError`` if a restore into ``path`` is running or was killed."""
+    if os.path.exists(path / RESTORING):
+        raise StoreError(f"{path} is from an unfinished restore: delete it, and restore again")
 
 
 def has_database(path: Path) -> bool:

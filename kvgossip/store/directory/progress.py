@@ -6,6 +6,8 @@ from typing import NamedTuple
 
 class Step(NamedTuple):
     description: str
+    is_milestone: bool = False
+    """True if the step must be logged however little time it takes."""
 
 
 ReportStep = Callable[[Step], None]

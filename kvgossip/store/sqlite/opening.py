@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from pathlib import Path
 
-from kvgossip.store.directory.checks import check_directory
+from kvgossip.store.directory.checks import check_directory, check_not_restoring
 from kvgossip.store.directory.ownership import keeping_owner, making_private
 from kvgossip.store.directory.progress import ReportStep, ignore_step
 from kvgossip.store.sqlite.migration import migrate
@@ -24,6 +24,7 @@ def open_directory(
     """
     with making_private(path), keeping_owner(path):
         check_directory(path)
+        check_not_restoring(path)
         migrate(path, digest_seed, report)
         return SqliteStore(
             path,

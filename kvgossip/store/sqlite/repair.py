@@ -26,8 +26,8 @@ import msgpack
 from kvgossip.durable_sync import sync_durably
 from kvgossip.errors import CorruptRowError, StoreError
 from kvgossip.model.ids import Key
-from kvgossip.store.directory.checks import has_database, lock_error, open_error
-from kvgossip.store.directory.files import DATABASE, LOST_LOG, REPAIRED, RESTORING
+from kvgossip.store.directory.checks import check_not_restoring, has_database, lock_error, open_error
+from kvgossip.store.directory.files import DATABASE, LOST_LOG, REPAIRED
 from kvgossip.store.directory.ownership import keeping_owner
 from kvgossip.store.directory.swap import begin_copy, finish_swap, mark_complete
 from kvgossip.store.merkle_leaves import HEADER_RECORD, TreeHeader, seed_check
@@ -63,6 +63,7 @@ def repair_directory(path: Path, digest_seed: DigestSeed = 0) -> RepairResult:
     """
     try:
         with keeping_owner(path), ExitStack() as stack:
+            check_not_restoring(path)
             if not is_old(path):
                 migrate(path, digest_seed)  # finishes an interrupted conversion
             if path.is_dir():
@@ -70,7 +71,8 @@ def repair_directory(path: Path, digest_seed: DigestSeed = 0) -> RepairResult:
                 finish_swap(path)
             _check_repairable(path)
             try:
-                result = _copy(path, digest_seed)
+                with keeping_owner(path):  # so that the node's user can finish a swap that root began
+                    result = _copy(path, digest_seed)
             except BaseException:
                 rmtree(path / REPAIRED, ignore_errors=True)
                 raise
@@ -98,8 +100,6 @@ def _check_repairable(path: Path) -> None:
         )
     if not has_database(path):
         raise StoreError(f"{path} holds no database")
-    if (path / RESTORING).exists():
-        raise StoreError(f"{path} is from an unfinished restore: delete it, and restore again")
     for file in filter(Path.is_file, path.glob(f"{DATABASE}*")):
         file.open("rb").close()  # a lack of permission is no damage
 
