@@ -10,7 +10,7 @@ from tests.waiting import until
 
 pytestmark = pytest.mark.docker
 
-ABOVE_BASE_BYTES_MAX = 92e6
+ABOVE_BASE_BYTES_MAX = 82e6
 IDLE_MIB_MAX = 70.0
 HARDENED = ("--read-only", "--cap-drop", "ALL", "--security-opt", "no-new-privileges:true")
 
@@ -31,7 +31,7 @@ def start(image: str) -> Iterator[Start]:
         attempt("docker", "rm", "--force", "--volumes", container)
 
 
-def test_the_image_is_at_most_92_mb_above_its_base(image: str) -> None:
+def test_the_image_is_at_most_82_mb_above_its_base(image: str) -> None:
     assert image_bytes(image) - image_bytes(base_image()) <= ABOVE_BASE_BYTES_MAX
 
 
