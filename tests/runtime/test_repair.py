@@ -7,10 +7,10 @@ from pathlib import Path
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.crdt.value import Value
 from kvgossip.runtime.event_loop import run
-from kvgossip.store.rocks.repair import repair_directory
-from kvgossip.store.rocks.schema import Family
-from kvgossip.store.rocks.store import RocksStore
+from kvgossip.store.directory.files import DATABASE
+from kvgossip.store.sqlite.repair import repair_directory
 from tests.runtime.nodes import LoopbackNode, converged, kv, pair_on_disk, start_nodes
+from tests.store.test_repair import flip_bit_in
 from tests.waiting import until_async
 
 ROWS = 400
@@ -18,18 +18,6 @@ ROWS = 400
 
 def value_of(index: int) -> bytes:
     return f"{index} is the value ".encode() * 20
-
-
-def flip_bit_in_sst(directory: Path, seed: int) -> None:
-    store = RocksStore(directory, seed)
-    store._database._families[Family.ENTRIES].flush(True)
-    files = store._database._families[Family.ENTRIES].live_files()
-    store.close()
-    rows = [file for file in files if file["start_key"].startswith(kv("k")) and file["num_entries"] > 1]
-    file = directory / max(rows, key=lambda file: file["size"])["name"].lstrip("/")
-    data = bytearray(file.read_bytes())
-    data[len(data) // 3] ^= 1
-    file.write_bytes(data)
 
 
 def read_all(node: LoopbackNode) -> tuple[set[int], set[int]]:
@@ -62,7 +50,7 @@ def test_corrupt_rows_are_reported_and_restored_from_a_peer_after_repair(tmp_pat
             await until_async(lambda: converged(first, second))
             clock = second.replica.status().clock
             await second.stop()
-            flip_bit_in_sst(tmp_path / "data", second.secret.digest_seed)
+            flip_bit_in(tmp_path / "data" / DATABASE, value_of(123))
 
             second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
             await second.start()

@@ -51,6 +51,8 @@ class RepairResult:
     lost: list[Key] = field(default_factory=list)
     gap_count: int = 0
     """The number of unreadable ranges, in the rows, their indexes and the journal."""
+    is_count_exact: bool = True
+    """False if ``lost_count`` may be too low."""
     discard_reason: str | None = None
     """If set, the reason why nothing was kept. The directory then no longer contains a database."""
 
@@ -122,6 +124,7 @@ def _copy(path: Path, digest_seed: DigestSeed) -> RepairResult:
         is_whole &= (
             header.seed_check != seed_check(copy.store.digest_seed) or header.sum == copy.store.tree.root.sum
         )
+    result.is_count_exact = not damaged.has_lost_commits and (header is not None or not result.gap_count)
     if result.lost_count:
         _mark_loss(target, f"a repair lost {result.lost_count} {'row' if result.lost_count == 1 else 'rows'}")
     elif damaged.has_lost_commits or (path / LOST_LOG).exists() or not is_whole:

@@ -6,19 +6,20 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.store.rocks.schema import Family
-from kvgossip.store.rocks.store import RocksStore
-from tests.store.rocks.test_repair import KEYS, SEED, fill, flip_bit
+from kvgossip.store.directory.files import DATABASE
+from kvgossip.store.sqlite.opening import open_directory
+from tests.store.rows import SEED
+from tests.store.test_repair import KEYS, ROWS, fill, flip_bit_in
 
 
 def test_repair_lists_the_lost_rows(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     fill(tmp_path)
-    flip_bit(tmp_path, Family.ENTRIES, 0.3)
+    flip_bit_in(tmp_path / DATABASE, ROWS[KEYS[300]])
     assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.OK
     out = capsys.readouterr().out
     assert "1 damaged region" in out
-    assert "lost: 'k0" in out
-    assert (tmp_path / "DAMAGED" / "CURRENT").exists()
+    assert "lost: 'k0300'" in out
+    assert (tmp_path / "DAMAGED" / DATABASE).exists()
 
 
 def test_repair_of_an_intact_directory_keeps_every_row(
@@ -31,7 +32,7 @@ def test_repair_of_an_intact_directory_keeps_every_row(
 
 def test_a_directory_in_use_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     fill(tmp_path)
-    store = RocksStore(tmp_path, SEED)
+    store = open_directory(tmp_path, SEED)
     assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.FAILURE
     assert "in use" in capsys.readouterr().err
     store.close()

@@ -8,16 +8,16 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.stdout import StdoutError
-from tests.store.rocks.test_repair import fill
+from tests.store.test_repair import fill
 
 
 @pytest.mark.parametrize("cause", [KeyboardInterrupt(), StdoutError(BrokenPipeError())])
 @pytest.mark.parametrize(
     ("command", "step", "report"),
     [
-        ("repair --data-dir .", "store.rocks.repair._swap", "run the command again"),
+        ("repair --data-dir .", "store.sqlite.repair.mark_complete", "run the command again"),
         ("repair --data-dir .", "cli.host.repair.pluralize", "the repair is complete"),
-        ("rename new --data-dir .", "store.rocks.store.RocksStore.get_meta", "run the command again"),
+        ("rename new --data-dir .", "store.sqlite.store.SqliteStore.get_meta", "run the command again"),
         ("certs tls n1 n2", "cli.host.certificate_directory._names", "run the command again"),
         ("account add a --token --file f", "cli.host.account.print_result", "f has already changed"),
         ("account add a --token --file f", "cli.host.account.change_file", ""),

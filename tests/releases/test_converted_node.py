@@ -1,0 +1,115 @@
+"""A conversion keeps a node's identity, and the last release never uses a directory that it has committed."""
+
+from pathlib import Path
+
+import pytest
+
+from kvgossip.cli.main import main
+from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.store.directory.files import CONVERTING
+from tests.faults.calls import get, put, status
+from tests.releases.nodes import Code, MixedCluster
+from tests.releases.release import CURRENT, LAST, unpack
+from tests.releases.test_conversion import convert
+from tests.store.crashes import crash_images, read_files
+from tests.waiting import DEADLINE_S
+
+pytestmark = pytest.mark.long
+
+OPEN_EACH = """
+import sys
+from pathlib import Path
+from kvgossip.errors import StoreError
+from kvgossip.store.rocks.store import RocksStore
+
+for name in sys.argv[1:]:
+    try:
+        store = RocksStore(Path(name), 1)
+    except StoreError:
+        print("refused")
+    else:
+        print(store.tree.root.row_count)
+        store.close()
+"""
+
+
+@pytest.mark.parametrize("ending", ["stopped", "killed"])
+def test_a_converted_node_keeps_its_identity_and_writer_id(
+    released: Code, tmp_path: Path, ending: str
+) -> None:
+    (tmp_path / "secret").write_text("a secret for this test")
+    with MixedCluster("same", tmp_path, tmp_path / "secret") as cluster:
+        node = cluster.add("node", released)
+        cluster.add("peer", released)
+        cluster.wait_converged()
+        replica, dot = status(node)["replica"], put(node, "before", "1").headers["kv-dot"]
+        cluster.stop(node) if ending == "stopped" else node.kill()
+        cluster.start(node, CURRENT)
+        cluster.wait_converged()
+        assert (status(node)["replica"], get(node, "before").body) == (replica, b"1")
+        writer, counter = put(node, "after", "2").headers["kv-dot"].replace(":", "-").split("-")
+        old_writer, old_counter = dot.replace(":", "-").split("-")
+        assert (writer, int(counter) > int(old_counter)) == (old_writer, True)
+        log = node.log.read_text()
+        assert "converted to disk format 8" in log
+        assert not [event for event in ("directory-moved", "directory-copied", "log-lost") if event in log]
+
+
+def test_a_node_does_not_convert_the_directory_of_a_running_release(released: Code, tmp_path: Path) -> None:
+    (tmp_path / "secret").write_text("a secret for this test")
+    with MixedCluster("busy", tmp_path, tmp_path / "secret") as cluster:
+        old = cluster.add("old", released)
+        old.wait_ready(DEADLINE_S)
+        (tmp_path / "new").symlink_to(old.data_dir)
+        new = cluster.add("new", CURRENT)
+        assert new.process.wait(DEADLINE_S) != 0
+        assert "in use" in new.log.read_text()
+        assert not (old.data_dir / CONVERTING).exists()
+        assert put(old, "a", "1").status == 201
+
+
+def test_the_last_release_opens_a_half_converted_directory_whole_or_not_at_all(
+    released: Code, tmp_path: Path
+) -> None:
+    unpack(LAST.data, tmp_path)
+    path, results = tmp_path / "killed", []
+    images = [*crash_images(path, lambda: results.append(convert(path))), path]
+    committed = {image: read_files(image) for image in images if not (image / "CURRENT").exists()}
+    assert 5 < len(committed) < len(images) - 5
+    count = str(LAST.read_contents().directories["killed"].entries)
+    outcomes = released.run("-c", OPEN_EACH, *images).split()
+    assert outcomes == ["refused" if image in committed else count for image in images]
+    for image in images:
+        assert image not in committed or read_files(image) == committed[image]
+        assert [convert(image)] == results
+
+
+def test_a_damaged_directory_converts_after_a_repair_by_the_last_release(
+    released: Code, tmp_path: Path
+) -> None:
+    """The repaired directory has no Merkle tree."""
+    unpack(LAST.data, tmp_path)
+    [log] = (tmp_path / "killed").glob("*.log")
+    log.write_bytes(log.read_bytes()[:-9] + bytes(9))
+    flags = ["rename", "other", "--data-dir", str(log.parent)]
+    assert main(flags) == ExitCode.FAILURE
+    released.run("-m", "kvgossip", "repair", "--data-dir", log.parent)
+    converted = convert(log.parent)
+    assert converted["loss"] is not None
+    assert len(converted["rows"]) > 250
+
+
+def test_the_last_release_restores_a_backup_of_a_converted_node(released: Code, tmp_path: Path) -> None:
+    """This is the way back for a node that has no peer."""
+    unpack(LAST.data, tmp_path)
+    backup, secret = tmp_path / "backup", tmp_path / "secret"
+    with MixedCluster(LAST.read_contents().cluster, tmp_path, secret) as cluster:
+        node = cluster.add("killed", CURRENT)
+        node.wait_ready(DEADLINE_S)
+        assert put(node, "upgraded", "1").status == 201
+        assert main(["backup", str(backup), "--url", node.url]) == ExitCode.OK
+    released.run("-m", "kvgossip", "restore", backup, "--into", tmp_path / "old", "--new-cluster", "back")
+    with MixedCluster("back", tmp_path, secret) as cluster:
+        node = cluster.add("old", released)
+        node.wait_ready(DEADLINE_S)
+        assert (get(node, "upgraded").body, get(node, "many/0").body) == (b"1", b"0")
