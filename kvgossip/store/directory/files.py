@@ -6,7 +6,7 @@ from starting, and is neither read nor removed.
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Collection
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from itertools import count
@@ -80,10 +80,13 @@ def used_bytes(path: Path) -> int:
     return total
 
 
-def find_foreign(names: Iterable[str]) -> str | None:
+def find_foreign(names: Collection[str]) -> str | None:
     """Return the first name that suggests that the directory has another use, or None."""
+    # Alone, a name such as ``20270103.log`` is more likely to be another program's.
+    is_old = any(name == CONVERTING or name.startswith(("MANIFEST-", "rocksdict-")) for name in names)
     for name in sorted(names):
         is_ours = is_database_file(name) or name in (*SUBDIRECTORIES, *_NODE_FILES)
+        is_ours = is_ours and (is_old or not name.endswith(".log"))
         if not is_ours and not any(fnmatchcase(name, pattern) for pattern in (EARLIER_DAMAGED, *_STRAY)):
             return name
     return None

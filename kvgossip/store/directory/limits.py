@@ -1,34 +1,16 @@
-"""Size limits for the WAL and the memtables, and the disk reserve that follows from them.
+"""The free space of a file system, and how much of it a node leaves unused.
 
-After an ENOSPC, RocksDB rejects all writes until it is reopened. A batch is therefore written only if
-``RESERVE_BYTES`` plus twice its size (for the WAL and the flush) are free. The reserve covers what RocksDB
-may still write on its own:
-
-    the WAL, until it is rotated   LOG_BYTES_MAX
-    memtable flushes               MEMTABLE_BYTES_MAX being filled + the same being flushed
-
-A WAL file is rotated with its memtables, well before ``LOG_BYTES_MAX``. That leaves room for the other files
-that grow: two MANIFESTs while one replaces the other, and RocksDB's own log messages.
-
-Compactions never use the reserve (``compaction.py``), so only other programs can exhaust it.
-
-On a small file system, such as a container's ``/dev/shm``, that reserve would leave no room for data. These
-limits, the watermarks and the sizes of SST files are therefore all divided by ``size_divisor``.
+On a small file system, such as a container's ``/dev/shm``, the reserve would leave no room for data. The
+watermarks, and the sizes of the journal and of a fold's steps, are therefore all divided by ``size_divisor``.
 """
 
 import os
 from pathlib import Path
 
-LOG_BYTES_MAX = 32 << 20
-MEMTABLE_BYTES_MAX = 16 << 20
-"""The combined size of all families' memtables, above which they are flushed."""
-MANIFEST_BYTES_MAX = 2 << 20
-"""Above this size, RocksDB replaces the MANIFEST with a summary of the live files."""
-INFO_LOG_BYTES_MAX = 1 << 20
-"""The size of each of the two files with RocksDB's own log messages."""
-RESERVE_BYTES = LOG_BYTES_MAX + 2 * MEMTABLE_BYTES_MAX
+RESERVE_BYTES = 64 << 20
+"""With less free space, nothing is committed, so that the commits in the journal can still be folded."""
 VALUES_BYTES_MIN = RESERVE_BYTES + (64 << 20)
-"""With less free space, the node accepts no new values (``disk_space.py``)."""
+"""With less free space, the node accepts no new values (``sqlite/space.py``)."""
 SMALL_DISK_BYTES = 256 << 20
 """A file system with less capacity than this is small."""
 DISK_BYTES_MIN = 8 << 20

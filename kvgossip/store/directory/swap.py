@@ -21,6 +21,7 @@ from kvgossip.store.directory.files import (
     DATABASE,
     REPAIRED,
     database_files,
+    is_old_file,
     sync_directory,
     unused_path,
 )
@@ -57,8 +58,11 @@ def finish_swap(path: Path) -> None:
             if os.path.lexists(damaged):
                 damaged.rename(unused_path(damaged))
         damaged.mkdir(mode=0o700, exist_ok=True)
-        for file in sorted(database_files(path), key=lambda file: file.name != main):
-            file.rename(damaged / file.name)
+        if main is not None:
+            (path / main).rename(damaged / main)
+        for file in database_files(path):
+            if (damaged / CURRENT).exists() or not is_old_file(file.name):  # or else it is the user's
+                file.rename(damaged / file.name)
         sync_directory(damaged)
         sync_directory(path)
         (copy / _COMPLETE).rename(copy / _SWAPPING)

@@ -1,6 +1,7 @@
-"""What root does in a data directory leaves it usable for the node's user."""
+"""A new data directory is private, and what root does in one leaves it usable for the node's user."""
 
 import os
+import tarfile
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -8,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from kvgossip.errors import StoreError
-from kvgossip.store.rocks.repair import repair_directory, restore_directory
-from kvgossip.store.rocks.store import RocksStore
+from kvgossip.store.directory.files import CURRENT, DATABASE
+from kvgossip.store.sqlite.opening import open_directory
+from kvgossip.store.sqlite.repair import repair_directory, restore_directory
 from tests.faults.conftest import need
 from tests.store.rows import SEED, put, value
 
@@ -30,7 +32,7 @@ def data(tmp_path: Path) -> Path:
 
 
 def write(path: Path) -> None:
-    with closing(RocksStore(path, SEED)) as store:
+    with closing(open_directory(path, SEED)) as store:
         put(store, a=value(os.urandom(8)))
 
 
@@ -39,12 +41,12 @@ def owners(*files: Path) -> set[tuple[int, int]]:
 
 
 def repair_unreadable(path: Path) -> None:
-    next(path.glob("MANIFEST-*")).write_bytes(b"damaged" * 100)
+    (path / DATABASE).write_bytes(b"damaged" * 100)
     assert repair_directory(path).discard_reason is not None
 
 
 def repair_in_use(path: Path) -> None:
-    with closing(RocksStore(path, SEED)):
+    with closing(open_directory(path, SEED)):
         with pytest.raises(StoreError, match="in use"):
             repair_directory(path)
         assert owners(*path.iterdir()) == {SERVICE}
@@ -80,11 +82,44 @@ def test_restored_files_belong_to_the_owner_of_the_nearest_directory(
 
 
 def test_other_files_and_the_targets_of_links_stay_with_root(data: Path, tmp_path: Path) -> None:
-    files = [data / "notes.txt", tmp_path / "linked", tmp_path / "hard", tmp_path / "LOG"]
+    files = [data / "notes.txt", tmp_path / "linked", tmp_path / "hard", tmp_path / DATABASE]
     for file in files:
         file.touch()
-    (data / "OPTIONS-1.dbtmp").symlink_to(tmp_path / "linked")
-    (data / "OPTIONS-2.dbtmp").hardlink_to(tmp_path / "hard")
+    (data / "journal.8").symlink_to(tmp_path / "linked")
+    (data / "journal.9").hardlink_to(tmp_path / "hard")
     (data / "DAMAGED").symlink_to(tmp_path)
     write(data)
     assert owners(tmp_path, *files) == {ROOT}
+
+
+def modes(*files: Path) -> set[int]:
+    return {file.stat().st_mode & 0o7777 for file in files}
+
+
+@pytest.mark.parametrize(("before", "after"), [(None, 0o700), (0o755, 0o700), (0o1777, 0o1777)])
+def test_a_new_database_is_private(tmp_path: Path, before: int | None, after: int) -> None:
+    path = tmp_path / "data"
+    if before is not None:
+        path.mkdir()
+        path.chmod(before)
+    with closing(open_directory(path, SEED)):
+        assert modes(*path.iterdir()) == {0o600}
+    assert modes(path) == {after}
+
+
+def test_a_converted_directory_is_private(tmp_path: Path) -> None:
+    with tarfile.open(Path(__file__).parents[2] / "releases/0.16.0/data.tar.gz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    path = min(tmp_path.rglob(CURRENT)).parent
+    path.chmod(0o755)
+    with closing(open_directory(path, SEED)):
+        assert modes(*path.glob(f"{DATABASE}*"), *path.glob("journal.*")) == {0o600}
+    assert modes(path) == {0o700}
+
+
+def test_modes_that_an_operator_has_widened_stay(tmp_path: Path) -> None:
+    write(tmp_path)
+    tmp_path.chmod(0o750)
+    (tmp_path / DATABASE).chmod(0o640)
+    write(tmp_path)
+    assert modes(tmp_path, tmp_path / DATABASE) == {0o750, 0o640}
