@@ -55,7 +55,8 @@ def erase_page(path: Path, number: int) -> bytes:
 
 def root_pages(path: Path) -> dict[str, int]:
     with closing(sqlite3.connect(path / DATABASE)) as connection:
-        return dict(connection.execute("SELECT name, rootpage - 1 FROM sqlite_master"))
+        pages = connection.execute("SELECT name, rootpage - 1 FROM sqlite_master")
+        return {"deadlines" if name.startswith("deadlines") else name: page for name, page in pages}
 
 
 def read_repaired(path: Path) -> tuple[dict[Key, bytes], str | None]:

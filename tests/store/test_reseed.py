@@ -1,13 +1,16 @@
 """Changing the digest seed durably rebuilds all hashes, digests and the Merkle tree."""
 
+import errno
+from itertools import count
 from pathlib import Path
+from sqlite3 import Connection
+from unittest.mock import patch
 
 import pytest
 
-from kvgossip.errors import OutcomeUnknownError, StoreFullError
+from kvgossip.errors import StoreFullError
 from kvgossip.store.interface import Batch, Store
-from kvgossip.store.rocks.store import SCAN_ROWS
-from tests.store.conftest import Disk, RocksDisk
+from tests.store.conftest import Disk, SqliteDisk
 from tests.store.rows import SEED, all_hash_rows, change, commit, key, put, value
 
 OTHER = 99
@@ -63,23 +66,22 @@ def test_crash_before_a_rehash_is_published_loses_nothing(disk: Disk, seed: int)
     again.check_invariants()
 
 
-def test_rehash_that_fails_midway_leaves_the_store_readable_and_loses_nothing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    disk = RocksDisk(tmp_path)
+def test_rehash_that_fails_midway_changes_nothing(tmp_path: Path) -> None:
+    disk = SqliteDisk(tmp_path)
     store = disk.open()
-    put(store, **{f"k{number}": value(b"x") for number in range(2 * SCAN_ROWS)})
-    root = store.tree.root
-    errors = iter([None, None, None, StoreFullError("the disk is full")])
+    put(store, **{f"k{number}": value(b"x") for number in range(1_000)})
+    store.fold()
+    root, checks = store.tree.root, count()
 
-    def ensure_writable(_batch_bytes: int) -> None:
-        if error := next(errors):  # at the second page of rows
-            raise error
+    def fail_midway(connection: Connection, leaves: object) -> None:
+        next(checks)
+        raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(store, "_ensure_writable", ensure_writable)
-    with pytest.raises(OutcomeUnknownError):
+    with patch("kvgossip.store.sqlite.tables.write_leaves", fail_midway), pytest.raises(StoreFullError):
         store.write(Batch(digest_seed=OTHER))
+    assert next(checks) == 1
+    put(store, later=value(b"y"))
     for survivor in (store, disk.crash(store)):
-        assert survivor.tree.root == root
+        assert survivor.tree.root.row_count == root.row_count + 1
         survivor.check_invariants()
     disk.close()
