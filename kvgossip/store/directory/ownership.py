@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from kvgossip.store.directory.files import CURRENT, DATABASE, SUBDIRECTORIES, is_database_file, is_engine_file
+from kvgossip.store.directory.files import CURRENT, DATABASE, SUBDIRECTORIES, is_database_file
 
 
 class Owner(NamedTuple):
@@ -65,18 +65,15 @@ def keeping_owner(path: Path) -> Iterator[None]:
 
 @contextmanager
 def making_private(path: Path) -> Iterator[None]:
-    """If the block creates or converts the database, take all permissions on it from other users.
+    """If the block creates or converts the database, close the directory to other users.
 
-    Later starts leave the modes alone, so that an operator can widen them. So does this one for a directory
-    that is shared by design, such as ``/dev/shm`` or a volume that the node uses through its group.
+    Later starts leave its mode alone, so that an operator can widen it. A directory that is shared by design,
+    such as ``/dev/shm`` or a volume that the node uses through its group, only has private files.
     """
     is_new = not os.path.exists(path / DATABASE) or os.path.exists(path / CURRENT)
     yield
     if is_new:
         with suppress(OSError):  # some file systems have no modes
-            for name in filter(is_engine_file, os.listdir(path)):
-                if stat.S_ISREG(os.lstat(path / name).st_mode):
-                    os.chmod(path / name, 0o600)
             status = path.stat()
             if status.st_uid == (path / DATABASE).stat().st_uid and not status.st_mode & stat.S_ISVTX:
                 path.chmod(stat.S_IMODE(status.st_mode) & ~0o077)

@@ -279,7 +279,10 @@ class Database:
 
 def _create(path: Path) -> None:
     if others := sorted(name for name in os.listdir(path) if is_engine_file(name) and name != NEW):
-        raise DamagedError(str(path), f"{DATABASE} is missing, although {others[0]} exists")
+        raise StoreError(
+            f"{path} holds {others[0]}, but its file {DATABASE} is missing: put it back, or start with an"
+            " empty directory, which is then filled from the other nodes"
+        )
     (path / NEW).unlink(missing_ok=True)
     (path / NEW).touch(0o600)
     with closing(tables.connect(path / NEW, _WRITER_CACHE_BYTES)) as connection:
