@@ -26,7 +26,7 @@ from statistics import median
 from bench.harness.environment import Figures, write_result
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess, free_addresses
 from tests.faults.calls import ACKNOWLEDGED, Client, WriteLoad, members, put
-from tests.faults.strace import injecting
+from tests.faults.strace import injecting_into_commits
 from tests.waiting import DEADLINE_S, until
 
 SYNC_S = 2.0
@@ -76,7 +76,7 @@ def _gets_during_sync(node: NodeProcess) -> Figures:
     with (
         ThreadPoolExecutor(1) as pool,
         closing(Client(node)) as client,
-        injecting(node, f"fdatasync:delay_enter={SYNC_S * 1e6:.0f}"),
+        injecting_into_commits(node, f"delay_enter={SYNC_S * 1e6:.0f}"),
     ):
         write = pool.submit(_store, node, "blocked", "v")
         while not write.done():

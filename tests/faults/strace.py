@@ -6,8 +6,8 @@ the node itself.
 
 import re
 import subprocess
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import NamedTemporaryFile
@@ -18,6 +18,7 @@ from tests.waiting import DEADLINE_S
 
 WRITES = "write,pwrite64,writev,sendto,sendmsg"
 SYNCS = "fdatasync,fsync,sync_file_range"
+JOURNAL_FILES = ("journal.0", "journal.1")
 _LINE = re.compile(r"(\d+) +(\d+\.\d+) (.*)")
 _CALL = re.compile(r"(\w+)\((\d+)<(.*?)>[,)]?(.*)", re.DOTALL)
 
@@ -39,16 +40,22 @@ def traced(output: Path) -> list[str]:
 
 
 @contextmanager
-def injecting(node: NodeProcess, fault: str) -> Iterator[Callable[[], bool]]:
+def injecting(node: NodeProcess, fault: str, files: Sequence[str] = ()) -> Iterator[Callable[[], bool]]:
     """Inject a system call fault, such as ``write:error=EIO``, into a running node until the block ends.
 
-    Yields a function that returns True once the node has entered one of these calls.
+    ``files`` restricts it to these files of the data directory. Yields a function that returns True once the
+    node has entered one of these calls. The block fails if it never has.
     """
     calls = fault.partition(":")[0]
-    pid = str(node.process.pid)
+    options = ["-f", "-p", str(node.process.pid), "-e", f"trace={calls}", "-e", f"inject={fault}"]
+    options += [f"--trace-path={node.data_dir.resolve() / name}" for name in files]
     with NamedTemporaryFile() as trace:
+
+        def has_entered() -> bool:
+            return any(f"{name}(" in Path(trace.name).read_text() for name in calls.split(","))
+
         tracer = subprocess.Popen(
-            ["strace", "-f", "-p", pid, "-o", trace.name, "-e", f"trace={calls}", "-e", f"inject={fault}"],
+            ["strace", "-o", trace.name, *options],
             stderr=subprocess.PIPE,
             text=True,
         )
@@ -56,10 +63,19 @@ def injecting(node: NodeProcess, fault: str) -> Iterator[Callable[[], bool]]:
             assert tracer.stderr is not None
             line = tracer.stderr.readline()
             assert "attached" in line, f"strace could not attach: {line}"
-            yield lambda: any(f"{name}(" in Path(trace.name).read_text() for name in calls.split(","))
+            yield has_entered
         finally:
             tracer.terminate()  # detaches from the node
             tracer.communicate(timeout=DEADLINE_S)
+        assert has_entered(), f"{fault} was never injected"
+
+
+def injecting_into_commits(node: NodeProcess, fault: str) -> AbstractContextManager[Callable[[], bool]]:
+    """Inject a fault such as ``error=EIO`` into the call that makes a commit durable.
+
+    That is the write itself, because the journal is opened with ``O_DSYNC``.
+    """
+    return injecting(node, f"pwrite64:{fault}", JOURNAL_FILES)
 
 
 @dataclass(frozen=True, slots=True)

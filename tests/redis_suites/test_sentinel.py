@@ -28,7 +28,7 @@ import redis
 from kvgossip.cli.local_cluster import NodeProcess, free_addresses
 from kvgossip.resp.failover import discoveries
 from tests.faults.conftest import MakeCluster, need
-from tests.faults.strace import injecting, need_strace
+from tests.faults.strace import injecting_into_commits, need_strace
 from tests.redis_suites import installation
 from tests.redis_suites.runs import isolated_variables
 from tests.redis_suites.servers import Server, start_with_redis_ports
@@ -174,7 +174,7 @@ class Deployment:
         self.start(node)
 
     def hang_disk(self, wait_for_clients: Callable[[], None]) -> None:
-        with injecting(self.nodes[self.master()], "fsync,fdatasync:delay_enter=600s") as has_synced:
+        with injecting_into_commits(self.nodes[self.master()], "delay_enter=600s") as has_synced:
             wait_for_clients()
             until(has_synced, "a sync hangs")
 

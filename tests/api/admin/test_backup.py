@@ -16,7 +16,7 @@ from kvgossip.errors import BackupError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.node.write_path.metadata import read_clock
 from kvgossip.store.backup_format import BackupReader
-from kvgossip.store.rocks import disk_space
+from kvgossip.store.sqlite import commits, space
 from tests.api.server import RunningServer, disk_node, memory_node, read_to_end, serving
 from tests.waiting import DEADLINE_S, until
 
@@ -84,7 +84,7 @@ def test_disconnect_releases_snapshot() -> None:
         fill(server)
         stalled_backup_client(server).close()
         until(lambda: server.node.backups.open_count == 0)
-        assert not server.node._store._snapshots
+        assert not server.node._store._database.snapshots
 
 
 @pytest.mark.long
@@ -170,11 +170,12 @@ def test_a_backup_taken_while_clients_write_has_a_clock_that_covers_every_entry(
 def test_filling_disk_aborts_slow_backup_to_accept_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(commits, "CHECK_INTERVAL_S", 0.0)
     with serving(disk_node(tmp_path)) as server:
         fill(server)
         sock = stalled_backup_client(server)
         store = server.node._store
-        monkeypatch.setattr(disk_space, "free_bytes", lambda path: 0 if store._snapshots else 1 << 40)
+        monkeypatch.setattr(space, "free_bytes", lambda path: 0 if store._database.snapshots else 1 << 40)
         assert server.put("/v1/kv/new", b"x").status == 201
         rest = read_to_end(sock)
         sock.close()
@@ -188,7 +189,7 @@ def test_backup_of_full_disk_completes_despite_deletes(
     """An operator will want a backup before freeing space."""
     with serving(disk_node(tmp_path)) as server:
         fill(server)
-        monkeypatch.setattr(disk_space, "free_bytes", lambda path: disk_space.VALUES_BYTES_MIN - 1)
+        monkeypatch.setattr(space, "free_bytes", lambda path: space.VALUES_BYTES_MIN - 1)
         server.put("/v1/kv/last", b"x")
         until(lambda: server.put("/v1/kv/more", b"x").status == 507)
         sock = stalled_backup_client(server)

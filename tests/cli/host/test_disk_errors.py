@@ -3,23 +3,27 @@
 import os
 import resource
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 
 import pytest
 
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.store.directory.files import DATABASE
 from tests.faults.calls import Client, WriteLoad, check_writes_survive, converged, members, status
 from tests.faults.conftest import need
+from tests.faults.strace import injecting, injecting_into_commits, need_strace
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
 VALUE = "x" * 100_000
-"""Some 400 of them make RocksDB begin a new log, which needs a new file."""
+"""About a hundred of them start a fold."""
 FILES_MAX = 8
 """Fewer than a node has open, so that it can open no more."""
+
+Fault = Callable[[NodeProcess], AbstractContextManager[object]]
 
 
 @contextmanager
@@ -37,6 +41,7 @@ def no_more_files(node: NodeProcess) -> Iterator[None]:
     old = resource.prlimit(pid, resource.RLIMIT_NOFILE)
     resource.prlimit(pid, resource.RLIMIT_NOFILE, (FILES_MAX, old[1]))
     try:
+        assert len(os.listdir(f"/proc/{pid}/fd")) > FILES_MAX
         yield
     finally:
         resource.prlimit(pid, resource.RLIMIT_NOFILE, old)
@@ -51,25 +56,46 @@ def enforce_permissions(node: NodeProcess) -> None:
 
 
 @pytest.mark.linux
-@pytest.mark.parametrize(
-    ("fault", "cause"),
-    [(no_permission, "Permission denied"), (no_more_files, "Too many open files")],
-    ids=["permissions", "open-files"],
-)
-def test_writes_resume_automatically_after_a_transient_error(
-    fault: Callable[[NodeProcess], "contextmanager[None]"], cause: str
-) -> None:
-    with LocalCluster(2) as cluster:
-        node, peer = cluster.nodes
+@pytest.mark.parametrize("fault", [no_permission, no_more_files], ids=["permissions", "open-files"])
+def test_commits_and_folds_need_no_new_file(fault: Fault) -> None:
+    with LocalCluster(1) as cluster:
+        node = cluster.nodes[0]
         enforce_permissions(node)
         cluster.start()
         cluster.wait_ready(DEADLINE_S)
+        with WriteLoad(node, "own", value=VALUE, pause_s=0.01) as load:
+            until(
+                lambda: len({key.split("-")[1] for key in [*load.acknowledged]}) == load.threads,
+                "all connect",
+            )
+            with fault(node):
+                size = (node.data_dir / DATABASE).stat().st_size + (20 << 20)
+                until(lambda: (node.data_dir / DATABASE).stat().st_size > size, "two folds have run")
+        assert not load.rejected
+        check_writes_survive(node, load.acknowledged)
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize(
+    ("fault", "cause"),
+    [
+        (lambda node: injecting(node, "statfs:error=ESTALE"), "Stale file handle"),
+        (lambda node: injecting_into_commits(node, "error=EROFS"), "Read-only file system"),
+    ],
+    ids=["stale-mount", "read-only"],
+)
+def test_writes_resume_automatically_after_a_transient_error(fault: Fault, cause: str) -> None:
+    need_strace()
+    with LocalCluster(2) as cluster:
+        node, peer = cluster.nodes
+        cluster.start()
+        cluster.wait_ready(DEADLINE_S)
         until(lambda: len(members(node)) == 2, "the nodes know each other")
-        client = Client(node)  # kept open, because a node without free files takes no connection
+        client = Client(node)
         assert client.put("before", "v").status == 201
         with (
             WriteLoad(peer, "peer", threads=1, pause_s=0.02) as peer_load,
-            WriteLoad(node, "own", value=VALUE, pause_s=0.002) as load,
+            WriteLoad(node, "own", value=VALUE, pause_s=0.02) as load,
         ):
             until(lambda: len(load.acknowledged) > 3 * load.threads, "all clients are connected")
             with fault(node):
@@ -82,8 +108,7 @@ def test_writes_resume_automatically_after_a_transient_error(
                 assert b'kvgossip_trouble{kind="disk-failed"} 1.0' in metrics
                 assert client.get("before").body == b"v", "reads go on"
                 until(lambda: members(peer)["n1"]["troubles"] == ["disk-failed"], "the peer sees it")
-                if fault is no_permission:
-                    assert main(["status", "--url", node.url]) == ExitCode.UNHEALTHY
+                assert main(["status", "--url", node.url]) == ExitCode.UNHEALTHY
             count = len(load.acknowledged)
             until(lambda: len(load.acknowledged) > count, "writes go on by themselves")
         client.close()

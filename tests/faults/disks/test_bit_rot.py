@@ -5,7 +5,7 @@ before the position, so that small files are also hit. For any flipped bit:
 
 * The node starts, or exits with one line that mentions ``kvgossip repair``.
 * A GET returns the correct value, 503 with the name of the row, or 404 until the peer restores the row.
-  If the node reported lost WAL records, it may serve an older value until it syncs with the peer.
+  If the node reported lost journal records, it may serve an older value until it syncs with the peer.
 * The peer's data is unchanged.
 * After ``kvgossip repair``, if one is needed, all data is restored.
 """
@@ -23,23 +23,21 @@ from random import Random
 import pytest
 
 from kvgossip.cli.local_cluster import ClusterError, NodeProcess
+from kvgossip.store.directory.files import DATABASE
 from tests.cli.processes import command
 from tests.faults.calls import call, converged, status
 from tests.faults.conftest import MakeCluster
+from tests.faults.strace import JOURNAL_FILES
 from tests.waiting import DEADLINE_S, until
 
 FLIPS, FLIPS_LONG = 8, 200
 RNG_SEED = 408_694
-"""The seventh flip of this seed hits a record type in the MANIFEST, which makes RocksDB hang."""
 KINDS: dict[str, Callable[[str], bool]] = {
-    "table (SST)": lambda name: name.endswith(".sst"),
-    "log": lambda name: name.endswith(".log"),
-    "MANIFEST": lambda name: name.startswith("MANIFEST-"),
-    "CURRENT": lambda name: name == "CURRENT",
-    "OPTIONS": lambda name: name.startswith("OPTIONS-"),
-    "IDENTITY and settings": lambda name: name in ("IDENTITY", "rocksdict-config.json"),
+    "database": lambda name: name == DATABASE,
+    "journal": lambda name: name in JOURNAL_FILES,
+    "other files": lambda name: name != DATABASE and name not in JOURNAL_FILES,
 }
-WEIGHTS = (12, 5, 3, 1, 2, 1)
+WEIGHTS = (12, 8, 4)
 REPORTED_S = 1.0
 """A row counts as unreadable only after the peer has had this long to restore it."""
 ROWS = 1_200
@@ -106,14 +104,14 @@ class Rows:
 
 
 def load(corrupted: NodeProcess, healthy: NodeProcess) -> Rows:
-    """Write rows of both kinds, of which most get into tables and some stay in the log."""
+    """Write rows of both kinds, of which most get into tables and some stay in the journal."""
     current: dict[str, bytes | None] = {}
     older: dict[str, bytes] = {}
     for node in (corrupted, healthy):
         node.start()
     for node in (corrupted, healthy):
         node.wait_ready(DEADLINE_S)
-    for part in range(3):  # a start moves what is in the log to tables
+    for part in range(3):  # a clean stop moves what is in the journal to tables
         lines = []
         for number in range(part, ROWS, 3):
             key, kind = f"{number:04}", "mv" if number % 5 == 0 else "kv"
@@ -192,7 +190,7 @@ def outcome_of_start(corrupted: NodeProcess, healthy: NodeProcess, rows: Rows) -
         assert all(is_correct or code == 503 for is_correct, code in read_all(corrupted, rows))
         return "named: some rows are not served until a repair"
     if "log-lost" in corrupted.log.read_text():
-        return "named: records of the log are lost, and the peer has brought them back"
+        return "named: records of the journal are lost, and the peer has brought them back"
     if "row-corrupt" in corrupted.log.read_text():
         return "named: all rows are served, and what is computed from them needs a repair"
     return "not met: everything is served"

@@ -1,10 +1,11 @@
-"""SIGKILL at the Nth write system call of a node, from its start and through a load."""
+"""SIGKILL at the Nth write system call of a node, from its start, through a load, and in a fold."""
 
 from collections.abc import Sequence
 
 import pytest
 
 from kvgossip.cli.local_cluster import ClusterError, NodeProcess
+from kvgossip.store.directory.files import DATABASE
 from tests.faults.calls import WriteLoad, check_writes_survive, status
 from tests.faults.conftest import MakeCluster
 from tests.faults.forked_nodes import ForkedNode
@@ -24,6 +25,36 @@ def test_a_kill_at_a_write_system_call_loses_nothing_acknowledged(make_cluster: 
 @pytest.mark.faults_long
 def test_a_kill_at_each_write_system_call_loses_nothing_acknowledged(make_cluster: MakeCluster) -> None:
     crash_at(make_cluster, range(1, CALLS_MAX + 1))
+
+
+@pytest.mark.faults
+@pytest.mark.parametrize(
+    ("calls", "file", "number"),
+    [
+        ("pwrite64", f"{DATABASE}-wal", 20),
+        ("fsync,fdatasync", f"{DATABASE}-wal", 2),
+        ("pwrite64", f"{DATABASE}-sums", 1),
+        ("pwrite64", DATABASE, 20),
+        ("fsync,fdatasync", DATABASE, 1),
+    ],
+)
+def test_a_kill_in_a_fold_loses_nothing_acknowledged(
+    make_cluster: MakeCluster, calls: str, file: str, number: int
+) -> None:
+    need_strace()
+    node = make_cluster(1).nodes[0]
+    node.start()
+    node.wait_ready(DEADLINE_S)
+    with (
+        injecting(node, f"{calls}:signal=SIGKILL:when={number}", [file]),
+        WriteLoad(node, "fold", value="x" * 100_000) as load,
+    ):
+        assert node.process.wait(DEADLINE_S) == -9
+    assert load.acknowledged
+    node.start()
+    node.wait_ready(DEADLINE_S)
+    check_writes_survive(node, load.acknowledged)
+    assert "log-lost" not in node.log.read_text()
 
 
 def crash_at(make_cluster: MakeCluster, numbers: Sequence[int]) -> None:

@@ -1,22 +1,23 @@
 """A disk that fills up under a node, and directories that cannot be used."""
 
+import sqlite3
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
 from socket import create_server
 
 import pytest
-from rocksdict import Rdict
 
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.node.commit_handler import RESTAGE_MS
+from kvgossip.store.directory.files import DATABASE
 from kvgossip.store.directory.limits import RESERVE_BYTES, SMALL_DISK_BYTES, VALUES_BYTES_MIN, free_bytes
 from tests.cli.processes import command
 from tests.faults.calls import (
@@ -31,6 +32,7 @@ from tests.faults.calls import (
     status,
 )
 from tests.faults.conftest import MakeCluster, cannot_run, need
+from tests.faults.strace import injecting, need_strace
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
@@ -97,6 +99,41 @@ def test_full_disk_rejects_writes_with_507_and_recovers_when_space_returns(
         assert status(node)["read_only_because"] is None
         check_writes_survive(node, acknowledged)
         assert node.stop() == 0
+
+
+@pytest.mark.parametrize("file", [DATABASE, f"{DATABASE}-wal"])
+@pytest.mark.parametrize("is_restarted", [False, True], ids=["running", "restarted"])
+def test_a_disk_that_fills_up_during_a_fold_loses_nothing(
+    make_cluster: MakeCluster, tmp_path: Path, file: str, is_restarted: bool
+) -> None:
+    """The fold has checked the free space, and is held at a write while another program takes it all."""
+    need_strace()
+    with small_disk(tmp_path / "disk") as disk:
+        node = make_cluster(1).nodes[0]
+        set_data_dir(node, disk / "data")
+        node.start()
+        node.wait_ready(DEADLINE_S)
+        with injecting(node, "pwrite64:delay_enter=600s", [file]) as is_folding:
+            with WriteLoad(node, "fold", value="x" * 100_000, pause_s=0.02) as load:
+                until(is_folding, "a fold is held")
+            fill(disk / "filler", free_bytes(disk))
+            assert free_bytes(disk) == 0
+        until(lambda: put(node, "full", "v").problem == "disk-full", "writes are rejected")
+        assert main(["compact", "--url", node.url]) == ExitCode.FAILURE, "the fold cannot finish"
+        if is_restarted:
+            node.kill()
+            node.start()
+            node.wait_ready(DEADLINE_S)
+        check_writes_survive(node, load.acknowledged)
+        (disk / "filler").unlink()
+        until(lambda: put(node, "after", "v").status in ACKNOWLEDGED, "writes go on once there is space")
+        assert main(["compact", "--url", node.url]) == ExitCode.OK
+        assert (node.data_dir / DATABASE).stat().st_size > 100_000 * len(load.acknowledged)
+        node.kill()
+        node.start()
+        node.wait_ready(DEADLINE_S)
+        check_writes_survive(node, {**load.acknowledged, "after": "v"})
+        assert "log-lost" not in node.log.read_text()
 
 
 def test_node_reports_a_full_disk_as_long_as_it_rejects_client_writes(
@@ -212,11 +249,10 @@ def test_unusable_directory_or_port_gives_one_error_line_and_exit_code_1(
         check_start_fails(data_dir, flags, named=str(data_dir))
         assert [path.name for path in data_dir.iterdir()] == ["thesis.tex"]
     elif kind == "foreign database":
-        database = Rdict(str(data_dir))
-        database["mine"] = 1
-        database.close()
+        with closing(sqlite3.connect(data_dir / DATABASE)) as database:
+            database.execute("CREATE TABLE mine (a)")
         before = content(data_dir)
-        check_start_fails(data_dir, flags, named="another program's database")
+        check_start_fails(data_dir, flags, named="lacks the header of a kvgossip database")
         assert content(data_dir) == before
     elif kind == "locked":
         node = make_cluster(1).nodes[0]

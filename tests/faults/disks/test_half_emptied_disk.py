@@ -11,7 +11,8 @@ import pytest
 from kvgossip.errors import StoreFullError
 from kvgossip.store.directory.limits import RESERVE_BYTES, VALUES_BYTES_MIN, free_bytes
 from kvgossip.store.interface import Batch
-from kvgossip.store.rocks.store import LOW_SPACE_DIVISOR, RocksStore
+from kvgossip.store.sqlite.compaction import LOW_SPACE_DIVISOR
+from kvgossip.store.sqlite.store import SqliteStore
 from tests.faults.disks.test_full_disk import fill, small_disk
 from tests.store.rows import SEED, change, commit, key
 from tests.waiting import until
@@ -26,7 +27,7 @@ TOMBSTONE = bytes(26)
 class BackgroundCompactor:
     """Compacts ``store`` when needed, as a node does, and tracks the minimum free space."""
 
-    def __init__(self, store: RocksStore, disk: Path) -> None:
+    def __init__(self, store: SqliteStore, disk: Path) -> None:
         self.min_free = DISK_BYTES
         self._store, self._disk, self._stopped = store, disk, Event()
         self._quiet_s = QUIET_S
@@ -58,7 +59,7 @@ class BackgroundCompactor:
         def has_space() -> bool:
             if (free := free_bytes(self._disk)) >= target_bytes:
                 return True
-            if self._store.garbage_bytes <= (free - RESERVE_BYTES) // LOW_SPACE_DIVISOR:
+            if self._store.garbage_bytes <= (free - VALUES_BYTES_MIN) // LOW_SPACE_DIVISOR:
                 self._quiet_s = 0.0
             return False
 
@@ -95,10 +96,9 @@ def of_all_sizes(rng: Random, number: int) -> tuple[str, int]:
 def test_half_of_a_full_disk_can_be_deleted_and_its_space_returns(
     tmp_path: Path, make_row: Callable[[Random, int], tuple[str, int]]
 ) -> None:
-    """Unaided, RocksDB would exhaust the disk with ordered keys, and reclaim little with the others."""
     rng, sizes = Random(1), dict[str, int]()
     with small_disk(tmp_path / "disk", DISK_BYTES) as disk:
-        store = RocksStore(disk / "data", SEED)
+        store = SqliteStore(disk / "data", SEED)
         compactor = BackgroundCompactor(store, disk)
         with compactor.running():
             while store.full_reason is None:
@@ -124,7 +124,7 @@ def test_compaction_resumes_after_other_programs_release_the_reserve(
 ) -> None:
     rng, count = Random(1), 0
     with small_disk(tmp_path / "disk", VALUES_BYTES_MIN + (128 << 20)) as disk:
-        store = RocksStore(disk / "data", SEED)
+        store = SqliteStore(disk / "data", SEED)
         compactor = BackgroundCompactor(store, disk)
         with compactor.running():
             while store.full_reason is None:

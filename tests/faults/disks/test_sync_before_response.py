@@ -3,7 +3,9 @@
 ``kill -9`` proves nothing here, because the page cache survives it.
 """
 
+import os
 import re
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -13,7 +15,7 @@ from kvgossip.sim.mutants.runner import mutated_package
 from kvgossip.sim.world.mutant import Mutant
 from tests.faults.calls import WriteLoad
 from tests.faults.conftest import MakeCluster
-from tests.faults.strace import Call, need_strace, read_calls, traced
+from tests.faults.strace import JOURNAL_FILES, Call, need_strace, read_calls, traced
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
@@ -21,14 +23,14 @@ pytestmark = pytest.mark.faults
 WRITES_MIN = 100
 NO_SYNC_MUTANT = Mutant(
     name="sync-taken-out",
-    path="store/rocks/database.py",
-    old="self._rdict.flush_wal(True)",
-    new="pass",
+    path="store/sqlite/journal.py",
+    old="os.O_DSYNC",
+    new="0",
     invariant="P2",
 )
 
 
-def test_wal_is_synced_before_every_acknowledgment(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_journal_is_synced_before_every_acknowledgment(make_cluster: MakeCluster, tmp_path: Path) -> None:
     node = make_cluster(1).nodes[0]
     assert find_unsynced_writes(node, tmp_path / "trace", []) == []
 
@@ -41,7 +43,7 @@ def test_build_without_the_sync_is_detected(make_cluster: MakeCluster, tmp_path:
 
 
 def find_unsynced_writes(node: NodeProcess, trace: Path, prefix: list[str]) -> list[str]:
-    """Put the node under load, and return the keys that were acknowledged before the WAL sync."""
+    """Put the node under load, and return the keys that were acknowledged before they were durable."""
     need_strace()
     node.command = [*prefix, *traced(trace), *node.command]
     node.start()
@@ -50,32 +52,42 @@ def find_unsynced_writes(node: NodeProcess, trace: Path, prefix: list[str]) -> l
         until(lambda: len(load.acknowledged) >= WRITES_MIN or load.unanswered, "enough writes")
         node.check_alive()
         assert not load.unanswered
+    synchronous = find_synchronous_descriptors(node)
     node.stop()
     calls = read_calls(trace)
-    failed = [key for key in load.acknowledged if not was_synced(calls, key, load.dots[key])]
+    failed = [key for key in load.acknowledged if not was_synced(calls, key, load.dots[key], synchronous)]
     print(f"{len(failed)} of {len(load.acknowledged)} acknowledged writes without a sync before the answer")
     return failed
 
 
-def was_synced(calls: list[Call], key: str, dot: str) -> bool:
-    """Return True if a WAL sync began after the write of ``key`` and ended before its response.
+def find_synchronous_descriptors(node: NodeProcess) -> set[int]:
+    """Return the descriptors whose writes return only once the data is on the disk."""
+    descriptors = set()
+    for file in Path(f"/proc/{node.process.pid}/fdinfo").iterdir():
+        with suppress(FileNotFoundError):  # a connection has closed
+            flags = file.read_text().partition("flags:")[2].split()[0]
+            if int(flags, 8) & os.O_DSYNC:
+                descriptors.add(int(file.name))
+    return descriptors
 
-    The key appears in the WAL three times, in two rows and in the value. A block boundary may split one of
-    them.
-    """
+
+def was_synced(calls: list[Call], key: str, dot: str, synchronous: set[int]) -> bool:
+    """Return True if the write of ``key`` to the journal was durable before its response began."""
     pattern = re.compile(re.escape(key) + r"(?!\d)")
     written = next(
         (
             call
             for call in calls
-            if call.file.endswith(".log") and "write" in call.name and pattern.search(call.text)
+            if call.file.endswith(JOURNAL_FILES) and "write" in call.name and pattern.search(call.text)
         ),
         None,
     )
     response = next((call for call in calls if f"Kv-Dot: {dot}\\r" in call.text), None)
-    assert written is not None, f"the trace has no write of {key} to the log"
+    assert written is not None, f"the trace has no write of {key} to the journal"
     assert response is not None, f"the trace has no answer for {key}"
     assert "HTTP/1.1 20" in response.text
+    if written.fd in synchronous:
+        return written.ended < response.started
     return any(
         call.name in ("fdatasync", "fsync")
         and (call.fd, call.file) == (written.fd, written.file)

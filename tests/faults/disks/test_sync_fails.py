@@ -1,4 +1,4 @@
-"""Injects failing, slow and hanging syncs of the write-ahead log."""
+"""Injects failing, slow and hanging syncs of the journal, and failing and hanging syncs of a fold."""
 
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -7,7 +7,9 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.store.directory.files import DATABASE
 from tests.faults.calls import (
+    ACKNOWLEDGED,
     WriteLoad,
     check_writes_survive,
     get,
@@ -19,10 +21,13 @@ from tests.faults.calls import (
     wait_for_state,
 )
 from tests.faults.conftest import MakeCluster
-from tests.faults.strace import injecting, need_strace
+from tests.faults.strace import injecting, injecting_into_commits, need_strace
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
+
+LARGE_VALUE = "x" * 100_000
+"""About a hundred of them start a fold."""
 
 
 def test_after_a_sync_failed_nothing_is_acknowledged_and_a_restart_recovers(
@@ -32,7 +37,7 @@ def test_after_a_sync_failed_nothing_is_acknowledged_and_a_restart_recovers(
     node = make_cluster(1).nodes[0]
     node.start()
     node.wait_ready(DEADLINE_S)
-    with injecting(node, "fdatasync:error=EIO:when=20+"), WriteLoad(node, "eio", pause_s=0.001) as load:
+    with injecting_into_commits(node, "error=EIO:when=20+"), WriteLoad(node, "eio", pause_s=0.001) as load:
         until(lambda: len(load.rejected) >= 20, "writes are rejected")
     print(f"{len(load.acknowledged)} acknowledged before the EIO, {len(load.rejected)} refused after it")
     problems = [response.problem for response in load.rejected]
@@ -62,7 +67,7 @@ def test_reads_and_gossip_continue_while_a_sync_is_blocked(make_cluster: MakeClu
     cluster.wait_ready(DEADLINE_S)
     assert put(slow, "read", "v").status == 201
     until(lambda: len(members(second)) == len(members(slow)) == 3, "all know each other")
-    with ThreadPoolExecutor(1) as pool, injecting(slow, "fdatasync:delay_enter=600s") as is_syncing:
+    with ThreadPoolExecutor(1) as pool, injecting_into_commits(slow, "delay_enter=600s") as is_syncing:
         write = pool.submit(put, slow, "waiting", "v")
         until(is_syncing, "a sync is blocked")
         for number in range(3):
@@ -93,7 +98,7 @@ def test_a_hung_sync_is_reported_until_it_ends(
         capfd.readouterr()
         return main([command, "--url", hung.url]), capfd.readouterr().out
 
-    with injecting(hung, "fsync,fdatasync:delay_enter=600s"):
+    with injecting_into_commits(hung, "delay_enter=600s"):
         assert put(hung, "waiting", "v").problem == "outcome-unknown"
         assert put(hung, "new", "v").problem == "disk-stalled"
         until(lambda: members(other)["n1"]["troubles"] == ["disk-stalled"], "the peer knows")
@@ -107,7 +112,7 @@ def test_a_hung_sync_is_reported_until_it_ends(
     assert put(hung, "new", "v").status == 201
 
     # strace cannot detach from a process that has exited, so this delay has to run out.
-    with injecting(hung, "fsync,fdatasync:delay_enter=15s"):
+    with injecting_into_commits(hung, "delay_enter=15s"):
         assert put(hung, "last", "v").problem == "outcome-unknown"
         hung.process.terminate()
         until(lambda: "node-stopped" in hung.log.read_text(), "it stops although the disk hangs")
@@ -115,19 +120,60 @@ def test_a_hung_sync_is_reported_until_it_ends(
         assert hung.process.wait(DEADLINE_S) == 0
 
 
+@pytest.mark.parametrize("is_close_slow", [False, True], ids=["commits", "close"])
 def test_a_disk_that_needs_a_second_for_a_sync_does_not_keep_a_node_from_stopping(
-    make_cluster: MakeCluster,
+    make_cluster: MakeCluster, is_close_slow: bool
 ) -> None:
     need_strace()
     node = make_cluster(1).nodes[0]
     node.start()
     node.wait_ready(DEADLINE_S)
-    with (
-        injecting(node, "fsync,fdatasync:delay_enter=1000000"),
-        WriteLoad(node, "slow", value="x" * 100_000) as load,
-    ):
-        until(lambda: len(load.acknowledged) >= 3 * load.threads, "some syncs have ended")
+    slow_disk = (
+        injecting(node, "fsync,fdatasync:delay_enter=1s")
+        if is_close_slow
+        else injecting_into_commits(node, "delay_enter=1s")
+    )
+    with slow_disk, WriteLoad(node, "slow", value=LARGE_VALUE, pause_s=0.05) as load:
+        until(lambda: len(load.acknowledged) >= 3 * load.threads, "some commits have ended")
         assert node.stop() == 0
     node.start()
     node.wait_ready(DEADLINE_S)
+    check_writes_survive(node, load.acknowledged)
+
+
+@pytest.mark.parametrize("file", [DATABASE, f"{DATABASE}-wal"])
+@pytest.mark.parametrize("calls", ["pwrite64", "fsync,fdatasync"])
+def test_after_an_eio_in_a_fold_writes_stop_and_a_restart_recovers(
+    make_cluster: MakeCluster, calls: str, file: str
+) -> None:
+    need_strace()
+    node = make_cluster(1).nodes[0]
+    node.start()
+    node.wait_ready(DEADLINE_S)
+    with injecting(node, f"{calls}:error=EIO", [file]), WriteLoad(node, "eio", value=LARGE_VALUE) as load:
+        until(lambda: load.rejected, "writes are rejected")
+    assert {response.status for response in load.rejected} == {503}
+    assert status(node)["read_only_because"]
+    check_writes_survive(node, load.acknowledged)  # reads still work
+    node.kill()
+    node.start()
+    node.wait_ready(DEADLINE_S)
+    check_writes_survive(node, load.acknowledged)
+    assert put(node, "late", "v").status == 201
+    assert "log-lost" not in node.log.read_text()
+
+
+def test_a_hung_fold_stalls_writes_but_not_reads(make_cluster: MakeCluster) -> None:
+    """Commits continue until the journal is full, so the overlay cannot grow without a limit."""
+    need_strace()
+    node = make_cluster(1, tuning={"commit_timeout_ms": 1_500}).nodes[0]
+    node.start()
+    node.wait_ready(DEADLINE_S)
+    with (
+        injecting(node, "fsync,fdatasync:delay_enter=600s") as is_syncing,
+        WriteLoad(node, "hung", value=LARGE_VALUE, pause_s=0.01) as load,
+    ):
+        until(lambda: is_syncing() and put(node, "probe", "v").problem == "disk-stalled", "writes stall")
+        check_writes_survive(node, dict(load.acknowledged))
+    until(lambda: put(node, "late", "v").status in ACKNOWLEDGED, "writes resume")
     check_writes_survive(node, load.acknowledged)

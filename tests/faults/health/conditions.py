@@ -33,7 +33,7 @@ from tests.faults.health.cluster import (
     write_bulk,
 )
 from tests.faults.health.switches import SleptClock, StretchedDelay
-from tests.faults.strace import injecting, need_strace
+from tests.faults.strace import injecting_into_commits, need_strace
 from tests.timers import DEFAULT_TIMERS
 from tests.waiting import DEADLINE_S, until
 
@@ -53,7 +53,7 @@ GC_STEP_MS = 3_000
 def hung_disk(cluster: Cluster) -> Steps:
     need_strace()
     yield
-    with injecting(cluster.subject, "fsync,fdatasync:delay_enter=600s"):
+    with injecting_into_commits(cluster.subject, "delay_enter=600s"):
         write(cluster.second, "unstored", "v")
         _wait_until_peers_know(cluster, "disk-stalled")
         yield
@@ -63,7 +63,7 @@ def hung_disk(cluster: Cluster) -> Steps:
 def slow_disk(cluster: Cluster) -> Steps:
     need_strace()
     yield
-    with injecting(cluster.subject, "fsync,fdatasync:delay_enter=700ms") as has_synced:
+    with injecting_into_commits(cluster.subject, "delay_enter=700ms") as has_synced:
         write(cluster.second, "slow", "v")
         until(has_synced, "a sync is delayed")
         yield

@@ -14,22 +14,25 @@ from tests.runtime.nodes import LoopbackNode, kv
 from tests.waiting import until_async
 
 
-def test_node_reports_a_lost_file_until_it_is_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture(autouse=True)
+def frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file_monitor, "aligned_delay_s", lambda _: 0.01)
 
+
+def test_node_reports_a_moved_directory_until_it_is_back(tmp_path: Path) -> None:
     async def main() -> None:
-        node = LoopbackNode("one", data_dir=tmp_path)
+        path = tmp_path / "data"
+        node = LoopbackNode("one", data_dir=path)
         await node.start()
         try:
-            (manifest,) = tmp_path.glob("MANIFEST-*")
-            away = manifest.rename(tmp_path / "away")
+            away = path.rename(tmp_path / "away")
             await until_async(lambda: "data-file-lost" in node.lines.getvalue())
             assert HealthProblem.DISK_FAILED in assess(node).problems
             await until_async(lambda: HealthProblem.DISK_FAILED in node.replica.troubles)
             result = await node.put(kv("a"), Value(b"1"))
             assert isinstance(result, Rejected)
-            assert manifest.name in result.detail
-            away.rename(manifest)
+            assert f"{path} was removed" in result.detail
+            away.rename(path)
             await until_async(lambda: "data-files-intact" in node.lines.getvalue())
             await until_async(lambda: HealthProblem.DISK_FAILED not in assess(node).problems)
             await node.write("a", "2")

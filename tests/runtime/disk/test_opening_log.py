@@ -1,7 +1,6 @@
 """A store that takes long to open says what it is doing."""
 
 from contextlib import closing
-from math import inf
 from pathlib import Path
 from queue import SimpleQueue
 from threading import TIMEOUT_MAX
@@ -12,8 +11,7 @@ from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.disk import opening_log
 from kvgossip.runtime.disk.opening_log import log_slow_opening
 from kvgossip.store.directory.progress import Step
-from kvgossip.store.rocks import database
-from kvgossip.store.rocks.store import RocksStore
+from kvgossip.store.sqlite.opening import open_directory
 from tests.store.rows import SEED, put, value
 from tests.waiting import DEADLINE_S
 
@@ -30,24 +28,18 @@ def test_a_long_step_is_logged_repeatedly(monkeypatch: pytest.MonkeyPatch) -> No
             assert event.name == "store-opening"
 
 
-@pytest.mark.parametrize("limit", [None, "QUICK_REPLAY_BYTES", "SLOW_SYNC_S"])
-def test_only_a_slow_replay_is_announced(
-    tmp_path: Path, limit: str | None, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_quick_start_logs_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(opening_log, "FIRST_LINE_S", TIMEOUT_MAX / 2)
-    monkeypatch.setattr(database, "SLOW_SYNC_S", inf)
-    if limit is not None:
-        monkeypatch.setattr(database, limit, -1)
     events: list[Event] = []
     with log_slow_opening(events.append) as report:
-        RocksStore(tmp_path, SEED, report=report).close()
-    assert [str(event.fields["step"]).split()[0] for event in events] == (["replaying"] if limit else [])
+        open_directory(tmp_path, SEED, report=report).close()
+    assert events == []
 
 
 def test_a_store_reports_its_steps_in_order(tmp_path: Path) -> None:
-    with closing(RocksStore(tmp_path, SEED)) as store:
+    with closing(open_directory(tmp_path, SEED)) as store:
         put(store, a=value(b"1"))
     steps: list[Step] = []
-    RocksStore(tmp_path, SEED + 1, report=steps.append).close()
+    open_directory(tmp_path, SEED + 1, report=steps.append).close()
     verbs = [step.description.split()[0] for step in steps]
-    assert verbs == ["checking", "checking", "replaying", "loading", "rebuilding"]
+    assert verbs == ["verifying", "replaying", "loading", "rebuilding"]
