@@ -56,7 +56,7 @@ def fill_or_exit(server: Deployment, keys: int) -> None:
 
 
 def warm_caches(deployment: Deployment, keys: int) -> None:
-    """Fill the read cache, which admits a key on its second miss, or else RocksDB's block cache."""
+    """Fill the read cache, which admits a key on its second miss, or else SQLite's page cache."""
     for address in deployment.addresses:
         reads = islice(Load("warm-up", keys, 1.0).requests(), min(6 * keys, WARM_UP_READS_MAX))
         generate([address], deployment.connect, reads)

@@ -5,11 +5,9 @@ so a node that starts on the directory finds nothing missing. Keys have 20 bytes
 bytes by default.
 """
 
-import time
 from collections.abc import Callable
 from contextlib import closing
 from random import Random
-from typing import TYPE_CHECKING
 
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.model.causality.dot import Dot
@@ -26,22 +24,13 @@ from kvgossip.node.gc.horizon_state import META_GC_HORIZON
 from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.node.write_path.metadata import META_CLOCK
 from kvgossip.store.interface import Batch, RowChange
-
-if TYPE_CHECKING:
-    from kvgossip.store.rocks.store import RocksStore
+from kvgossip.store.sqlite.store import SqliteStore
 
 KEY_BYTES = 20
 VALUE_BYTES = 100
 WRITER = ReplicaId(0xBE7C)
 WALL_MS = 1_700_000_000_000
 BATCH_ROWS = 2_048
-COMPACTION_S_MAX = 600.0
-_BUSY_PROPERTIES = (
-    "num-running-compactions",
-    "compaction-pending",
-    "num-running-flushes",
-    "mem-table-flush-pending",
-)
 
 MakeValue = Callable[[int, Random], bytes]
 """Returns the value for the entry with the given number."""
@@ -65,7 +54,7 @@ def _random_value(_: int, rng: Random) -> bytes:
     return rng.randbytes(VALUE_BYTES)
 
 
-def fill(store: "RocksStore", digest_seed: int, entries: int, make_value: MakeValue = _random_value) -> None:
+def fill(store: SqliteStore, digest_seed: int, entries: int, make_value: MakeValue = _random_value) -> None:
     """Put ``entries`` into an empty store, in random order."""
     rng = Random(1)
     numbers = list(range(entries))
@@ -81,20 +70,7 @@ def fill(store: "RocksStore", digest_seed: int, entries: int, make_value: MakeVa
         # a store without a GC horizon would be converted when it opens
         batch.meta[META_GC_HORIZON] = INITIAL_HORIZON.encode()
         _commit(store, batch)
-    _wait_until_compacted(store)
-
-
-def _wait_until_compacted(store: "RocksStore") -> None:
-    """Wait for flushes and compactions, so that they do not distort the following measurement."""
-    deadline_s = time.monotonic() + COMPACTION_S_MAX
-    while any(
-        family.property_int_value(f"rocksdb.{name}")
-        for family in store._database._families.values()
-        for name in _BUSY_PROPERTIES
-    ):
-        if time.monotonic() > deadline_s:
-            raise RuntimeError(f"RocksDB still compacts after {COMPACTION_S_MAX:.0f} s")
-        time.sleep(0.05)
+    store.fold()
 
 
 def fill_directory(node: NodeProcess, entries: int, make_value: MakeValue = _random_value) -> None:
@@ -112,11 +88,9 @@ def record_cluster(node: NodeProcess) -> None:
         _commit(store, batch)
 
 
-def _open_store(node: NodeProcess) -> "RocksStore":
-    from kvgossip.store.rocks.store import RocksStore  # rocksdict may be missing
-
+def _open_store(node: NodeProcess) -> SqliteStore:
     with open(_flag(node, "--secret-file"), "rb") as file:
-        return RocksStore(
+        return SqliteStore(
             node.data_dir, ClusterSecret.derive(_flag(node, "--cluster"), file.read()).digest_seed
         )
 
@@ -125,7 +99,7 @@ def _flag(node: NodeProcess, name: str) -> str:
     return node.command[node.command.index(name) + 1]
 
 
-def _commit(store: "RocksStore", batch: Batch) -> None:
+def _commit(store: SqliteStore, batch: Batch) -> None:
     store.prepare(batch)
     store.write(batch)
     store.publish(batch)

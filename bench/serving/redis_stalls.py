@@ -2,7 +2,7 @@
 
 A durable node receives one case of ``largest_commands.py`` at a time. Its longest loop iteration is measured
 in two ways (``loop_meter.py``). The CPU time of the loop's thread is valid on a busy host too. The elapsed
-time needs an idle host, and includes the wait for the GIL while RocksDB applies a batch.
+time needs an idle host, and includes the wait for the GIL while a batch is encoded.
 """
 
 import argparse

@@ -10,14 +10,12 @@ import signal
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.runtime.read_cache import ReadCache
-
-if TYPE_CHECKING:
-    from kvgossip.store.rocks.database import Database
+from kvgossip.store.sqlite.database import Database
 
 MIB = 1 << 20
 SAMPLE_TIMEOUT_S = 30.0
@@ -61,13 +59,9 @@ def _record_instances(cls: type[T]) -> list[T]:
     return instances
 
 
-def _write_sample(path: Path, database: "Database", read_cache: ReadCache) -> None:
-    def mib_by_family(name: str) -> list[float]:
-        return [(family.property_int_value(name) or 0) / MIB for family in database._families.values()]
-
+def _write_sample(path: Path, database: Database, read_cache: ReadCache) -> None:
     sample = {
-        "memtables_mib": sum(mib_by_family("rocksdb.size-all-mem-tables")),
-        "block_cache_mib": max(mib_by_family("rocksdb.block-cache-usage")),  # all families share one
+        "unfolded_rows": len(database.view.active.rows) + len(database.view.frozen.rows),
         "read_cache_mib": read_cache.size_bytes / MIB,
         "python_allocations": sys.getallocatedblocks(),
     }
@@ -77,8 +71,6 @@ def _write_sample(path: Path, database: "Database", read_cache: ReadCache) -> No
 
 
 if __name__ == "__main__":
-    from kvgossip.store.rocks.database import Database  # rocksdict may be missing
-
     output = Path(sys.argv.pop(1))
     databases, read_caches = _record_instances(Database), _record_instances(ReadCache)
     signal.signal(signal.SIGUSR1, lambda *_: _write_sample(output, databases[-1], read_caches[-1]))
