@@ -15,6 +15,7 @@ from tests.waiting import DEADLINE_S
 PATIENT_TIMERS = {
     "kvgossip.runtime.pause_detector.PAUSE_MS": round(1_000 * DEADLINE_S),
     "kvgossip.runtime.telemetry.watchdog.STALL_S": DEADLINE_S,
+    "kvgossip.store.sqlite.transfer.SLOW_SYNC_S": DEADLINE_S,
 }
 
 
