@@ -353,7 +353,9 @@ def test_a_node_of_another_cluster_converts_nothing(killed: Path) -> None:
 def test_root_hands_the_files_over_before_it_commits(killed: Path) -> None:
     def check_owners(step: Step) -> None:
         if step.description.startswith("converted"):
-            owners.append({file.stat().st_uid for file in (killed, *killed.rglob("*"))})
+            files = {file.name: file.stat() for file in (killed, *killed.rglob("*"))}
+            assert "OLD-FILES" not in files or files.pop("OLD-FILES").st_mode & 0o004
+            owners.append({status.st_uid for status in files.values()})
 
     need(root=True)
     owners: list[set[int]] = []

@@ -100,7 +100,7 @@ def test_rows_of_damaged_pages_are_named_and_all_others_kept(tmp_path: Path, ind
     assert f"lost {len(lost)} rows" in loss
 
 
-@pytest.mark.parametrize("name", ["hashes", "deadlines", "tree", "sqlite_autoindex_entries_1"])
+@pytest.mark.parametrize("name", ["hashes", "deadlines", "tree", "state", "sqlite_autoindex_entries_1"])
 def test_damage_in_derived_data_loses_no_rows(tmp_path: Path, name: str) -> None:
     fill(tmp_path)
     erase_page(tmp_path, root_pages(tmp_path)[name])
@@ -122,7 +122,7 @@ def test_a_truncated_file_keeps_the_rows_that_remain(tmp_path: Path) -> None:
     assert loss is not None
 
 
-@pytest.mark.parametrize("damage", ["record", "meta", "state", "header"])
+@pytest.mark.parametrize("damage", ["record", "meta", "header"])
 def test_unreadable_node_metadata_sets_all_files_aside(tmp_path: Path, damage: str) -> None:
     fill(tmp_path)
     if damage == "record":
@@ -155,6 +155,31 @@ def test_commits_in_the_journal_are_kept_up_to_any_damage(tmp_path: Path, is_dam
     assert repair_directory(killed, SEED).lost == []
     rows, loss = read_repaired(killed)
     assert (rows, loss is not None) == (expected, is_damaged)
+
+
+@pytest.mark.parametrize("damage", ["journal removed", "salt changed"])
+def test_a_journal_that_cannot_be_found_is_a_loss(tmp_path: Path, damage: str) -> None:
+    fill(tmp_path / "live")
+    with closing(open_directory(tmp_path / "live", SEED)) as store:
+        put(store, new=value(b"the last commit"))
+        killed = copytree(store.path, tmp_path / "killed")
+    if damage == "journal removed":
+        for file in killed.glob("journal.*"):
+            file.unlink()
+    else:
+        with closing(sqlite3.connect(killed / DATABASE)) as connection, connection:
+            connection.execute("UPDATE state SET salt = salt - 1")
+    repair_directory(killed, SEED)
+    rows, loss = read_repaired(killed)
+    assert (rows, loss is None) == (ROWS, False)
+
+
+def test_a_database_of_another_program_is_not_repaired(tmp_path: Path) -> None:
+    with closing(sqlite3.connect(tmp_path / DATABASE)) as connection:
+        connection.execute("PRAGMA user_version = 9")
+    with pytest.raises(StoreError, match="use the version that wrote it"):
+        repair_directory(tmp_path)
+    assert [*read_files(tmp_path)] == [DATABASE]
 
 
 def test_a_loss_stays_marked_after_a_second_repair(tmp_path: Path) -> None:

@@ -11,8 +11,6 @@ If the schema or the node's metadata (replica ID, node clock) is unreadable, all
 then starts as a new replica and bootstraps from its peers.
 """
 
-import fcntl
-import os
 import sqlite3
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
@@ -26,15 +24,18 @@ import msgpack
 from kvgossip.durable_sync import sync_durably
 from kvgossip.errors import CorruptRowError, StoreError
 from kvgossip.model.ids import Key
-from kvgossip.store.directory.checks import check_not_restoring, has_database, lock_error, open_error
-from kvgossip.store.directory.files import DATABASE, LOST_LOG, REPAIRED
+from kvgossip.store.directory.checks import check_not_restoring, has_database, open_error
+from kvgossip.store.directory.files import DATABASE, LOST_LOG, REPAIRED, sync_directory
 from kvgossip.store.directory.ownership import keeping_owner
 from kvgossip.store.directory.swap import begin_copy, finish_swap, mark_complete
 from kvgossip.store.merkle_leaves import HEADER_RECORD, TreeHeader, seed_check
 from kvgossip.store.sqlite.bulk_load import BulkLoader, DigestSeed, loading
-from kvgossip.store.sqlite.journal import Journal
+from kvgossip.store.sqlite.checksums import SUMS, PageChecksums
+from kvgossip.store.sqlite.journal import FILES, Journal
+from kvgossip.store.sqlite.live_files import LockedDirectory
 from kvgossip.store.sqlite.migration import is_old, migrate
-from kvgossip.store.sqlite.view import checked
+from kvgossip.store.sqlite.tables import APPLICATION_ID, FORMAT, SIGN, State, summary_crc
+from kvgossip.store.sqlite.view import KEY_END, checked
 
 LOST_KEYS_LISTED_MAX = 1_000
 _UNREADABLE = (sqlite3.DatabaseError, MemoryError, UnicodeDecodeError)
@@ -69,7 +70,7 @@ def repair_directory(path: Path, digest_seed: DigestSeed = 0) -> RepairResult:
             if not is_old(path):
                 migrate(path, digest_seed)  # finishes an interrupted conversion
             if path.is_dir():
-                _lock(path, stack)
+                stack.enter_context(closing(LockedDirectory(path)))
                 finish_swap(path)
             _check_repairable(path)
             try:
@@ -85,15 +86,6 @@ def repair_directory(path: Path, digest_seed: DigestSeed = 0) -> RepairResult:
     return result
 
 
-def _lock(path: Path, stack: ExitStack) -> None:
-    directory = os.open(path, os.O_RDONLY)
-    stack.callback(os.close, directory)
-    try:
-        fcntl.flock(directory, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:
-        raise lock_error(path, error) from None
-
-
 def _check_repairable(path: Path) -> None:
     if is_old(path):
         raise StoreError(
@@ -107,10 +99,14 @@ def _check_repairable(path: Path) -> None:
 
 
 def _copy(path: Path, digest_seed: DigestSeed) -> RepairResult:
+    sums = (path / SUMS).read_bytes() if (path / SUMS).exists() else b""
+    has_damaged_pages = PageChecksums(sums).find_damage(path) is not None
     target = begin_copy(path)
     uri = f"{(path / DATABASE).absolute().as_uri()}?mode=ro"
     with closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as connection:
         try:
+            if not has_damaged_pages or not sums:
+                _check_format(path, connection)
             damaged = _DamagedDatabase(path, connection)
         except (*_UNREADABLE, CorruptRowError) as error:
             _raise_unless_damage(path, error)
@@ -118,7 +114,8 @@ def _copy(path: Path, digest_seed: DigestSeed) -> RepairResult:
         with loading(target, damaged.records, digest_seed) as copy:
             damaged.salvage(copy)
     result, header = damaged.result, damaged.header
-    is_whole = header is not None and header.row_count == result.kept_count
+    # A damaged page may have hidden the journal's commits, and then the rest agrees with the old tree.
+    is_whole = not has_damaged_pages and header is not None and header.row_count == result.kept_count
     if header is not None:  # it also counts the rows whose keys are unknown
         result.lost_count = max(result.lost_count, header.row_count - result.kept_count)
         is_whole &= (
@@ -132,12 +129,19 @@ def _copy(path: Path, digest_seed: DigestSeed) -> RepairResult:
     return result
 
 
+def _check_format(path: Path, connection: sqlite3.Connection) -> None:
+    [found] = connection.execute("SELECT * FROM pragma_application_id, pragma_user_version")
+    if found not in ((APPLICATION_ID, FORMAT), (0, 0)):  # an emptied file has zeros
+        raise StoreError(f"{path / DATABASE} is not in disk format {FORMAT}: use the version that wrote it")
+
+
 def _mark_loss(path: Path, reason: str) -> None:
     """Make the node take a new writer ID at its next start."""
     with (path / LOST_LOG).open("w") as file:
         file.write(reason)
         file.flush()
         sync_durably(file.fileno())
+    sync_directory(path)
 
 
 def _raise_unless_damage(path: Path, error: BaseException) -> None:
@@ -157,18 +161,11 @@ class _DamagedDatabase:
         connection.text_factory = bytes
         # With a writable schema, SQLite accepts a file that is shorter than its header says.
         connection.executescript("PRAGMA writable_schema = ON; PRAGMA cell_size_check = ON; BEGIN")
-        state = connection.execute("SELECT sequence, salt FROM state").fetchall()
-        if len(state) != 1 or not all(type(number) is int and number >= 0 for number in state[0]):
-            raise CorruptRowError("its position in the journal is damaged")
-        [(sequence, salt)] = state
         self.records = self._read_records()
         page = self._read_one("SELECT page FROM tree WHERE number = ?", HEADER_RECORD)
         self.header = TreeHeader.decode(page[0]) if page and type(page[0]) is bytes else None
         self._recent: dict[bytes, bytes | None] = {}
-        with closing(Journal(path, salt)) as journal:
-            for payload in journal.recover(sequence):
-                self._replay(payload)
-            self.has_lost_commits = journal.has_lost_records
+        self.has_lost_commits = not self._replay_journal(path)
         self.result.gap_count += self.has_lost_commits
 
     def salvage(self, copy: BulkLoader) -> None:
@@ -176,6 +173,8 @@ class _DamagedDatabase:
             if data is not None:
                 self._keep(copy, key, data)
         for _, key, crc, data in self._read_past_gaps("rowid", "key, crc, data FROM entries"):
+            if key == KEY_END:  # left by an interrupted compaction
+                continue
             try:
                 checked(key, crc, data)
             except CorruptRowError:
@@ -184,14 +183,27 @@ class _DamagedDatabase:
             if key not in self._recent and key not in copy:
                 self._keep(copy, key, data)
         lost: dict[Key, None] = {}
-        for _, key in self._read_past_gaps("hash", "key FROM hashes"):
-            if type(key) is not bytes or key in self._recent or key in lost or key in copy:
+        for key in self._listed_keys():
+            if key in self._recent or key in lost or key in copy:
                 continue
             if not self._retry(copy, key):
                 self.result.lost_count += 1
                 if len(lost) < LOST_KEYS_LISTED_MAX:
                     lost[Key(key)] = None
         self.result.lost = sorted(lost)
+
+    def _listed_keys(self) -> Iterator[bytes]:
+        for hash_, key, summary, deadline, crc in self._read_past_gaps(
+            "hash", "key, summary, deadline, crc FROM hashes"
+        ):
+            try:
+                expected = summary_crc(hash_ + SIGN, key, summary, 0 if deadline is None else deadline + SIGN)
+            except (TypeError, AttributeError):  # damage can change the type of a column
+                expected = None
+            if expected is not None and crc == expected:
+                yield key
+            else:
+                self.result.gap_count += 1
 
     def _keep(self, copy: BulkLoader, key: bytes, data: bytes) -> None:
         copy.add(key, data)
@@ -212,7 +224,21 @@ class _DamagedDatabase:
                 raise CorruptRowError("a record is missing")
         return {name.decode(): data for name, data in records.items()}
 
-    def _replay(self, payload: bytes) -> None:
+    def _replay_journal(self, path: Path) -> bool:
+        """Return False if it lacks commits."""
+        row = self._read_one("SELECT * FROM state LIMIT ?", 1) or ()
+        if len(row) != len(State._fields) or not all(type(n) is int and n >= 0 for n in row):
+            return False
+        state = State(*row)
+        is_missing = not state.is_closed and not all((path / name).exists() for name in FILES)
+        if is_missing:  # ``Journal`` creates the files, so a failed repair would hide this from the node
+            _mark_loss(path, "a file of the journal was missing")
+        with closing(Journal(path, state.salt)) as journal:
+            for payload in journal.recover(state.sequence):
+                self._replay(payload)
+            return not (is_missing or journal.has_lost_records or journal.sequence < state.begun)
+
+    def _replay(self, payload: memoryview) -> None:
         rows, records, leaves, _ = msgpack.unpackb(payload, use_list=False, strict_map_key=False)
         self._recent.update({row[0]: row[4] for row in rows})
         self.records = {name: data for name, data in (self.records | records).items() if data is not None}
