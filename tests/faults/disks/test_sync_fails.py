@@ -173,7 +173,7 @@ def test_a_hung_fold_stalls_writes_but_not_reads(make_cluster: MakeCluster) -> N
         injecting(node, "fsync,fdatasync:delay_enter=600s") as is_syncing,
         WriteLoad(node, "hung", value=LARGE_VALUE, pause_s=0.01) as load,
     ):
-        until(lambda: is_syncing() and put(node, "probe", "v").problem == "disk-stalled", "writes stall")
+        until(lambda: is_syncing() and b"disk-stalled" in put(node, "probe", "v").body, "writes stall")
         check_writes_survive(node, dict(load.acknowledged))
     until(lambda: put(node, "late", "v").status in ACKNOWLEDGED, "writes resume")
     check_writes_survive(node, load.acknowledged)

@@ -1,7 +1,6 @@
 """A new data directory is private, and what root does in one leaves it usable for the node's user."""
 
 import os
-import tarfile
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -11,8 +10,10 @@ import pytest
 from kvgossip.errors import StoreError
 from kvgossip.store.directory.files import CURRENT, DATABASE
 from kvgossip.store.sqlite.opening import open_directory
-from kvgossip.store.sqlite.repair import repair_directory, restore_directory
+from kvgossip.store.sqlite.repair import repair_directory
+from kvgossip.store.sqlite.restore import restore_directory
 from tests.faults.conftest import need
+from tests.releases.release import unpack
 from tests.store.rows import SEED, put, value
 
 pytestmark = pytest.mark.long
@@ -108,8 +109,7 @@ def test_a_new_database_is_private(tmp_path: Path, before: int | None, after: in
 
 
 def test_a_converted_directory_is_private(tmp_path: Path) -> None:
-    with tarfile.open(Path(__file__).parents[2] / "releases/0.16.0/data.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(Path(__file__).parents[2] / "releases/0.16.0/data.tar.gz", tmp_path)
     path = min(tmp_path.rglob(CURRENT)).parent
     path.chmod(0o755)
     with closing(open_directory(path, SEED)):
