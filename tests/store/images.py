@@ -5,7 +5,7 @@ from shutil import Error, copytree, rmtree
 
 
 def take_image(directory: Path, image: Path) -> Path:
-    """Copy ``directory``. Retry if RocksDB changes files meanwhile, because a crash is instantaneous."""
+    """Copy ``directory``. Retry if a fold changes files meanwhile, because a crash is instantaneous."""
     for _ in range(100):
         before = _names_and_sizes(directory)
         try:

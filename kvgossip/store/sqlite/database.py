@@ -65,6 +65,8 @@ class Database:
         """They close after the connections, because that releases all of SQLite's locks on a file."""
         self.size_min = 0
         """The database file is at least this long, unless another program has cut it."""
+        self.postponed_bytes = 0
+        """By how much the database file will grow once the snapshots allow a checkpoint."""
         self.free_page_bytes = self.slack_bytes = 0
         self._cache_bytes = cache_bytes
         self._connections = ExitStack()
@@ -173,6 +175,8 @@ class Database:
         """Copy the WAL into the database and empty it, as far as the snapshots allow."""
         with self.writing() as connection:
             self.renew_view()
+            if not self.snapshots:
+                self.postponed_bytes = 0  # so that the growth is not counted twice
             self._checksums.record(wal=self.descriptors[WAL], file=self.descriptors[SUMS])
             [(free_pages,)] = connection.execute("PRAGMA freelist_count")
             self.free_page_bytes = free_pages * tables.PAGE_BYTES
@@ -186,6 +190,8 @@ class Database:
             [(is_busy, _, _)] = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             self.size_min = self.file_bytes()
             self._checksums.may_have_invalid_frames &= bool(is_busy)
+            [(page_count,)] = connection.execute("PRAGMA page_count")
+            self.postponed_bytes = max(page_count * tables.PAGE_BYTES - self.size_min, 0)
 
     def release_wal(self) -> None:
         """Empty the WAL if a snapshot or an error has kept the last step from it."""

@@ -8,9 +8,9 @@ after each.
 """
 
 import time
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from heapq import merge
 from itertools import islice
 from operator import itemgetter
 from threading import Lock, Thread
@@ -29,6 +29,7 @@ from kvgossip.store.sqlite.view import Layer, View
 PART_BYTES = 1 << 20
 """A statement writes and frees entries of at most this size in total, or else a single one."""
 _PORTION_ROWS = 2_048
+_SAMPLE_STEP = 64
 _REBUILT_ROWS = 16_384
 T = TypeVar("T")
 
@@ -54,15 +55,14 @@ class Folder:
                 self.is_pending = True
 
     def start(self) -> None:
-        """Run the pending fold in the background, unless it is already running."""
+        """Run the pending fold in the background."""
 
         def run() -> None:
             with suppress(StoreError):  # the next commit finds it in ``error``
                 self.finish()
 
-        if not self._running.locked():
-            with suppress(RuntimeError):  # without another thread, a later commit runs it
-                Thread(target=run, name="store-fold").start()
+        with suppress(RuntimeError):  # without another thread, a later commit runs it
+            Thread(target=run, name="store-fold").start()
 
     def finish(self) -> None:
         """Wait for the pending fold, or run it. Raises ``StoreError``."""
@@ -91,9 +91,11 @@ class Folder:
         for rows in _sorted_parts(layer.rows.values(), itemgetter(0), size):
             yield from self._write_entries(rows, tables.read_sizes(database.writer, rows))
         for rows in _sorted_parts(layer.rows.values(), itemgetter(1), size):
-            yield tables.write_hashes(database.writer, rows)
+            tables.write_hashes(database.writer, rows)
+            yield
         for leaves in _sorted_parts(layer.leaves.items(), itemgetter(0), size):
-            yield tables.write_leaves(database.writer, leaves)
+            tables.write_leaves(database.writer, leaves)
+            yield
         tables.write_meta(database.writer, layer.meta)
         database.writer.execute(
             "UPDATE state SET sequence = ?, begun = ?, tombstone_count = ?",
@@ -103,14 +105,15 @@ class Folder:
     def _write_entries(self, rows: Sequence[Row], old_sizes: dict[Key, int]) -> Iterator[None]:
         """The old sizes count too, because SQLite overwrites the pages that it frees."""
         database = self._database
-        sizes = [(old_sizes.get(row[0], 0), len(row[4] or b"")) for row in rows]
-        if len(rows) > 1 and sum(map(sum, sizes)) > PART_BYTES // database.divisor:
+        sizes = [(old_sizes[row[0]], len(row[4] or b"")) for row in rows if row[0] in old_sizes]
+        total_bytes = sum([len(row[4] or b"") for row in rows]) + sum([old for old, _ in sizes])
+        if len(rows) > 1 and total_bytes > PART_BYTES // database.divisor:
             yield from self._write_entries(rows[: len(rows) // 2], old_sizes)
             yield from self._write_entries(rows[len(rows) // 2 :], old_sizes)
             return
         tables.write_entries(database.writer, rows)
         # Whole pages go to the free list, which SQLite counts.
-        if slack := sum([old % PAGE_BYTES - new % PAGE_BYTES for old, new in sizes if old]):
+        if slack := sum([old % PAGE_BYTES - new % PAGE_BYTES for old, new in sizes]):
             database.writer.execute("UPDATE state SET slack_bytes = max(slack_bytes + ?, 0)", (slack,))
         yield
 
@@ -146,10 +149,20 @@ def all_rows(scan: Callable[[Key], list[StoredRow]]) -> Iterator[list[StoredRow]
 
 
 def _sorted_parts(items: Iterable[T], key: Callable[[T], Any], size: int) -> Iterator[list[T]]:
+    """Sort without a long call: sort short runs, and then merge the slices between sampled keys."""
     runs, remaining = [], iter(items)
     while run := sorted(islice(remaining, _PORTION_ROWS), key=key):
         runs.append(run)
         time.sleep(0)
-    merged = merge(*runs, key=key)
-    while part := [*islice(merged, size)]:
-        yield part
+    samples = sorted([key(item) for run in runs for item in run[::_SAMPLE_STEP]])
+    ready: list[T] = []
+    for bound in [*samples[:: _PORTION_ROWS // _SAMPLE_STEP], None]:
+        merged: list[T] = []
+        for run in runs:
+            end = len(run) if bound is None else bisect_left(run, bound, key=key)
+            merged += run[:end]
+            del run[:end]
+        ready += sorted(merged, key=key)
+        while len(ready) >= size or (ready and bound is None):
+            yield ready[:size]
+            del ready[:size]

@@ -73,11 +73,11 @@ class DiskSpace:
         database = self._database
         with database.lock:
             database.abort_reason = "the disk is full, and writes need the space that a running backup holds"
-            database.close_snapshots(
-                [s for s, had_space in database.snapshots.items() if had_space or is_urgent]
-            )
-        with suppress(StoreError):  # the next step meets the same error
-            database.release_wal()
+            aborted = [view for view, had_space in database.snapshots.items() if had_space or is_urgent]
+            database.close_snapshots(aborted)
+        if aborted or is_urgent:  # this waits for a running step
+            with suppress(StoreError):  # the next step meets the same error
+                database.release_wal()
 
     def _update(self, free: int) -> None:
         if free < self._values_bytes_min:
@@ -95,7 +95,7 @@ class DiskSpace:
 
     def _free_bytes(self) -> int:
         try:
-            return free_bytes(self._database.path)
+            return max(free_bytes(self._database.path) - self._database.postponed_bytes, 0)
         except OSError as error:
             raise CommitRefusedError(
                 f"the free space of {self._database.path} cannot be determined: {error.strerror}"

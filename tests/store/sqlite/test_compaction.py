@@ -1,0 +1,105 @@
+"""A compaction erases what was deleted and returns its space, and runs only when that is worthwhile."""
+
+import re
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from random import Random
+
+import pytest
+
+from kvgossip.model.ids import Key
+from kvgossip.store.directory.files import used_bytes
+from kvgossip.store.interface import Batch
+from kvgossip.store.sqlite import commits, compaction
+from kvgossip.store.sqlite.compaction import GARBAGE_BYTES_MIN, URGENT_BYTES, CompactionPolicy
+from tests.store.rows import commit, put, removal
+from tests.store.sqlite.model import MANY, Pair, everything, read_files
+
+PLENTY = 1 << 40
+
+
+def test_overwritten_values_are_gone_from_every_file(pair: Pair) -> None:
+    store, rng, current = pair.store, Random(1), {}
+    for turn in range(30):  # rows that grow and shrink make SQLite rebalance their pages
+        rows = {
+            f"{name}": b"<%d.%d>" % (turn, name) * rng.choice([1, 5, 20, 60, 600])
+            for name in rng.sample(range(600), 200)
+        }
+        put(store, **rows)
+        current |= rows
+        if turn < 28:
+            store.fold()
+    names = rng.sample(sorted(current), 100)
+    commit(store, Batch([removal(store, name) for name in names]))
+
+    def stored() -> set[bytes]:
+        return set(re.findall(rb"<\d+\.\d+>", b"".join(read_files(store.path).values())))
+
+    live = {data[: data.index(b">") + 1] for name, data in current.items() if name not in names}
+    assert stored() - live
+    store.compact()
+    assert not stored() - live
+    store.check_invariants()
+
+
+@pytest.mark.parametrize("size", [1_000, 100_000])
+def test_the_space_of_shrunken_values_comes_back(pair: Pair, size: int) -> None:
+    store, names = pair.store, [f"{name}" for name in range(10_000_000 // size)]
+    put(store, **dict.fromkeys(names, bytes(size)))
+    assert not store.needs_compaction(quiet_s=0)
+    put(store, **dict.fromkeys(names, b"tombstone"))
+    assert store.needs_compaction(quiet_s=0)
+    assert 9_000_000 < store.garbage_bytes < 11_000_000
+    result = store.compact()
+    assert result.disk_bytes == used_bytes(store.path) < 100_000 + 120 * len(names)
+    assert not store.needs_compaction(quiet_s=0)
+
+
+def test_commits_and_a_backup_continue_during_compactions(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(commits, "FOLD_BYTES", 12_000)
+    monkeypatch.setattr(compaction, "STATEMENT_ROWS", 16)
+    pair.commit(20)
+    rows = everything(pair.model)[0]
+    with closing(pair.store.take_snapshot()) as backup, ThreadPoolExecutor(1) as pool:
+        running = pool.submit(pair.store.compact)
+        while not running.done():
+            pair.commit()
+            assert everything(pair.store) == everything(pair.model)
+        running.result()
+        assert backup.scan(Key(b""), rows_max=MANY, bytes_max=MANY) == rows
+    pair.check()
+
+
+def test_a_kill_at_any_step_of_a_compaction_loses_nothing(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(compaction, "STATEMENT_ROWS", 32)
+    pair.commit(30)
+    pair.store.fold()
+    images = []
+    compaction.compact(pair.store._database, lambda: images.append(pair.image()))
+    assert len(images) > 4
+    for image in images:
+        pair.check(image)
+
+
+def is_due(policy: CompactionPolicy, now_s: float, garbage: int, data: int = 0, spare: int = PLENTY) -> bool:
+    return policy.is_due(now_s, quiet_s=10, garbage_bytes=garbage, data_bytes=data, spare_bytes=spare)
+
+
+def test_a_compaction_waits_for_enough_garbage_and_a_quiet_period() -> None:
+    policy, garbage = CompactionPolicy(1), GARBAGE_BYTES_MIN
+    assert [is_due(policy, now_s, garbage - 1) for now_s in (0, 50)] == [False, False]
+    assert [is_due(policy, now_s, 2 * garbage + now_s) for now_s in (60, 69, 70)] == [False, False, True]
+    assert not is_due(policy, 71, 2 * garbage, data=100 * garbage)
+
+
+def test_low_space_needs_only_a_pause() -> None:
+    policy = CompactionPolicy(1)
+    assert not is_due(policy, 0, URGENT_BYTES - 1, spare=-1)
+    assert is_due(policy, 0, URGENT_BYTES, spare=-1)
+    policy.handle_compacted(started_s=0, now_s=2)
+    assert [is_due(policy, now_s, GARBAGE_BYTES_MIN, spare=-1) for now_s in (3, 4)] == [False, True]
+    assert [is_due(policy, now_s, URGENT_BYTES, spare=-1) for now_s in (21, 22)] == [False, True]

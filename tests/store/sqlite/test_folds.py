@@ -1,0 +1,142 @@
+"""Folds are invisible to reads, bounded on the disk, and safe to interrupt at any point."""
+
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from random import Random
+from shutil import copytree
+
+import pytest
+
+from kvgossip.model.ids import Key
+from kvgossip.store.directory.files import DATABASE
+from kvgossip.store.interface import Batch
+from kvgossip.store.sqlite import commits, database, tables
+from kvgossip.store.sqlite.checksums import SUMS, WAL, PageChecksums
+from kvgossip.store.sqlite.journal import FILES
+from kvgossip.store.sqlite.tables import PAGE_BYTES
+from tests.store.rows import change, commit, key, put, removal
+from tests.store.sqlite.model import MANY, Pair, everything, opened
+
+
+def test_it_agrees_with_the_model_during_folds(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(commits, "FOLD_BYTES", 12_000)
+    snapshot, pinned = pair.store.take_snapshot(), []
+    for turn in range(1, 61):
+        pair.commit()
+        assert everything(pair.store) == everything(pair.model)
+        if turn % 17 == 0:
+            assert snapshot.scan(Key(b""), rows_max=MANY, bytes_max=MANY) == pinned
+            snapshot.close()
+            pair.check()
+            snapshot, pinned = pair.store.take_snapshot(), everything(pair.model)[0]
+    assert pair.store._log.folder.folded > 30
+
+
+@pytest.mark.usefixtures("small_steps")
+def test_power_loss_at_any_point_of_a_fold_loses_nothing(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    pair.commit(20)
+    pair.store.fold()
+    pair.commit(20)
+    record, images, rng = PageChecksums.record, [], Random(1)
+
+    def record_with_images(self: PageChecksums, **files: int) -> None:
+        images.append(pair.image())
+        record(self, **files)
+        images.append(pair.image())
+
+    with monkeypatch.context() as patch:
+        patch.setattr(PageChecksums, "record", record_with_images)
+        pair.store.fold()
+    assert len(images) >= 12
+    for before, after, following in zip(images[::2], images[1::2], images[2::2], strict=False):
+        # The WAL's sync has not ended, and its frames have reached the disk out of order.
+        torn = copytree(before, before.with_name(f"{before.name}-torn"))
+        wal = bytearray((torn / WAL).read_bytes())
+        at = rng.randrange(len(wal) - 512)
+        wal[at : at + 512] = rng.randbytes(512)
+        (torn / WAL).write_bytes(wal)
+        # The checkpoint has written some pages, or halves of them.
+        old, new = ((image / DATABASE).read_bytes() for image in (after, following))
+        old, half = old.ljust(len(new), b"\0"), PAGE_BYTES // 2
+        parts = [rng.choice((old, new))[at : at + half] for at in range(0, len(new), half)]
+        (after / DATABASE).write_bytes(b"".join(parts))
+        for image in (torn, before, after):
+            pair.check(image)
+
+
+@pytest.mark.usefixtures("small_steps")
+def test_loss_of_a_partly_folded_journal_leaves_consistent_indexes(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pair.commit(20)
+    images, write_hashes = [], tables.write_hashes
+    with monkeypatch.context() as patch:
+        patch.setattr(tables, "write_hashes", lambda *a: (images.append(pair.image()), write_hashes(*a))[1])
+        pair.store.fold()
+    for name in FILES:
+        (images[0] / name).write_bytes(b"")
+    with opened(images[0]) as store:
+        assert store.data_loss_reason is not None
+        assert store.tree.root == pair.model.tree.root
+        store.check_invariants()
+
+
+def test_the_wal_stays_bounded_when_large_values_come_and_go(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, sizes, record = pair.store, [], PageChecksums.record
+    monkeypatch.setattr(
+        PageChecksums,
+        "record",
+        lambda self, **files: (sizes.append((store.path / WAL).stat().st_size), record(self, **files)),
+    )
+    put(store, **{f"{name}": bytes(200_000) for name in range(100)})
+    store.fold()
+    commit(store, Batch([removal(store, f"{name}") for name in range(100)]))
+    store.compact()
+    assert sum(sizes) > 40_000_000
+    assert max(sizes) < 2 * database.STEP_BYTES
+    assert not (store.path / WAL).stat().st_size
+
+
+def test_statements_fit_an_old_library(pair: Pair) -> None:
+    store = pair.store
+    for connection in (store._database.writer, store._view.connection):
+        connection.setlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, 999)
+    names = [f"{name}" for name in range(1_200)]
+    put(store, **dict.fromkeys(names, b"x"))
+    store.fold()
+    assert store.get_many([key(name) for name in names]) == [b"x"] * len(names)
+    commit(store, Batch([removal(store, name) for name in names[1:]]))
+    store.compact()
+    store.check_invariants()
+
+
+def test_only_one_connection_can_write(pair: Pair) -> None:
+    with closing(pair.store.take_snapshot()) as snapshot:
+        for connection in (pair.store._view.connection, snapshot.view.connection):
+            with pytest.raises(sqlite3.OperationalError, match="readonly"):
+                connection.execute("DELETE FROM state")
+
+
+def test_an_unpublished_batch_survives_a_compaction_and_a_close(tmp_path: Path) -> None:
+    with opened(tmp_path) as store:
+        put(store, a=b"1")
+        store.prepare(batch := Batch([change(store, "b", b"2")]))
+        store.write(batch)
+        store.compact()
+        assert store.get(key("b")) is None
+    with opened(tmp_path) as store:
+        assert (store.get(key("b")), store.data_loss_reason) == (b"2", None)
+
+
+def test_a_stopped_store_needs_only_its_database(pair: Pair) -> None:
+    pair.commit(10)
+    pair.store.close()
+    for file in pair.store.path.iterdir():
+        if file.name != DATABASE:
+            file.unlink()
+    pair.check(pair.store.path)
+    assert (pair.store.path / SUMS).exists()
+    pair.check(pair.store.path)
