@@ -30,6 +30,10 @@ _ITEM_BYTES_MAX = MERGED_ENTRY_BYTES_MAX + (2 << 20)
 _GROUP_RECORDS_MAX = GROUP_BYTES
 
 
+class LayoutError(EncodingError):
+    """The snapshot comes from another kind of store. This is no fault, and anti-entropy copies the rows."""
+
+
 class SnapshotHeader(NamedTuple):
     layout: str
     seed_check: bytes
@@ -164,7 +168,7 @@ class SnapshotImport(ABC):
         if not is_well_formed:
             raise EncodingError("the header of the snapshot is malformed")
         if header.layout != self._layout:
-            raise EncodingError(f"the snapshot has the layout {header.layout!r}, not {self._layout!r}")
+            raise LayoutError(f"the snapshot has the layout {header.layout!r}, not {self._layout!r}")
         if header.seed_check != seed_check(self.digest_seed):
             raise EncodingError("the snapshot was hashed with another seed")
         self._begin(header)
