@@ -130,6 +130,7 @@ def test_compaction_resumes_after_other_programs_release_the_reserve(
             while store.full_reason is None:
                 commit(store, Batch([change(store, f"{count}", rng.randbytes(100_000))]))
                 count += 1
+            store.fold()  # or it would take its share of the space that is left below
             filler = disk / "filler"
             fill(filler, free_bytes(disk) - RESERVE_BYTES - (2 << 20))
             commit(store, Batch([change(store, "0", TOMBSTONE)]))

@@ -8,6 +8,7 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.store.directory.files import DATABASE
+from kvgossip.store.sqlite.commits import FOLD_BYTES
 from tests.faults.calls import (
     ACKNOWLEDGED,
     WriteLoad,
@@ -171,9 +172,11 @@ def test_a_hung_fold_stalls_writes_but_not_reads(make_cluster: MakeCluster) -> N
     node.wait_ready(DEADLINE_S)
     with (
         injecting(node, "fsync,fdatasync:delay_enter=600s") as is_syncing,
-        WriteLoad(node, "hung", value=LARGE_VALUE, pause_s=0.01) as load,
+        WriteLoad(node, "hung", value=9 * LARGE_VALUE, pause_s=0.01) as load,
     ):
-        until(lambda: is_syncing() and b"disk-stalled" in put(node, "probe", "v").body, "writes stall")
+        until(is_syncing, "a fold hangs")
+        until(lambda: (node.data_dir / "journal.1").stat().st_size >= 2 * FOLD_BYTES, "the journal is full")
+        until(lambda: b"disk-stalled" in put(node, "probe", "v").body, "writes stall", pause_s=0.1)
         check_writes_survive(node, dict(load.acknowledged))
     until(lambda: put(node, "late", "v").status in ACKNOWLEDGED, "writes resume")
     check_writes_survive(node, load.acknowledged)
