@@ -79,8 +79,12 @@ def test_a_name_with_a_space_is_quoted_in_the_command_that_is_proposed(tmp_path:
 def test_unreadable_data_directory_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def deny(path: Path) -> None:
-        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
+    real_stat = os.stat
+
+    def deny(path: Path, **options) -> os.stat_result:
+        if str(path).startswith(f"{tmp_path}/"):
+            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
+        return real_stat(path, **options)
 
     monkeypatch.setattr(os, "stat", deny)
     for argv in (["rename", "prod"], ["repair"]):

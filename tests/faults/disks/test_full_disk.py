@@ -225,7 +225,7 @@ def set_data_dir(node: NodeProcess, data_dir: Path) -> None:
 
 
 def fill(path: Path, size: int) -> None:
-    with path.open("wb") as file:
+    with path.open("wb", buffering=0) as file:
         try:
             for _ in range(size // (1 << 16) + 1):
                 file.write(b"\0" * min(1 << 16, size))
