@@ -1,5 +1,6 @@
 """A conversion keeps a node's identity, and the last release never uses a directory that it has committed."""
 
+import pickle
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,7 @@ pytestmark = pytest.mark.long
 
 OPEN_EACH = """
 import sys
+import pickle
 from pathlib import Path
 from kvgossip.errors import StoreError
 from kvgossip.store.rocks.store import RocksStore
@@ -113,3 +115,15 @@ def test_the_last_release_restores_a_backup_of_a_converted_node(released: Code, 
         node = cluster.add("old", released)
         node.wait_ready(DEADLINE_S)
         assert (get(node, "upgraded").body, get(node, "many/0").body) == (b"1", b"0")
+
+
+def test_compactions_ingested_tables_range_deletes_and_large_values_convert(
+    released: Code, tmp_path: Path
+) -> None:
+    released.run(Path(__file__).with_name("old_writer.py"), tmp_path, "1")
+    expectations = sorted(tmp_path.glob("*.rows"))
+    assert len(expectations) == 10
+    for file in expectations:
+        converted = convert(file.with_suffix(""))
+        assert (converted["rows"], converted["records"]) == pickle.loads(file.read_bytes()), file.name
+        assert converted["loss"] is None

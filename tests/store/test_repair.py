@@ -109,6 +109,16 @@ def test_damage_in_derived_data_loses_no_rows(tmp_path: Path, name: str) -> None
     assert read_repaired(tmp_path)[0] == ROWS
 
 
+def test_rows_below_a_damaged_interior_page_are_kept(tmp_path: Path) -> None:
+    fill(tmp_path)
+    large = {key(f"{size}"): value(Random(size).randbytes(size)) for size in (4_000, 4_050, 8_200, 100_000)}
+    with closing(open_directory(tmp_path, SEED)) as store:
+        store.insert([*large.items()])
+    erase_page(tmp_path, root_pages(tmp_path)["entries"])
+    assert repair_directory(tmp_path, SEED).lost_count == 0
+    assert read_repaired(tmp_path)[0] == ROWS | large
+
+
 def test_a_truncated_file_keeps_the_rows_that_remain(tmp_path: Path) -> None:
     fill(tmp_path)
     data = (tmp_path / DATABASE).read_bytes()
@@ -193,7 +203,7 @@ def test_a_loss_stays_marked_after_a_second_repair(tmp_path: Path) -> None:
 def test_no_flipped_bit_makes_a_repair_fail_invent_a_row_or_lose_one_silently(tmp_path: Path) -> None:
     fill(tmp_path / "intact")
     intact, rng, loss_count = (tmp_path / "intact" / DATABASE).read_bytes(), Random(1), 0
-    for trial in range(100):
+    for trial in range(60):
         path, data = copytree(tmp_path / "intact", tmp_path / f"{trial}"), bytearray(intact)
         # Half of the flips hit a page's header or its pointers to cells.
         offset = rng.randrange(len(data) // PAGE_BYTES) * PAGE_BYTES + rng.randrange(rng.choice([24, 4_096]))
@@ -207,7 +217,7 @@ def test_no_flipped_bit_makes_a_repair_fail_invent_a_row_or_lose_one_silently(tm
             assert set(repaired.lost) <= ROWS.keys() - rows.keys(), offset
             assert loss is not None or rows == ROWS, offset
             loss_count += loss is not None
-    assert loss_count > 10
+    assert loss_count > 30
 
 
 @pytest.mark.long

@@ -6,6 +6,7 @@ simply lacks the lost rows, and its first anti-entropy exchange restores them.
 Rows are read from their table in order of rowid, which needs no index. Each *gap*, an unreadable range, is
 skipped by exponential and binary search. The table *hashes* lists every key again, and so reveals what a gap
 contained. A key that it lists and the copy lacks is retried with a point read, and is lost if that fails too.
+Rows below a damaged interior page are taken directly from the file, if *hashes* confirms their digests.
 
 If the schema or the node's metadata (replica ID, node clock) is unreadable, all files are set aside. The node
 then starts as a new replica and bootstraps from its peers.
@@ -23,6 +24,7 @@ import msgpack
 
 from kvgossip.durable_sync import sync_durably
 from kvgossip.errors import CorruptRowError, StoreError
+from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.ids import Key
 from kvgossip.store.directory.checks import check_not_restoring, has_database, open_error
 from kvgossip.store.directory.files import DATABASE, LOST_LOG, REPAIRED, sync_directory
@@ -32,6 +34,7 @@ from kvgossip.store.merkle_leaves import HEADER_RECORD, TreeHeader, seed_check
 from kvgossip.store.sqlite.bulk_load import BulkLoader, DigestSeed, loading
 from kvgossip.store.sqlite.checksums import SUMS, PageChecksums
 from kvgossip.store.sqlite.journal import FILES, Journal
+from kvgossip.store.sqlite.leaf_pages import find_entries
 from kvgossip.store.sqlite.live_files import LockedDirectory
 from kvgossip.store.sqlite.migration import is_old, migrate
 from kvgossip.store.sqlite.tables import APPLICATION_ID, FORMAT, SIGN, State, summary_crc
@@ -156,7 +159,7 @@ def _raise_unless_damage(path: Path, error: BaseException) -> None:
 class _DamagedDatabase:
     def __init__(self, path: Path, connection: sqlite3.Connection) -> None:
         """Read the metadata and the journal. Raises ``CorruptRowError`` or one of ``_UNREADABLE``."""
-        self._connection = connection
+        self._connection, self._file = connection, path / DATABASE
         self.result = RepairResult()
         connection.text_factory = bytes
         # With a writable schema, SQLite accepts a file that is shorter than its header says.
@@ -182,6 +185,10 @@ class _DamagedDatabase:
                 continue
             if key not in self._recent and key not in copy:
                 self._keep(copy, key, data)
+        if self.result.gap_count:
+            for key, data in find_entries(self._file):
+                if key not in self._recent and key not in copy and self._is_current(copy, Key(key), data):
+                    self._keep(copy, key, data)
         lost: dict[Key, None] = {}
         for key in self._listed_keys():
             if key in self._recent or key in lost or key in copy:
@@ -191,6 +198,15 @@ class _DamagedDatabase:
                 if len(lost) < LOST_KEYS_LISTED_MAX:
                     lost[Key(key)] = None
         self.result.lost = sorted(lost)
+
+    def _is_current(self, copy: BulkLoader, key: Key, data: bytes) -> bool:
+        """Return True if *hashes* lists exactly this version."""
+        seed = copy.store.digest_seed
+        query = "SELECT summary FROM hashes WHERE hash = ? AND key = ?"
+        row = self._read_one(query, key_hash(seed, key) - SIGN, key)
+        return bool(
+            row and type(row[0]) is bytes and row[0][:16] == entry_digest(seed, key, data).to_bytes(16)
+        )
 
     def _listed_keys(self) -> Iterator[bytes]:
         for hash_, key, summary, deadline, crc in self._read_past_gaps(
@@ -245,10 +261,10 @@ class _DamagedDatabase:
         if HEADER_RECORD in leaves:
             self.header = TreeHeader.decode(leaves[HEADER_RECORD])
 
-    def _read_one(self, statement: str, argument: object) -> tuple[Any, ...] | None:
+    def _read_one(self, statement: str, *arguments: object) -> tuple[Any, ...] | None:
         """Return the first row, an empty tuple if there is none, or None if it is unreadable."""
         try:
-            return self._connection.execute(statement, (argument,)).fetchone() or ()
+            return self._connection.execute(statement, arguments).fetchone() or ()
         except _UNREADABLE:
             return None
 
