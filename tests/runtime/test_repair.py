@@ -8,6 +8,7 @@ from kvgossip.errors import CorruptRowError
 from kvgossip.model.crdt.value import Value
 from kvgossip.runtime.event_loop import run
 from kvgossip.store.directory.files import DATABASE
+from kvgossip.store.sqlite.checksums import SUMS
 from kvgossip.store.sqlite.repair import repair_directory
 from tests.runtime.nodes import LoopbackNode, converged, kv, pair_on_disk, start_nodes
 from tests.store.test_repair import flip_bit_in
@@ -51,6 +52,7 @@ def test_corrupt_rows_are_reported_and_restored_from_a_peer_after_repair(tmp_pat
             clock = second.replica.status().clock
             await second.stop()
             flip_bit_in(tmp_path / "data" / DATABASE, value_of(123))
+            (tmp_path / "data" / SUMS).unlink()  # with page checksums, the node would refuse to start
 
             second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
             await second.start()
