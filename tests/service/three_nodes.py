@@ -49,14 +49,14 @@ def three_nodes() -> Iterator[ThreeNodes]:
         yield ThreeNodes(first, *others)
 
 
-def lose_acknowledgments(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make each write with ``copies`` at a single node miss its goal after it is stored."""
+def lose_acknowledgments(server: RunningServer, monkeypatch: pytest.MonkeyPatch, *, members: int = 1) -> None:
+    """Make each write with ``copies`` at ``server`` miss its goal after it is stored."""
     find_copies = server.node.begin_find_copies
 
-    def find_two_copies(dot, goal, wait_ms, reply):
-        find_copies(dot, goal and replace(goal, count=2), wait_ms, reply)
+    def find_too_many_copies(dot, goal, wait_ms, reply):
+        find_copies(dot, goal and replace(goal, count=members + 1), wait_ms, reply)
 
-    monkeypatch.setattr(server.node, "begin_find_copies", find_two_copies)
+    monkeypatch.setattr(server.node, "begin_find_copies", find_too_many_copies)
 
 
 def peer_address(server: RunningServer) -> str:

@@ -3,7 +3,7 @@
 Each exception has two histories that call for different results, but leave a node with identical rows. No
 merge can tell them apart, so only storing more could remove the exception.
 
-The last tests show the same for a write from a fast clock, which outlives a TTL that is set afterward.
+The last tests cover a write from a fast clock, which a later TTL or delete must remove.
 """
 
 from functools import reduce
@@ -16,8 +16,7 @@ from kvgossip.model.ids import Kind, ReplicaId, make_collection_key, make_elemen
 from kvgossip.node.write_path.operations import Increment, Touch, Write
 from kvgossip.sim.ttl.cluster import Cluster, Scenario
 from kvgossip.sim.ttl.node import Node, Rows, merge, read, write
-from kvgossip.sim.ttl.rules import EXPIRY_IS_ON_TIME
-from kvgossip.sim.ttl.search import check, find_violations
+from kvgossip.sim.ttl.search import check
 from tests.sim.test_ttl_rules import run_counter
 
 KEY = make_key(Kind.KV, b"n")
@@ -86,11 +85,10 @@ def run_after_first_write(data_type: str, history: str, *, ahead_ms: int) -> Clu
 
 
 @pytest.mark.parametrize("data_type", FIRST_WRITES)
-def test_write_from_a_fast_clock_outlives_a_ttl_that_observed_it(data_type: str) -> None:
+def test_ttl_removes_a_write_from_a_fast_clock_that_it_observed(data_type: str) -> None:
     history = "b: EXPIRE short; wait"
     assert healed_total(run_after_first_write(data_type, history, ahead_ms=0)) == 0
-    cluster = run_after_first_write(data_type, history, ahead_ms=DAY_MS)
-    assert EXPIRY_IS_ON_TIME in {violation.invariant for violation in find_violations(cluster)}
+    assert healed_total(run_after_first_write(data_type, history, ahead_ms=DAY_MS)) == 0
 
 
 @pytest.mark.parametrize("data_type", FIRST_WRITES)
