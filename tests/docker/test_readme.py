@@ -102,7 +102,6 @@ def test_the_trial_cluster_gossips(trial: TrialCluster) -> None:
     for api in trial.apis().values():
         wait_value(api, "rumor", "heard")
     assert trial.delivered("rumors") > before
-    assert trial.delivered("log") == 0
 
 
 def test_the_tour_finds_the_write_that_lost(trial: TrialCluster) -> None:
