@@ -3,7 +3,6 @@
 It runs with release 0.3.0 as well as with the present code.
 """
 
-import os
 import sys
 
 import django
@@ -72,7 +71,6 @@ if __name__ == "__main__":
         PASSWORD_HASHERS=["django.contrib.auth.hashers.MD5PasswordHasher"],  # fast
         SESSION_ENGINE="kvgossip.django.sessions",
         CACHES={"default": {"BACKEND": "kvgossip.django.cache.Cache"}},
-        KVGOSSIP_LEGACY_FORMAT="LEGACY_FORMAT" in os.environ,
     )
     django.setup()
     urlpatterns = routes()

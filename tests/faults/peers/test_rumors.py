@@ -52,7 +52,6 @@ def test_gossiping_cluster_keeps_its_guarantees_under_faults(make_cluster: MakeC
         check_writes_survive(node, loads[0].acknowledged | loads[1].acknowledged)
         assert call(node, "GET", "/v1/kv/k").body == latest
         assert call(node, "GET", "/v1/kv/contended").status == 404
-        assert status(node)["received"]["log"]["entries"] == 0
     assert status(third)["received"]["rumors"]["entries"] > 0
 
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.config import Mechanism, Tuning
+from kvgossip.config import Tuning
 from kvgossip.node.replication import anti_entropy
 from kvgossip.sim.experiments.harness import Harness
 
@@ -12,9 +12,9 @@ pytestmark = pytest.mark.long
 WRITE_COUNT = 200
 
 
-@pytest.fixture(params=["gossip", "log"])
+@pytest.fixture(params=[Tuning(), Tuning(own_fanout=32)], ids=["gossip", "direct"])
 def tuning(request):
-    return Tuning(mechanism=Mechanism(request.param))
+    return request.param
 
 
 def write_while_partitioned(harness, writers, duration_ms):
