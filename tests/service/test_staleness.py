@@ -43,7 +43,7 @@ def test_two_nodes_that_are_cut_off_together_do_not_vouch_for_each_other(nodes):
     until(lambda: nodes["b"].get(f"{READ}1").body == b"off", "the larger side serves the read")
     for name in "de":
         nodes[name].call("DELETE", "/v1/faults")
-    until(lambda: nodes["d"].get(f"{READ}1").body == b"off", "the smaller side has recovered")
+    assert until(lambda: (read := nodes["d"].get(f"{READ}1")).status == 200 and read.body) == b"off"
 
 
 @pytest.mark.long

@@ -13,18 +13,19 @@ Here that first phase is optimistic, so that a PUT without a conflict takes one 
    majority write by now, so there is no third attempt.
 
 A write that was made after the PUT had become visible, such as its delete, must not be undone by step 3. It
-is recognized by its writer: wherever the PUT was uncontested, any local write that beats it came later.
+is recognized by its writer: wherever the PUT was uncontested, any local write that beats it came later. The
+node therefore repeats a PUT only once the rival's writer has reported it as contested, or all members have
+responded and none has that writer ID any more. If it cannot find out, the PUT fails.
 
 Source: Attiya, Bar-Noy and Dolev, "Sharing Memory Robustly in Message-Passing Systems" (1995).
 """
-
-from collections.abc import Container
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.ids import Key, Kind, ReplicaId
+from kvgossip.node.interface.status import Contest
 from kvgossip.node.read_path.view import View
 from kvgossip.node.replication.write_acks import AckGoal, Quorum
 
@@ -34,12 +35,38 @@ def is_ordered_put(key: Key, goal: AckGoal) -> bool:
     return isinstance(goal.count, Quorum) and key[0] != Kind.MV
 
 
-def is_overruled(view: View, put: Dot, later_writers: Container[ReplicaId]) -> bool:
-    """Return True if a write that may have preceded ``put`` hides or changes its value.
+class ContestedPut:
+    """Decides whether to repeat a PUT. Each ``view`` is its key after catching up."""
 
-    ``view`` is the key after catching up, and ``later_writers`` is from the PUT's ``WriteAckReport``.
-    """
-    return any(writer not in later_writers for writer in _find_rivals(view, put))
+    def __init__(self, dot: Dot) -> None:
+        self.dot = dot
+        self._later_writers: frozenset[ReplicaId] = frozenset()
+        self._earlier_writers: frozenset[ReplicaId] = frozenset()
+        self._has_all_members = False
+
+    def record(self, contest: Contest | None) -> None:
+        """Add the result of a query for this PUT alone."""
+        if contest is not None:
+            self._later_writers |= contest.uncontested_at
+            self._earlier_writers |= contest.contested_at
+            self._has_all_members |= contest.has_all_members
+
+    def record_response(self, query: AckGoal, contest: Contest | None) -> bool:
+        """Add the result of ``next_query``. Return False if a writer has not responded."""
+        self.record(contest)
+        return self._has_all_members or query.writers <= self._later_writers | self._earlier_writers
+
+    def next_query(self, view: View) -> AckGoal | None:
+        """Return the goal that asks the rivals' writers about the PUT, or None if all have responded."""
+        unknown = self._open_rivals(view) - self._earlier_writers
+        return AckGoal(Quorum.ALL, writers=unknown) if unknown and not self._has_all_members else None
+
+    def is_overruled(self, view: View) -> bool:
+        """Return True if a write that did not follow the PUT hides or changes its value."""
+        return bool(self._open_rivals(view))
+
+    def _open_rivals(self, view: View) -> frozenset[ReplicaId]:
+        return frozenset(_find_rivals(view, self.dot)) - self._later_writers
 
 
 def _find_rivals(view: View, put: Dot) -> list[ReplicaId]:
@@ -63,4 +90,6 @@ def _find_rivals(view: View, put: Dot) -> list[ReplicaId]:
     expiry = view.collection_expiry
     if expiry is not None and own.stamp < expiry.permanent_cutoff:  # the set or map was deleted
         return [expiry.dot.writer]
+    if own.value is not None and own.value.expires_ms:  # another sibling would show once it has expired
+        rivals += [sibling.dot.writer for sibling in values if sibling is not own]
     return rivals

@@ -43,8 +43,8 @@ MAJORITY_WRITE_MUTANTS = (
     Mutant(
         "put-overwrites-its-own-delete",
         _ORDER,
-        "writer not in later_writers",
-        "True",
+        "if unknown and not self._has_all_members else None",
+        "if False else None",
         "NoResurrection",
         "delete_overtakes_put",
     ),

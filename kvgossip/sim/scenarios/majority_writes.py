@@ -21,7 +21,7 @@ from kvgossip.node.interface.status import ReadQuorumReport, WriteAckReport
 from kvgossip.node.read_path.view import View, read_view
 from kvgossip.node.replication.row_polls import must_catch_up, rows_read_by
 from kvgossip.node.replication.write_acks import AckGoal, Quorum
-from kvgossip.node.replication.write_order import is_ordered_put, is_overruled
+from kvgossip.node.replication.write_order import ContestedPut, is_ordered_put
 from kvgossip.node.write_path.operations import Condition, DropCollection, Increment, Touch, Write
 from kvgossip.sim.clients.counter_clients import COUNTER_KEYS
 from kvgossip.sim.experiments.harness import Harness
@@ -30,7 +30,7 @@ from kvgossip.sim.swim.experiments import Metrics
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.cluster import Trace
 from kvgossip.sim.world.node import EPOCH_MS, SimNode
-from kvgossip.wire.messages import ExchangeOpen, RumorIds, RumorPush
+from kvgossip.wire.messages import ExchangeOpen, RumorAnswer, RumorIds, RumorPush, WriteTold
 
 STEP_COUNT = 40
 SKEW_MS_MAX = 900
@@ -57,11 +57,15 @@ def run(seed: int, trace: Trace | None = None) -> Metrics:
 
 
 def delete_overtakes_put(seed: int) -> None:
-    """A value is deleted as soon as it is visible, and one peer gets that delete before the PUT."""
+    """A value is deleted as soon as it is visible, and one peer gets that delete before the PUT.
+
+    The acknowledgment of the node that deletes it is lost, and in odd seeds that node stays out of reach.
+    """
     harness = Harness(3, seed, warmup_ms=1_000)
-    script, client = Script(harness), _Client(harness, AckGoal(Quorum.ALL))
+    script, client = Script(harness), _Client(harness, AckGoal(Quorum.MAJORITY))
     writer, deleter, late = harness.rng.sample(harness.nodes, 3)
-    resume = script.lose(RumorPush | RumorIds | ExchangeOpen, late)
+    resume_late = script.lose(RumorPush | RumorIds | ExchangeOpen, late)
+    resume_acks = script.lose(RumorAnswer | WriteTold, deleter)
     put = Write(KEY, Value(b"job"))
     written = client.apply(writer, put)
     assert isinstance(written, Written)
@@ -71,13 +75,17 @@ def delete_overtakes_put(seed: int) -> None:
     client.apply(deleter, Write(KEY, None))
     script.wait("the writer has the delete", lambda: client.view(writer, KEY).value is None)
     client.catch_up(late, (KEY,))
-    resume()
-    script.wait("all nodes have acknowledged the PUT", lambda: reports)
-    if reports[0].later_writers is None:
+    resume_late()
+    script.wait("a majority has acknowledged the PUT", lambda: reports)
+    if reports[0].contest is None:
         raise Violation("Shape", f"the PUT was not contested: {reports[0]}")
-    client.put_in_order(writer, put, reports[0])
+    if seed % 2 == 0:
+        resume_acks()
+    has_succeeded = client.put_in_order(writer, put, reports[0])
     if client.view(writer, KEY).value is not None:
         raise Violation("NoResurrection", "a PUT was written again after its value had been deleted")
+    if has_succeeded == bool(seed % 2):
+        raise Violation("Shape", "the PUT must succeed exactly if the deleting node responds")
 
 
 class _History:
@@ -187,18 +195,27 @@ class _Client:
         if isinstance(outcome, Written):
             acks = self._confirm(node, outcome)
             if not has_caught_up and isinstance(change, Write) and is_ordered_put(change.key, self.goal):
-                self.put_in_order(node, change, acks)
+                return self.put_in_order(node, change, acks) or self.write(node, change)  # the client retries
         return not isinstance(outcome, Rejected)
 
-    def put_in_order(self, node: SimNode, put: Write, acks: WriteAckReport) -> None:
-        if acks.later_writers is None:
-            return
+    def put_in_order(self, node: SimNode, put: Write, acks: WriteAckReport) -> bool:
+        """Return False if the PUT fails, because the writer of its rival does not respond."""
+        if acks.contest is None:
+            return True
+        contested = ContestedPut(acks.dot)
+        contested.record(acks.contest)
         self.catch_up(node, rows_read_by(put))
-        if is_overruled(self.view(node, put.key), acks.dot, acks.later_writers):
+        while goal := contested.next_query(self.view(node, put.key)):
+            begin = partial(self._requests.find_copies, node, acks.dot, goal, REFUSAL_WAIT_MS)
+            response: WriteAckReport = self._await(begin)
+            if not contested.record_response(goal, response.contest):
+                return False
+        if contested.is_overruled(self.view(node, put.key)):
             self.rewrite_count += 1
             rewritten = self.apply(node, put)
             assert isinstance(rewritten, Written)
             self._confirm(node, rewritten)
+        return True
 
     def drop(self, node: SimNode, collection: Key, element: Key) -> None:
         """Give a collection a TTL and delete it, which then also hides elements by their timestamps."""

@@ -166,6 +166,7 @@ def recover(corrupted: NodeProcess, healthy: NodeProcess, rows: Rows) -> str:
         corrupted.start()
         corrupted.wait_ready(DEADLINE_S)
         until(lambda: converged((corrupted, healthy)), "the peer brings everything back")
+        until(lambda: status(corrupted)["incomplete_because"] is None, "it knows that it is complete")
     for node in (corrupted, healthy):
         assert all(is_correct for is_correct, _ in read_all(node, rows)), f"{node.name} lacks something"
         assert status(node)["root"] == root, f"{node.name} holds something else"
@@ -233,6 +234,8 @@ def read_all(node: NodeProcess, rows: Rows) -> list[tuple[bool, int]]:
                     f"{path} has an older value, and no loss was logged"
                 )
                 code = 0
+        elif code == 503 and "/problems/incomplete" in str(response["problem"]):
+            assert "log-lost" in node.log.read_text(), f"{path} is unknown, and no loss was logged"
         elif code == 503:
             assert "row-unreadable" in str(response["problem"]), response
             assert path[3:] in str(response["problem"]), response

@@ -8,6 +8,7 @@ import pytest
 
 from kvgossip.api.fast_path import FastPath
 from kvgossip.model.causality.hlc import LOGICAL_BITS
+from kvgossip.model.ids import Kind, make_collection_key, make_element_key
 from kvgossip.wire import messages
 from tests.service.copies.cluster import empty_cluster
 from tests.waiting import until
@@ -94,6 +95,21 @@ def test_the_later_write_of_an_embedded_node_wins(cluster):
         send(cluster, "a", "PUT /v1/kv/embedded old")
         cluster.run(cluster.embedded["own"].with_replicas("majority", max_wait=60).set("embedded", "new"))
     assert send(cluster, "b", "GET /v1/kv/embedded").body == b"new"
+
+
+@pytest.mark.parametrize("target", ["/v1/map/leased?field=f", "/v1/set/leased?member=m"])
+def test_an_earlier_element_does_not_outlive_the_ttl_of_the_later_one(cluster, target):
+    cluster.inboxes["own"].holds = lambda message: isinstance(message, UPDATES)
+    try:
+        assert send(cluster, "a", f"PUT {target}").status < 300
+        assert send(cluster, "own", f"PUT {target}&ttl=3600").status < 300
+    finally:
+        cluster.release()
+    assert send(cluster, "own", f"GET {target}").status < 300
+    kind, name = (Kind.MAP, b"f") if "map" in target else (Kind.SET, b"m")
+    key = make_element_key(make_collection_key(kind, b"leased"), name)
+    siblings = cluster.inspect("own", lambda node: node.replica.get(key)).siblings
+    assert [bool(sibling.value.expires_ms) for sibling in siblings] == [True]
 
 
 @pytest.mark.parametrize("target", ["/v1/kv/calm", "/v1/map/calm?field=f", "/v1/set/calm?member=m"])
