@@ -8,6 +8,9 @@ import errno
 import os
 import sys
 
+if sys.platform == "darwin":
+    import fcntl
+
 _UNSUPPORTED = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY)
 
 
@@ -18,8 +21,6 @@ def sync_durably(descriptor: int) -> None:
     because a second sync can succeed although the first one has lost the data.
     """
     if sys.platform == "darwin":
-        import fcntl  # not on Windows, where the client's commands use this module too
-
         try:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
         except OSError as error:

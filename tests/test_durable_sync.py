@@ -23,7 +23,9 @@ def fake_platform(monkeypatch: pytest.MonkeyPatch, platform: str, error: int = 0
             raise OSError(error, os.strerror(error))
 
     monkeypatch.setattr(durable_sync, "sys", SimpleNamespace(platform=platform))
-    monkeypatch.setattr(durable_sync, "fcntl", SimpleNamespace(fcntl=fcntl, F_FULLFSYNC=F_FULLFSYNC))
+    monkeypatch.setattr(
+        durable_sync, "fcntl", SimpleNamespace(fcntl=fcntl, F_FULLFSYNC=F_FULLFSYNC), raising=False
+    )
     monkeypatch.setattr(durable_sync, "os", SimpleNamespace(fsync=lambda fd: calls.append(("fsync", fd))))
     return calls
 
