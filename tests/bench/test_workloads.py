@@ -109,5 +109,6 @@ def test_the_soak_benchmark_samples_every_column_and_its_table_shows_the_peaks()
     sample = soak(seconds=1, keys_per_s=5)[1]
     assert sample["rows"] >= 5
     series = {name: [[0, 1], [30, 3], [600, 2], [630, 9]] for name in sample}
-    table = render_soak({"command": "", "parameters": {"minutes": 60}, "series": series})
+    result = {"command": "", "parameters": {"minutes": 60}, "environment": {"mechanism": "rumors"}}
+    table = render_soak(result | {"series": series})
     assert "| 0 to 10 | 3.0 | 3 | 3.0 |" in table

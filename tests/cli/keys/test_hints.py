@@ -125,7 +125,7 @@ def test_deleting_a_missing_key_still_writes_a_tombstone(server: RunningServer) 
             "delete flags/beta",
             "delete --mv cart",
         ),
-        *("set online 1", "add online", "touch flags/beta --ttl 1h", "set-add site a", "map-set online a b"),
+        *("set online 1", "incr online", "touch flags/beta --ttl 1h", "set-add site a", "map-set online a b"),
         *(
             "set-list online",
             "set-remove online ada",
