@@ -161,6 +161,10 @@ def test_a_restored_cluster_deletes_what_its_backup_lacks(start, watch, tmp_path
         watch(home)
     assert main(["restore", str(tmp_path / "backup"), "--into", str(tmp_path / "data")]) == 0
     restored = start(disk_node(tmp_path / "data"))
+    # The node that made the backup had another address, so it might still be running.
+    until(
+        lambda: restored.call("POST", "/v1/cluster/declare-complete").status < 300, "it is declared complete"
+    )
     until(lambda: restored.node.is_ready, "it is ready")
     assert watch(restored) == ["x"]
 
