@@ -212,8 +212,8 @@ def _join_together(script: _Bootstrap, *, alone_ms: int) -> None:
     """Let two nodes serve for ``alone_ms`` without their seed, join it, and sync with each other first."""
     harness, source = script.harness, script.source
     allow_source = script.lose(object, source)
-    first = script.start_node(source)
-    nodes = [first, script.start_node(source, first)]
+    first = script.start_node(source, awaits_silent_seeds=False)
+    nodes = [first, script.start_node(source, first, awaits_silent_seeds=False)]
     script.wait_until_all_see(nodes, STARTING)
     script.wait(
         "both seem complete",

@@ -37,8 +37,9 @@ class Script:
         if self.harness.wait(lambda: bool(holds()), WAIT_MS_MAX, step_ms=5) is None:
             raise Violation(invariant, f"timed out waiting until {claim}")
 
-    def start_node(self, *seeds: SimNode, zone: str = "") -> SimNode:
+    def start_node(self, *seeds: SimNode, zone: str = "", awaits_silent_seeds: bool = True) -> SimNode:
         node = self.harness.add_node(len(self.harness.nodes), [seed.address for seed in seeds], zone)
+        node.awaits_silent_seeds = awaits_silent_seeds
         self.harness.cluster.start(node)
         self.wait(f"{node.name} has started", lambda: node.is_started)
         return node
