@@ -76,6 +76,8 @@ def request_roots(node: NodeProcess) -> None:
 def test_different_wire_version_is_rejected_and_both_sides_keep_serving(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     first, second, newer = cluster.nodes
+    for node in cluster.nodes:
+        node.command += ["--wait-for-seeds", "0"]  # an empty node would wait for the seed that rejects it
     with mutated_package(NEXT_WIRE) as (directory, environment):
         run_as(newer, directory, environment)
         cluster.start()
