@@ -8,7 +8,7 @@ import errno
 import os
 import sys
 
-if sys.platform != "win32":
+if sys.platform == "darwin":
     import fcntl
 
 _UNSUPPORTED = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY)
