@@ -18,6 +18,7 @@ from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.gc.deadline import GC_DEADLINE_MAX
 from kvgossip.model.ids import Key
 from kvgossip.node.membership.local_cluster import stored_digest_seed
+from kvgossip.store.directory.checks import has_database
 from kvgossip.store.directory.files import CONVERTING, DATABASE, is_engine_file
 from kvgossip.store.directory.progress import Step
 from kvgossip.store.sqlite import migration
@@ -128,6 +129,7 @@ def test_a_tree_with_another_seed_is_replaced(killed: Path) -> None:
 @pytest.mark.long
 def test_a_crash_at_any_step_loses_nothing(killed: Path) -> None:
     expected = convert_copy(killed)
+    (killed / "node.toml").write_text("a user's file")
     old_files = read_files(killed)
     images = crash_images(killed, lambda: convert(killed))
     uncommitted = [image for image in images if (image / "CURRENT").exists()]
@@ -136,7 +138,9 @@ def test_a_crash_at_any_step_loses_nothing(killed: Path) -> None:
     for image in images:
         if image in uncommitted:
             assert old_files.items() <= read_files(image).items()
+        assert has_database(image)
         assert convert(image) == expected
+        (image / "node.toml").unlink()
         assert not other_files(image)
 
 

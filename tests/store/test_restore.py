@@ -58,3 +58,12 @@ def test_no_node_starts_on_a_restore_that_was_killed(tmp_path: Path) -> None:
             restore(image, make_backup())
     with closing(open_directory(finished, 7)) as store:
         assert store.tree.root.row_count == len(ENTRIES)
+
+
+def test_a_directory_in_the_middle_of_its_conversion_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "converting").mkdir()
+    (tmp_path / "converting" / "CURRENT").touch()
+    before = read_files(tmp_path)
+    with pytest.raises(StoreError, match="holds a data directory"):
+        restore_directory(tmp_path, [], {})
+    assert read_files(tmp_path) == before

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from kvgossip.errors import DirectoryInUseError, StoreError, StoreFullError
 from kvgossip.store.directory.files import (
+    CONVERTING,
     CURRENT,
     DATABASE,
     DEFAULT_PARENT,
@@ -33,7 +34,7 @@ def check_directory(path: Path) -> None:
         names = os.listdir(path)
     except OSError as error:
         raise open_error(path, error) from None
-    if DATABASE not in names and CURRENT not in names and (foreign := find_foreign(names)) is not None:
+    if not has_database(path) and (foreign := find_foreign(names)) is not None:
         raise StoreError(
             f"{path} is not a kvgossip data directory, because it holds {foreign!r}: use an empty directory"
         )
@@ -47,7 +48,7 @@ def check_not_restoring(path: Path) -> None:
 
 def has_database(path: Path) -> bool:
     """Return True if ``path`` contains a database, old or new. Raises ``StoreError`` if it is unreadable."""
-    for name in (DATABASE, CURRENT):
+    for name in (DATABASE, CURRENT, f"{CONVERTING}/{CURRENT}"):  # the last marks a committed conversion
         try:
             os.stat(path / name)
         except (FileNotFoundError, NotADirectoryError):

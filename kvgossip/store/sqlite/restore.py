@@ -6,7 +6,7 @@ from pathlib import Path
 
 from kvgossip.errors import StoreError
 from kvgossip.store.backup_format import BackupRow
-from kvgossip.store.directory.checks import check_directory, open_error
+from kvgossip.store.directory.checks import check_directory, has_database, open_error
 from kvgossip.store.directory.files import RESTORING, database_files, sync_directory
 from kvgossip.store.directory.ownership import keeping_owner, making_private
 from kvgossip.store.sqlite.bulk_load import DigestSeed, loading
@@ -23,7 +23,7 @@ def restore_directory(
     with keeping_owner(path), making_private(path):
         is_new_directory = not path.exists()
         check_directory(path)  # creates it if necessary
-        if database_files(path):
+        if has_database(path) or database_files(path):
             raise StoreError(
                 f"{path} holds a data directory, or an unfinished restore: delete it, or use another"
                 " directory"
