@@ -7,6 +7,9 @@ SQLite changes its database only in a checkpoint, by copying pages from its WAL,
 of their own ("Database File Format", section 4, sqlite.org). The checksums of those pages are made durable
 *before* each checkpoint. At any moment, each page thus either has a committed frame in the WAL, or matches
 its checksum. If damage to the WAL makes SQLite drop frames that were recorded, their pages no longer match.
+
+That misses a page that a remaining frame covers too, although a checkpoint may have copied its dropped version.
+The file of checksums therefore begins with the end of the recorded transactions, which were synced before it.
 """
 
 import os
@@ -25,6 +28,8 @@ from kvgossip.store.sqlite.tables import PAGE_BYTES
 WAL = f"{DATABASE}-wal"
 SUMS = f"{DATABASE}-sums"
 _SUM = Struct("<I")
+_HEADER = Struct("<8sQ")
+"""Precedes the checksums: the salt of the WAL that was last recorded, and the offset up to which it was."""
 _BLOCK_BYTES = 4_096
 """The unit in which the file of checksums is written."""
 _READ_PAGES = 128
@@ -40,7 +45,8 @@ class PageChecksums:
     """Its methods raise ``OSError``."""
 
     def __init__(self, sums: bytes) -> None:
-        self.sums = bytearray(sums)
+        self.sums = bytearray(sums.ljust(_HEADER.size, b"\0"))
+        """The content of the file, with its header."""
         self.may_have_invalid_frames = True
         """After a crash or a failed commit, a frame that looks like a commit may be none."""
         self._dirty_blocks: set[int] = set()
@@ -50,7 +56,7 @@ class PageChecksums:
 
     @classmethod
     def compute(cls, database: int) -> "PageChecksums":
-        sums = bytearray()
+        sums = bytearray(_HEADER.size)
         for part in _read_sums(database, os.fstat(database).st_size // PAGE_BYTES):
             sums += part
         return cls(bytes(sums))
@@ -58,17 +64,21 @@ class PageChecksums:
     def find_damage(self, path: Path) -> str | None:
         """Verify the database in the directory ``path``, which SQLite has not opened yet."""
         logged: set[int] = set()
-        page_count = 0
+        page_count, reader = 0, PageChecksums(b"")
         with suppress(FileNotFoundError), (path / WAL).open("rb") as wal:
-            for pages, page_count in PageChecksums(b"")._read_transactions(wal.fileno()):  # noqa: B007
+            for pages, page_count in reader._read_transactions(wal.fileno()):  # noqa: B007
                 logged.update(pages)
+        salt, recorded_offset = _HEADER.unpack_from(self.sums)
+        # Without a transaction, no page is exempt below, and the WAL may have been emptied.
+        if logged and reader._salt == salt and reader._wal_offset < recorded_offset:
+            return f"{WAL} ends before the last transaction that {SUMS} has recorded"
         with (path / DATABASE).open("rb") as file:
             page_count = page_count or max(int.from_bytes(file.read(32)[28:]), 1)
-            offset = 0
+            offset = _HEADER.size
             for part in _read_sums(file.fileno(), page_count):
                 expected = self.sums[offset : offset + len(part)].ljust(len(part), b"\0")
                 for at in range(0, len(part), _SUM.size) if part != expected else ():
-                    number = (offset + at) // _SUM.size + 1
+                    number = (offset - _HEADER.size + at) // _SUM.size + 1
                     if part[at : at + _SUM.size] != expected[at : at + _SUM.size] and number not in logged:
                         return f"page {number:,} of {DATABASE} does not match its checksum in {SUMS}"
                 offset += len(part)
@@ -78,12 +88,14 @@ class PageChecksums:
         """Make the checksums of all committed frames durable in ``file``. No transaction may be open."""
         sums = self.sums
         for pages, _ in self._read_transactions(wal):
-            sums += bytes(max(max(pages) * _SUM.size - len(sums), 0))
+            sums += bytes(max(_sum_offset(max(pages) + 1) - len(sums), 0))
             for number, checksum in pages.items():
-                _SUM.pack_into(sums, (number - 1) * _SUM.size, checksum)
-            self._dirty_blocks.update([(number - 1) * _SUM.size // _BLOCK_BYTES for number in pages])
+                _SUM.pack_into(sums, _sum_offset(number), checksum)
+            self._dirty_blocks.update([_sum_offset(number) // _BLOCK_BYTES for number in pages])
         if not self._dirty_blocks:
             return
+        _HEADER.pack_into(sums, 0, self._salt, self._wal_offset)
+        self._dirty_blocks.add(0)
         for _, run in groupby(enumerate(sorted(self._dirty_blocks)), key=lambda item: item[1] - item[0]):
             blocks = [block for _, block in run]
             offset, end = blocks[0] * _BLOCK_BYTES, min((blocks[-1] + 1) * _BLOCK_BYTES, len(sums))
@@ -122,6 +134,10 @@ class PageChecksums:
                 if page_count:
                     yield pages, page_count
                     self._wal_offset, pages = offset, {}
+
+
+def _sum_offset(number: int) -> int:
+    return _HEADER.size + (number - 1) * _SUM.size
 
 
 def _page_sum(page: memoryview) -> int:

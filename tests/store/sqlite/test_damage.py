@@ -25,7 +25,24 @@ from tests.store.sqlite.model import Pair, everything, opened, read_files
 TRIALS = int(os.environ.get("BIT_FLIP_TRIALS", "15"))
 
 
-@pytest.mark.parametrize("state", ["stopped", "killed", "killed in a fold", "killed in a backup"])
+def overlap_backups(pair: Pair) -> int:
+    """Leave two folds both in the database and in the WAL. Return the offset of the second in the WAL."""
+    first = pair.store.take_snapshot()
+    pair.commit(10)
+    pair.store.fold()
+    offset = (pair.store.path / WAL).stat().st_size
+    pair.commit(row_count=1)
+    pair.store.fold()
+    pair.store.take_snapshot()
+    first.close()
+    pair.store._database.checkpoint()
+    assert 0 < offset < (pair.store.path / WAL).stat().st_size
+    return offset
+
+
+@pytest.mark.parametrize(
+    "state", ["stopped", "killed", "killed in a fold", "killed in a backup", "killed in a second backup"]
+)
 def test_a_flipped_bit_is_reported_or_harmless(
     pair: Pair, monkeypatch: pytest.MonkeyPatch, state: str
 ) -> None:
@@ -37,6 +54,8 @@ def test_a_flipped_bit_is_reported_or_harmless(
         pair.store.take_snapshot()
         pair.commit(3)
         pair.store.fold()
+    if state == "killed in a second backup":
+        overlap_backups(pair)
     pair.commit(3)
     if state == "stopped":
         pair.store.close()
@@ -75,6 +94,21 @@ def test_a_flipped_bit_is_reported_or_harmless(
         rmtree(trial)
     print(sorted(outcomes.items()))
     assert any(outcome.endswith("refused") for outcome in outcomes)
+
+
+def test_a_wal_that_ends_before_its_checkpointed_transactions_is_refused(pair: Pair) -> None:
+    pair.commit(30)
+    pair.store.fold()
+    offset = overlap_backups(pair)
+    pair.check()
+    damaged, emptied = pair.image(), pair.image()
+    data = bytearray((damaged / WAL).read_bytes())
+    data[offset + 500] ^= 1
+    (damaged / WAL).write_bytes(data)
+    with pytest.raises(StoreError, match=f"is damaged.*{WAL} ends"):
+        SqliteStore(damaged, SEED)
+    os.truncate(emptied / WAL, 0)  # as the checkpoint would have done without the snapshot
+    pair.check(emptied)
 
 
 def test_a_row_that_rots_in_an_open_store_is_not_returned(tmp_path: Path) -> None:
