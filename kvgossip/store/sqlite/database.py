@@ -158,13 +158,15 @@ class Database:
             yield connection
             connection.commit()
 
-    def run_in_steps(self, work: Iterator[object]) -> None:
+    def run_in_steps(self, work: Iterator[object], between_steps: Callable[[], None] = lambda: None) -> None:
         """Advance ``work`` to its end. It uses ``writer``, and yields wherever a step may end."""
         is_done = False
         while not is_done:
             with self.step():
                 end_bytes = self._wal_bytes() + STEP_BYTES // self.divisor
                 is_done = all(self._wal_bytes() < end_bytes for _ in work)
+            if not is_done:
+                between_steps()
 
     @property
     def writer(self) -> sqlite3.Connection:

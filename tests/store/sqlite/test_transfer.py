@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from pathlib import Path
+from threading import Event, current_thread
 from unittest.mock import patch
 
 import msgpack
@@ -36,6 +37,7 @@ def stream(pair: Pair) -> bytes:
 def target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[SqliteStore]:
     monkeypatch.setattr(transfer, "PART_BYTES", 10_000)
     monkeypatch.setattr(transfer, "SLOW_SYNC_S", 1e9)
+    monkeypatch.setattr(transfer, "CLEANUP_WAIT_S", None)
     with opened(tmp_path / "target") as store:
         yield store
 
@@ -129,3 +131,31 @@ def test_closing_the_source_ends_its_export(pair: Pair) -> None:
     pair.store.close()
     with pytest.raises(StoreError, match="closed"):
         export.read(1)
+
+
+def test_a_running_cleanup_blocks_neither_writes_nor_the_next_import(
+    stream: bytes, target: SqliteStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    staged = target.import_snapshot()
+    staged.feed(stream)
+    is_paused, may_resume, step = Event(), Event(), target._database.step
+
+    def paused_step() -> object:
+        if current_thread().name == "store-discard":
+            is_paused.set()
+            may_resume.wait()
+        return step()
+
+    monkeypatch.setattr(target._database, "step", paused_step)
+    staged.discard()
+    try:
+        is_paused.wait()
+        assert target._database.write_lock.acquire(blocking=False)
+        target._database.write_lock.release()
+        with patch.object(transfer, "CLEANUP_WAIT_S", 0), pytest.raises(StoreError, match="still removing"):
+            target.import_snapshot()
+        transfer.remove_staged(target._database)  # as a compaction may, before the cleanup continues
+    finally:
+        may_resume.set()
+    ingest(target, stream)
+    target.check_invariants()
