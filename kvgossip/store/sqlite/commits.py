@@ -39,6 +39,8 @@ Commits wait for the previous fold at twice that size, which bounds the memory, 
 REPORTED_CHECKS = 2
 """A loss of files that was repaired is reported until this many calls of ``check_files`` have followed."""
 RETRY_S = 1.0
+CLOSE_FOLD_S = 1.0
+"""After this long, a close leaves the rest of its fold to the journal, because a node must stop in time."""
 
 
 class CommitLog:
@@ -266,12 +268,14 @@ class CommitLog:
     # -- the start and the end
 
     def close(self) -> None:
-        """Leave the whole store in the tables if possible. Otherwise the journal still has everything."""
+        """Leave the whole store in the tables if time allows. Otherwise the journal still has everything."""
         with self.lock:
             with suppress(StoreError):
                 self.check_files()
-                self.fold()
                 is_complete = self.file_problem is None or self._reported_checks_left
+                if is_complete:  # or else the overlay may have the only copy of a commit
+                    self.folder.deadline_s = time.monotonic() + CLOSE_FOLD_S
+                self.fold()
                 if is_complete and self.folder.folded == self.journal.sequence:
                     with self._database.step() as connection:
                         self.journal.erase_folded(self.folder.folded)

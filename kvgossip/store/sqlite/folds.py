@@ -12,6 +12,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
+from math import inf
 from operator import itemgetter
 from threading import Lock, Thread
 from typing import Any, TypeVar
@@ -42,6 +43,9 @@ class Folder:
         """True if the frozen layer has not been folded yet."""
         self.error: StoreError | None = None
         """Why the last attempt failed."""
+        self.deadline_s = inf
+        """Set by a close. A fold that has steps left at this time is abandoned, and none follows it."""
+        self._is_abandoned = False
         self._database = database
         self._running = Lock()
 
@@ -72,7 +76,9 @@ class Folder:
                 return
             layer = database.view.frozen
             try:
-                database.run_in_steps(self._write(layer))
+                if self._is_abandoned:
+                    self._check_deadline()
+                database.run_in_steps(self._write(layer), self._check_deadline)
             except StoreError as error:
                 self.error = error
                 raise
@@ -83,6 +89,11 @@ class Folder:
             for _ in range(min(_PORTION_ROWS, len(layer.rows))):
                 layer.rows.popitem()
             time.sleep(0)
+
+    def _check_deadline(self) -> None:
+        if time.monotonic() >= self.deadline_s:
+            self._is_abandoned = True
+            raise StoreError(f"the database in {self._database.path} is closing")
 
     def _write(self, layer: Layer) -> Iterator[None]:
         database = self._database

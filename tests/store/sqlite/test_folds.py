@@ -140,3 +140,21 @@ def test_a_stopped_store_needs_only_its_database(pair: Pair) -> None:
     pair.check(pair.store.path)
     assert (pair.store.path / SUMS).exists()
     pair.check(pair.store.path)
+
+
+@pytest.mark.usefixtures("small_steps")
+@pytest.mark.parametrize("state", ["idle", "folding", "without a journal"])
+def test_a_close_leaves_a_long_fold_to_the_journal_if_there_is_one(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, state: str
+) -> None:
+    monkeypatch.setattr(commits, "CLOSE_FOLD_S", 0.0)
+    log = pair.store._log
+    pair.commit(20)
+    if state == "folding":
+        log._freeze()
+        pair.commit(3)
+    elif state == "without a journal":
+        (pair.store.path / FILES[0]).unlink()
+    pair.store.close()
+    assert (log.folder.folded == log.journal.sequence) == (state == "without a journal")
+    pair.check(pair.store.path)
