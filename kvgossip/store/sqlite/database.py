@@ -67,7 +67,7 @@ class Database:
         """The database file is at least this long, unless another program has cut it."""
         self.postponed_bytes = 0
         """By how much the database file will grow once the snapshots allow a checkpoint."""
-        self.free_page_bytes = self.slack_bytes = 0
+        self.total_page_bytes = self.free_page_bytes = self.slack_bytes = 0
         self._cache_bytes = cache_bytes
         self._connections = ExitStack()
         self._spare: sqlite3.Connection | None = None
@@ -181,6 +181,8 @@ class Database:
                 self.postponed_bytes = 0  # so that the growth is not counted twice
             self._checksums.record(wal=self.descriptors[WAL], file=self.descriptors[SUMS])
             [(free_pages,)] = connection.execute("PRAGMA freelist_count")
+            [(page_count,)] = connection.execute("PRAGMA page_count")
+            self.total_page_bytes = page_count * tables.PAGE_BYTES
             self.free_page_bytes = free_pages * tables.PAGE_BYTES
             self.slack_bytes = tables.read_state(connection).slack_bytes
             if self.file_bytes() < self.size_min:
@@ -192,8 +194,7 @@ class Database:
             [(is_busy, _, _)] = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             self.size_min = self.file_bytes()
             self._checksums.may_have_invalid_frames &= bool(is_busy)
-            [(page_count,)] = connection.execute("PRAGMA page_count")
-            self.postponed_bytes = max(page_count * tables.PAGE_BYTES - self.size_min, 0)
+            self.postponed_bytes = max(self.total_page_bytes - self.size_min, 0)
 
     def release_wal(self) -> None:
         """Empty the WAL if a snapshot or an error has kept the last step from it."""

@@ -125,7 +125,10 @@ class Folder:
         tables.write_entries(database.writer, rows)
         # Whole pages go to the free list, which SQLite counts.
         if slack := sum([old % PAGE_BYTES - new % PAGE_BYTES for old, new in sizes]):
-            database.writer.execute("UPDATE state SET slack_bytes = max(slack_bytes + ?, 0)", (slack,))
+            # Deleted rows count even if their space is reused, so the sum needs a limit.
+            [(page_count,)] = database.writer.execute("PRAGMA page_count")
+            update = "UPDATE state SET slack_bytes = min(max(slack_bytes + ?, 0), ?)"
+            database.writer.execute(update, (slack, page_count * PAGE_BYTES))
         yield
 
 

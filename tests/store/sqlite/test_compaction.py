@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from random import Random
 
+import msgpack
 import pytest
 
 from kvgossip.model.ids import Key
@@ -53,6 +54,24 @@ def test_the_space_of_shrunken_values_comes_back(pair: Pair, size: int) -> None:
     result = store.compact()
     assert result.disk_bytes == used_bytes(store.path) < 100_000 + 120 * len(names)
     assert not store.needs_compaction(quiet_s=0)
+
+
+def test_churn_does_not_count_more_garbage_than_the_file_holds(pair: Pair) -> None:
+    store, names = pair.store, [f"{name}" for name in range(200)]
+    for _ in range(5):
+        put(store, **dict.fromkeys(names, bytes(1_000)))
+        store.fold()
+        commit(store, Batch([removal(store, name) for name in names]))
+        store.fold()
+    assert 200_000 <= store.garbage_bytes <= store._database.file_bytes()
+    put(store, **{name * 2: bytes(1_000) for name in names})
+    store.fold()
+    with closing(store.export_snapshot({})) as export:
+        unpacker = msgpack.Unpacker()
+        unpacker.feed(export.read(MANY))
+    assert next(unpacker)[5] >= 190_000  # the header's ``disk_bytes``
+    store.compact()
+    assert store.garbage_bytes < 20_000
 
 
 def test_commits_and_a_backup_continue_during_compactions(
