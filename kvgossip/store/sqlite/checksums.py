@@ -8,8 +8,9 @@ of their own ("Database File Format", section 4, sqlite.org). The checksums of t
 *before* each checkpoint. At any moment, each page thus either has a committed frame in the WAL, or matches
 its checksum. If damage to the WAL makes SQLite drop frames that were recorded, their pages no longer match.
 
-That misses a page that a remaining frame covers too, although a checkpoint may have copied its dropped version.
-The file of checksums therefore begins with the end of the recorded transactions, which were synced before it.
+A page that also has a remaining frame escapes that check, although a checkpoint may have copied the dropped
+transaction. The file of checksums therefore also says where the recorded transactions end. They were synced
+before it, so no crash leaves only some of them.
 """
 
 import os
