@@ -35,6 +35,7 @@ FOLD_ROWS = 50_000
 """A fold starts when the journal's current file or the active layer has this size.
 
 Commits wait for the previous fold at twice that size, which bounds the memory, or at once if space is low.
+Between the two sizes, they keep pace with that fold, because one long wait would look like a hung disk.
 """
 REPORTED_CHECKS = 2
 """A loss of files that was repaired is reported until this many calls of ``check_files`` have followed."""
@@ -169,10 +170,10 @@ class CommitLog:
 
     def _make_room(self) -> None:
         divisor = self._database.divisor
-        has_room = self.journal.offset < 2 * FOLD_BYTES // divisor and (
-            len(self._database.view.active.rows) < 2 * FOLD_ROWS // divisor
-        )
-        if self.folder.is_pending and has_room and self.space.unchecked_bytes > 0:
+        row_count = len(self._database.view.active.rows)
+        headroom_share = max(self.journal.offset / FOLD_BYTES, row_count / FOLD_ROWS) * divisor - 1
+        if self.folder.is_pending and headroom_share < 1 and self.space.unchecked_bytes > 0:
+            self.folder.wait_for_share(headroom_share)
             return
         try:
             self._freeze()

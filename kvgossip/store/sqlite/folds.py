@@ -32,6 +32,9 @@ PART_BYTES = 1 << 20
 _PORTION_ROWS = 2_048
 _SAMPLE_STEP = 64
 _REBUILT_ROWS = 16_384
+_POLL_S = 0.002
+_SHARE_WAIT_S = 0.1
+"""Limits each wait for a share, so that commits can still use their headroom while a fold is stalled."""
 T = TypeVar("T")
 
 
@@ -46,6 +49,7 @@ class Folder:
         self.deadline_s = inf
         """Set by a close. A fold that has steps left at this time is abandoned, and none follows it."""
         self._is_abandoned = False
+        self._done_share = 0.0
         self._database = database
         self._running = Lock()
 
@@ -56,7 +60,7 @@ class Folder:
             layer = view.active
             if layer.sequence > self.folded or layer.leaves:
                 view.frozen, view.active = layer, Layer(layer.sequence, layer.tombstone_count)
-                self.is_pending = True
+                self.is_pending, self._done_share = True, 0.0
 
     def start(self) -> None:
         """Run the pending fold in the background."""
@@ -67,6 +71,12 @@ class Folder:
 
         with suppress(RuntimeError):  # without another thread, a later commit runs it
             Thread(target=run, name="store-fold").start()
+
+    def wait_for_share(self, share: float) -> None:
+        """Wait briefly until the running fold, if there is one, has written this share of its rows."""
+        end_s = time.monotonic() + _SHARE_WAIT_S
+        while self._done_share < share and self._running.locked() and time.monotonic() < end_s:
+            time.sleep(_POLL_S)
 
     def finish(self) -> None:
         """Wait for the pending fold, or run it. Raises ``StoreError``."""
@@ -98,11 +108,14 @@ class Folder:
     def _write(self, layer: Layer) -> Iterator[None]:
         database = self._database
         size = max(STATEMENT_ROWS // database.divisor, 1)
+        self._done_share, write_count = 0.0, 2 * len(layer.rows)  # each row has an entry and a hash
         database.writer.execute("UPDATE state SET begun = max(begun, ?)", (layer.sequence,))
         for rows in _sorted_parts(layer.rows.values(), itemgetter(0), size):
             yield from self._write_entries(rows, tables.read_sizes(database.writer, rows))
+            self._done_share += len(rows) / write_count
         for rows in _sorted_parts(layer.rows.values(), itemgetter(1), size):
             tables.write_hashes(database.writer, rows)
+            self._done_share += len(rows) / write_count
             yield
         for leaves in _sorted_parts(layer.leaves.items(), itemgetter(0), size):
             tables.write_leaves(database.writer, leaves)

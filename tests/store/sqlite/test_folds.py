@@ -5,13 +5,15 @@ from contextlib import closing
 from pathlib import Path
 from random import Random
 from shutil import copytree
+from threading import Event
+from types import SimpleNamespace
 
 import pytest
 
 from kvgossip.model.ids import Key
 from kvgossip.store.directory.files import DATABASE
 from kvgossip.store.interface import Batch
-from kvgossip.store.sqlite import commits, database, tables
+from kvgossip.store.sqlite import commits, database, folds, tables
 from kvgossip.store.sqlite.checksums import SUMS, WAL, PageChecksums
 from kvgossip.store.sqlite.journal import FILES
 from kvgossip.store.sqlite.tables import PAGE_BYTES
@@ -158,3 +160,34 @@ def test_a_close_leaves_a_long_fold_to_the_journal_if_there_is_one(
     pair.store.close()
     assert (log.folder.folded == log.journal.sequence) == (state == "without a journal")
     pair.check(pair.store.path)
+
+
+def test_a_commit_waits_only_for_its_share_of_a_running_fold(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(commits, "FOLD_ROWS", 100)
+    store, folder, write_hashes = pair.store, pair.store._log.folder, tables.write_hashes
+    is_half_done, may_finish, waits = Event(), Event(), []
+
+    def paused_write(*arguments: object) -> None:
+        is_half_done.set()
+        may_finish.wait()
+        write_hashes(*arguments)
+
+    def pause(duration_s: float) -> None:
+        if duration_s:
+            waits.append(len(store._view.active.rows))
+            may_finish.set()
+
+    monkeypatch.setattr(tables, "write_hashes", paused_write)
+    monkeypatch.setattr(folds, "time", SimpleNamespace(sleep=pause, monotonic=lambda: 0.0))
+    try:
+        put(store, **{f"a{name}": b"x" for name in range(100)})
+        put(store, **{f"b{name}": b"x" for name in range(140)})
+        is_half_done.wait()
+        put(store, **{f"c{name}": b"x" for name in range(20)})
+        assert (waits, folder.is_pending) == ([], True)
+        put(store, d=b"x")
+        assert set(waits) == {160}
+    finally:
+        may_finish.set()
