@@ -50,6 +50,7 @@ def test_curl_reads_at_another_node_and_resolves_a_conflict_twice(tmp_path: Path
             assert "<html" in terminal.run(f"curl --fail {ui}")
             (stop,) = re.findall(r"`(kill %.*?)`", PAGE)
             assert terminal.run(f"{stop}; wait; jobs -r").strip() == ""
+            terminal.run("jobs")  # frees the job numbers, as the prompt of an interactive shell does
     assert sorted(os.listdir(tmp_path / "kvgossip-data")) == [".gitignore", "a", "b"]
 
 

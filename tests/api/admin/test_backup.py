@@ -79,10 +79,11 @@ def _decode_chunked(response: bytes) -> bytes:
 
 
 @pytest.mark.long
-def test_disconnect_releases_snapshot() -> None:
-    with serving(memory_node()) as server:
+def test_disconnect_releases_snapshot(tmp_path: Path) -> None:
+    with serving(disk_node(tmp_path)) as server:
         fill(server)
-        stalled_backup_client(server).close()
+        with stalled_backup_client(server):
+            assert server.node._store._database.snapshots
         until(lambda: server.node.backups.open_count == 0)
         assert not server.node._store._database.snapshots
 
@@ -191,7 +192,7 @@ def test_backup_of_full_disk_completes_despite_deletes(
         fill(server)
         monkeypatch.setattr(space, "free_bytes", lambda path: space.VALUES_BYTES_MIN - 1)
         server.put("/v1/kv/last", b"x")
-        until(lambda: server.put("/v1/kv/more", b"x").status == 507)
+        until(lambda: server.put("/v1/kv/last", b"x").status == 507)
         sock = stalled_backup_client(server)
         assert server.call("DELETE", "/v1/kv/last").status == 204
         assert server.put("/v1/kv/more", b"x").status == 507
