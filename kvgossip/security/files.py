@@ -20,14 +20,34 @@ from kvgossip.durable_sync import sync_durably
 
 @contextmanager
 def locked(path: Path) -> Iterator[None]:
-    """Lock out other commands that edit ``path``. Raises ``OSError`` if its directory is missing."""
-    directory = os.open(_resolve_symlinks(path).parent, os.O_RDONLY)
+    """Lock out other commands that edit ``path``. Raises ``OSError`` if its directory cannot be written.
+
+    The lock is on a temporary file next to ``path``. An edit replaces ``path`` itself, and the directory may
+    be a data directory, which its node keeps locked.
+    """
+    target = _resolve_symlinks(path)
+    lock = target.parent / f".{target.name}.lock"
+    while True:
+        descriptor = os.open(lock, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW, 0o644)
+        try:
+            with suppress(OSError):  # some network file systems do not support locks
+                flock(descriptor, LOCK_EX)
+            if _is_file_at(descriptor, lock):  # otherwise the previous holder has removed it
+                try:
+                    yield
+                finally:
+                    with suppress(OSError):
+                        lock.unlink()
+                return
+        finally:
+            os.close(descriptor)
+
+
+def _is_file_at(descriptor: int, path: Path) -> bool:
     try:
-        with suppress(OSError):  # some network file systems do not support locks
-            flock(directory, LOCK_EX)
-        yield
-    finally:
-        os.close(directory)
+        return os.path.samestat(os.fstat(descriptor), os.stat(path))
+    except FileNotFoundError:
+        return False
 
 
 def write_atomically(path: Path, data: bytes) -> None:

@@ -2,11 +2,13 @@
 
 import os
 import stat
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from kvgossip.security.files import write_atomically
+from kvgossip.security.files import locked, write_atomically
+from kvgossip.store.sqlite.live_files import LockedDirectory
 from tests.faults.conftest import need
 from tests.suites import long
 
@@ -49,3 +51,10 @@ def test_failed_write_keeps_the_file_and_removes_the_temporary(
         write_atomically(path, b"after")
     assert path.read_text() == "before"
     assert os.listdir(tmp_path) == ["accounts"]
+
+
+def test_editing_a_file_and_using_its_directory_for_data_do_not_exclude_each_other(tmp_path: Path) -> None:
+    path = tmp_path / "secret"
+    with locked(path), closing(LockedDirectory(tmp_path)):  # in the other order, a conflict would hang
+        write_atomically(path, b"a secret")
+    assert list(tmp_path.iterdir()) == [path]
