@@ -4,12 +4,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.calls import status
+from kvgossip.cli.local_cluster import NodeProcess
+from tests.faults.calls import call, status
 from tests.releases.nodes import GC_INTERVAL_VARIABLE, MixedCluster, check_no_errors
 from tests.releases.redis_values import check_redis_databases, check_redis_values, redis_flags
 from tests.releases.release import CURRENT, RELEASES, Release, cases_of
 from tests.releases.test_data_directory import check_readings, check_rows
-from tests.waiting import DEADLINE_S
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -33,6 +34,7 @@ def test_both_kinds_of_copy_have_all_the_data_of_a_release(
     with MixedCluster(contents.cluster, data, data / "secret") as cluster:
         source = cluster.add("stopped", CURRENT)
         source.wait_ready(DEADLINE_S)
+        until(lambda: forget_other_members(source), "the copied directory admits new nodes")
         for name, constants in (("snapshot", ANY_SNAPSHOT_SIZE), ("ordinary", None)):
             node = cluster.add(name, CURRENT, flags=redis_flags(), constants=constants)
             node.wait_ready(DEADLINE_S)
@@ -45,3 +47,10 @@ def test_both_kinds_of_copy_have_all_the_data_of_a_release(
                 check_redis_databases(node)
             assert status(node)["counters"].get("snapshots_ingested", 0) == (name == "snapshot")
         check_no_errors(cluster.nodes)
+
+
+def forget_other_members(node: NodeProcess) -> bool:
+    """Return True if the node has forgotten them all, which it refuses until it sees them as down."""
+    members = call(node, "GET", "/v1/cluster/members").json()["members"]
+    others = [member["replica"] for member in members if not member["is_self"]]
+    return all(call(node, "POST", f"/v1/cluster/forget/{replica}").status == 200 for replica in others)
