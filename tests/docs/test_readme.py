@@ -39,8 +39,8 @@ def test_curl_reads_at_another_node_and_resolves_a_conflict_twice(tmp_path: Path
     (script, shown), (conflict, resolution) = steps(section(page, HTTP))
     (get,) = re.findall(r"^curl -w.*", script, re.MULTILINE)
     (wait,) = re.findall(r"scripts should run `(.*?)` before reading at another node", PAGE)
-    with shell(tmp_path, settings) as terminal:
-        for _ in range(2):  # the second time, the nodes have data and know each other
+    for _ in range(2):  # the second time, the nodes have data and know each other
+        with shell(tmp_path, settings) as terminal:  # without a prompt, bash may not reuse job numbers
             output = terminal.run("set -e\n" + script.replace(get, f"{wait}\n{get}"))
             assert is_shown(output, shown), output
             assert '"status": 404' in terminal.run(get)
@@ -50,7 +50,6 @@ def test_curl_reads_at_another_node_and_resolves_a_conflict_twice(tmp_path: Path
             assert "<html" in terminal.run(f"curl --fail {ui}")
             (stop,) = re.findall(r"`(kill %.*?)`", PAGE)
             assert terminal.run(f"{stop}; wait; jobs -r").strip() == ""
-            terminal.run("jobs")  # frees the job numbers, as the prompt of an interactive shell does
     assert sorted(os.listdir(tmp_path / "kvgossip-data")) == [".gitignore", "a", "b"]
 
 
