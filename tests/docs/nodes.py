@@ -33,7 +33,7 @@ def on_free_ports(text: str) -> str:
 def shell(directory: Path, settings: dict[str, str]) -> Shell:
     """A shell in which ``kvgossip`` is the one under test."""
     command = directory / "bin" / "kvgossip"
-    command.parent.mkdir()
+    command.parent.mkdir(exist_ok=True)
     command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m kvgossip "$@"\n')
     command.chmod(0o755)
     (directory / ".curlrc").write_text("silent\nshow-error\n")  # no progress meter between the lines
