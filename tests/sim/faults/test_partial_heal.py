@@ -66,6 +66,8 @@ def test_core_that_does_not_converge_is_a_violation(monkeypatch: pytest.MonkeyPa
     simulation = Simulation(Case(6, windows=(), clients=(0, 1), writes_each=40, nodes=3))
     cluster = simulation.cluster
     all_links = [(a.address, b.address) for a in cluster.nodes for b in cluster.nodes if a is not b]
+    for node in cluster.nodes:
+        node.awaits_silent_seeds = False  # or they would take no writes, since they never meet
     cluster.network.partition(all_links, Fault.ISOLATE)
     report = simulation.run()
     assert report.violation is not None

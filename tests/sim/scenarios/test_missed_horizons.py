@@ -4,7 +4,7 @@ import pytest
 
 from kvgossip.sim.scenarios import missed_horizons
 
-SEEDS = (3, 4, 8)
+SEEDS = (2, 3, 4, 8)
 """If a change moves these histories, take others from the output of ``kvgossip sim datatypes``."""
 
 
