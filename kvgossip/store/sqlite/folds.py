@@ -14,6 +14,7 @@ from contextlib import suppress
 from itertools import islice
 from math import inf
 from operator import itemgetter
+from select import select
 from threading import Lock, Thread
 from typing import Any, TypeVar
 
@@ -76,7 +77,7 @@ class Folder:
         """Wait briefly until the running fold, if there is one, has written this share of its rows."""
         end_s = time.monotonic() + _SHARE_WAIT_S
         while self._done_share < share and self._running.locked() and time.monotonic() < end_s:
-            time.sleep(_POLL_S)
+            pause(_POLL_S)
 
     def finish(self) -> None:
         """Wait for the pending fold, or run it. Raises ``StoreError``."""
@@ -98,7 +99,7 @@ class Folder:
         while layer.rows:
             for _ in range(min(_PORTION_ROWS, len(layer.rows))):
                 layer.rows.popitem()
-            time.sleep(0)
+            pause()
 
     def _check_deadline(self) -> None:
         if time.monotonic() >= self.deadline_s:
@@ -175,12 +176,17 @@ def all_rows(scan: Callable[[Key], list[StoredRow]]) -> Iterator[list[StoredRow]
         start = Key(rows[-1].key + b"\0")
 
 
+def pause(duration_s: float = 1e-6) -> None:
+    """Let other threads run. ``time.sleep`` fails under libfaketime, which would look like a disk error."""
+    select((), (), (), duration_s)
+
+
 def _sorted_parts(items: Iterable[T], key: Callable[[T], Any], size: int) -> Iterator[list[T]]:
     """Sort without a long call: sort short runs, and then merge the slices between sampled keys."""
     runs, remaining = [], iter(items)
     while run := sorted(islice(remaining, _PORTION_ROWS), key=key):
         runs.append(run)
-        time.sleep(0)
+        pause()
     samples = sorted([key(item) for run in runs for item in run[::_SAMPLE_STEP]])
     ready: list[T] = []
     for bound in [*samples[:: _PORTION_ROWS // _SAMPLE_STEP], None]:

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.cli.main import main
 from tests.faults.calls import Client, Response, call, converged, get, has_key, put, status, wait_for_probes
 from tests.faults.conftest import MakeCluster, cannot_run, need
 from tests.waiting import DEADLINE_S, until
@@ -97,6 +98,19 @@ def test_a_correction_outlives_the_stop_of_a_healthy_node(make_cluster: MakeClus
     check_expiry(skewed)
 
 
+def test_a_node_with_a_shifted_clock_folds_its_journal(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    offset = tmp_path / "offset"
+    offset.write_text("-5m")
+    cluster = make_cluster(1)
+    [node] = cluster.nodes
+    node.command = [*wrong_clock(offset), *node.command]
+    cluster.start()
+    cluster.wait_ready(DEADLINE_S)
+    assert call(node, "PUT", "/v1/kv/before", b"x").status == 201
+    assert main(["compact", "--url", node.url]) == 0
+    assert call(node, "PUT", "/v1/kv/after", b"x").status == 201
+
+
 def peer_clock_count(node: NodeProcess) -> int:
     """Return the number of peers whose clocks the node has sampled."""
     return call(node, "GET", "/metrics").body.count(b"\nkvgossip_peer_clock_offset_seconds{")
@@ -113,7 +127,8 @@ def check_expiry(node: NodeProcess) -> None:
     assert has_key(node, "long")
     connection = HTTPConnection(node.api, timeout=DEADLINE_S)
     connection.request("PUT", "/v1/kv/long", b"recreated", {"If-None-Match": "*"})
-    assert connection.getresponse().status == 412
+    response = connection.getresponse()
+    assert response.status == 412, response.read()
     connection.close()
 
 

@@ -97,6 +97,8 @@ def test_node_that_missed_the_rotation_logs_the_remedy_once(
     cluster.start()
     cluster.wait_ready(DEADLINE_S)
     until(lambda: know_each_other(cluster.nodes), "all know each other")
+    assert put(stale, "before", "v").status == 201  # nodes that never had data wait for their stopped seed
+    until(lambda: all_have(cluster.nodes, "before"), "all have data")
     for node in cluster.nodes:
         assert node.stop() == 0
     set_secret(cluster, STEPS[-1])

@@ -174,13 +174,14 @@ def test_a_commit_waits_only_for_its_share_of_a_running_fold(
         may_finish.wait()
         write_hashes(*arguments)
 
-    def pause(duration_s: float) -> None:
+    def pause(duration_s: float = 0) -> None:
         if duration_s:
             waits.append(len(store._view.active.rows))
             may_finish.set()
 
     monkeypatch.setattr(tables, "write_hashes", paused_write)
-    monkeypatch.setattr(folds, "time", SimpleNamespace(sleep=pause, monotonic=lambda: 0.0))
+    monkeypatch.setattr(folds, "time", SimpleNamespace(monotonic=lambda: 0.0))
+    monkeypatch.setattr(folds, "pause", pause)
     try:
         put(store, **{f"a{name}": b"x" for name in range(100)})
         put(store, **{f"b{name}": b"x" for name in range(140)})
