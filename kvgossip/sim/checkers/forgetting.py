@@ -132,7 +132,8 @@ class RunningMembersStay(Checker):
     def on_member_forgotten(self, forgetting: Forgetting) -> None:
         node, member = forgetting.process.node, forgetting.member
         contact_ms = self._contacts.durations_ms(node).get(member.replica)
-        if forgetting.decider is not Decider.TIMER or contact_ms is None:
+        is_running = member.replica in forgetting.process.reachable  # it may have stopped since the sample
+        if forgetting.decider is not Decider.TIMER or contact_ms is None or not is_running:
             return
         minority_ms = self._last_minority_ms.get(node)
         is_back = minority_ms is not None and self._contacts.now_ms < minority_ms + REUNION_MS_MAX

@@ -61,3 +61,8 @@ def test_nodes_in_contact_must_have_equal_roots() -> None:
     first, second = group.conditions
     with pytest.raises(Violation, match="different Merkle roots"):
         checker.on_recovered([replace(group, conditions=[first, second._replace(root="another")])])
+
+
+def test_a_member_that_stopped_after_the_last_sample_may_be_forgotten() -> None:
+    """A week passes while the member stops, so the last sample still shows it running."""
+    assert operator_histories.run(1131)["week"] == 2
