@@ -42,10 +42,12 @@ _NODE_FILES = (SECRET, JOINED, INVITATIONS, APPLICANT)
 """The node's other files: the cluster secret, its join settings and its invitations."""
 
 _ENGINE_FILE = re.compile(rf"{re.escape(DATABASE)}(-wal|-shm|-journal|-sums|-new)?|journal\.(\d+|synced)")
-_OLD_FILE = re.compile(
-    r"LOCK|LOG(\.old\.\d+)?|IDENTITY|CURRENT|MANIFEST-\d+|OPTIONS-\d+(\.dbtmp)?|\d+\.(log|sst|dbtmp)"
+OLD_FILE = re.compile(
+    r"(?P<number>\d{6}|[1-9]\d{6,})\.(?P<suffix>log|sst|dbtmp)"
+    r"|LOCK|LOG(\.old\.\d+)?|IDENTITY|CURRENT|MANIFEST-\d+|OPTIONS-\d+(\.dbtmp)?|(0|PROBE)\.dbtmp"
     r"|rocksdict-config\.json|CLOSED\.txt|\.synced|\.logs|\.wal-tail|\.manifest-tail"
 )
+"""The names in an old directory. One with a number may also be a user's log, such as ``20270103.log``."""
 _STRAY = (
     *("lost+found", "aquota.*", "quota.*", "#snapshot", "~snapshot", "@eaDir", ".*"),
     *("core", "core.*", "*.core", "README*", "*.txt", "*.md"),
@@ -60,7 +62,7 @@ def is_engine_file(name: str) -> bool:
 
 def is_old_file(name: str) -> bool:
     """Return True for a file that only an old directory has."""
-    return _OLD_FILE.fullmatch(name) is not None
+    return OLD_FILE.fullmatch(name) is not None
 
 
 def is_database_file(name: str) -> bool:
