@@ -188,7 +188,8 @@ def test_a_batch_ends_with_the_session(pair):
     gets = b"".join(b'{"op": "get", "key": "batch/%d"}\n' % number for number in range(300))
     read = other.call("POST", "/v1/batch?max-wait=60", gets, {"Kv-Session": trailing_token(written)})
     assert [loads(line).get("status") for line in read.body.splitlines()] == [200] * 300 + [None]
-    assert trailing_token(read) == trailing_token(written)
+    before, after = (decode_session(node_a.node.secret, trailing_token(each)) for each in (written, read))
+    assert after == before or after.gc_horizon_id > before.gc_horizon_id  # a GC round may end in between
 
 
 @pytest.fixture(scope="module")
