@@ -141,6 +141,16 @@ def refusal(*flags: str) -> str:
     return err.splitlines()[-1]
 
 
+def test_a_restored_directory_is_not_announced_as_new() -> None:
+    with serve("--in-memory") as (node, url), Client(url) as client:
+        read_until(node, "is ready")
+        client.set("greeting", "hello")
+        assert main(["backup", "saved.kvgossip", "--url", url]) == ExitCode.OK
+    assert main(["restore", "saved.kvgossip", "--into", "restored", "--new-cluster", "trial"]) == ExitCode.OK
+    with serve("--data-dir", "restored") as (node, _):
+        assert read_until(node, "is ready").endswith("/restored\n")
+
+
 def test_a_write_survives_a_restart_by_default() -> None:
     with serve() as (node, url), Client(url) as client:
         assert read_until(node, "is ready").endswith(f"data {Path.cwd() / PARENT / 'default'} (new)\n")

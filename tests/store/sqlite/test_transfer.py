@@ -42,6 +42,17 @@ def target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[SqliteSt
         yield store
 
 
+def test_a_snapshot_is_declined_only_if_all_recent_syncs_were_slow(
+    target: SqliteStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(transfer, "SLOW_SYNC_S", 0.03)
+    target._log.sync_durations_s.extend([0.12] * 8)
+    with pytest.raises(StoreError, match="a sync takes 120 ms"):
+        target.import_snapshot()
+    target._log.sync_durations_s.append(0.001)
+    assert not target.import_snapshot().is_discarded
+
+
 def ingest(target: SqliteStore, stream: bytes) -> None:
     staged = target.import_snapshot()
     staged.feed(stream)
