@@ -14,8 +14,7 @@ from contextlib import suppress
 from itertools import islice
 from math import inf
 from operator import itemgetter
-from select import select
-from threading import Lock, Thread
+from threading import Event, Lock, Thread
 from typing import Any, TypeVar
 
 from kvgossip.errors import StoreError
@@ -178,7 +177,7 @@ def all_rows(scan: Callable[[Key], list[StoredRow]]) -> Iterator[list[StoredRow]
 
 def pause(duration_s: float = 1e-6) -> None:
     """Let other threads run. ``time.sleep`` fails under libfaketime, which would look like a disk error."""
-    select((), (), (), duration_s)
+    Event().wait(duration_s)
 
 
 def _sorted_parts(items: Iterable[T], key: Callable[[T], Any], size: int) -> Iterator[list[T]]:
