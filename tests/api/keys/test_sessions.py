@@ -10,6 +10,7 @@ from urllib.request import HTTPCookieProcessor, Request, build_opener
 
 import pytest
 
+from kvgossip.config import Tuning
 from kvgossip.model.causality.dot import parse_dot
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.tokens.session_token import decode_session
@@ -24,10 +25,11 @@ def session_of(response):
 
 @pytest.fixture(scope="module")
 def pair(request_path_mode):
-    """Two nodes that know each other."""
-    with serving(memory_node("a")) as node_a:
+    """Two nodes that know each other. They run no GC round, which would change the tokens."""
+    tuning = Tuning(frontier_interval_ms=3_600_000)
+    with serving(memory_node("a", tuning=tuning)) as node_a:
         peer = node_a.node.replica.members(node_a.node.now())[0].member.peer
-        with serving(memory_node("b", seeds=(peer,))) as other:
+        with serving(memory_node("b", seeds=(peer,), tuning=tuning)) as other:
             until(lambda: len(other.node.replica.members(other.node.now())) == 2, "they know each other")
             yield node_a, other
 
@@ -188,8 +190,7 @@ def test_a_batch_ends_with_the_session(pair):
     gets = b"".join(b'{"op": "get", "key": "batch/%d"}\n' % number for number in range(300))
     read = other.call("POST", "/v1/batch?max-wait=60", gets, {"Kv-Session": trailing_token(written)})
     assert [loads(line).get("status") for line in read.body.splitlines()] == [200] * 300 + [None]
-    before, after = (decode_session(node_a.node.secret, trailing_token(each)) for each in (written, read))
-    assert after == before or after.gc_horizon_id > before.gc_horizon_id  # a GC round may end in between
+    assert trailing_token(read) == trailing_token(written)
 
 
 @pytest.fixture(scope="module")
