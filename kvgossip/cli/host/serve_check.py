@@ -21,9 +21,9 @@ from kvgossip.store.memory import MemoryStore
 def check_startup(arguments: argparse.Namespace, settings: Settings) -> None:
     """Raise the ``CommandError`` or ``KvGossipError`` with which a start would end."""
     file = getattr(arguments, "invitation_file", None)
-    if needs_invitation(arguments, settings, lambda reason: None) and not (
-        str(file) == "-" or _is_stream(file)
-    ):
+    if not needs_invitation(arguments, settings, lambda reason: None):
+        settings.check_peer_port()
+    elif not (str(file) == "-" or _is_stream(file)):
         read_invitation(arguments)
     if not _is_stream(settings.secret_file):
         settings.read_secrets()

@@ -265,6 +265,16 @@ def normalize_ip(host: str) -> str:
     return str(mapped or address)
 
 
+def is_within_host(peername: tuple[str, int] | None, sockname: tuple[str, int] | None) -> bool:
+    """Return True if a connection with these ends does not leave this host. An unknown end counts as remote.
+
+    A program that connects to an address of its own host has that address as its source, or a loopback one.
+    """
+    if not peername or not sockname:
+        return False
+    return peername[0] == sockname[0] or ip_address(normalize_ip(without_zone(peername[0]))).is_loopback
+
+
 def is_local_address(host: str) -> bool:
     address = ip_address(normalize_ip(without_zone(host)))
     return address.is_loopback or any(address == local for _, local in interface_addresses())

@@ -141,14 +141,14 @@ def is_loopback_address(address: str) -> bool:
         return False
 
 
-def choose_peer_listen(seeds: Iterable[str], *, has_stored_secret: bool) -> str:
+def choose_peer_listen(seeds: Iterable[str], *, expects_peers: bool) -> str:
     """Return the default listen address for peer connections.
 
-    That is loopback, unless the node has a remote seed, or an invitation has stored the cluster secret in its
-    data directory. Seeds are not resolved here, so that startup does not depend on DNS.
+    That is loopback, unless the node has a remote seed, or ``expects_peers`` on other hosts for another
+    reason. Seeds are not resolved here, so that startup does not depend on DNS.
     """
     has_remote_seed = any(not Endpoint.parse_seed(seed).is_loopback for seed in seeds)
-    return ALL_INTERFACES if has_stored_secret or has_remote_seed else LOOPBACK_ONLY
+    return ALL_INTERFACES if expects_peers or has_remote_seed else LOOPBACK_ONLY
 
 
 def _is_subnet(host: str) -> bool:

@@ -24,6 +24,8 @@ class TransportConfig:
     tls: PortTls | None = None
     rejects_public_peers: bool = False
     """If True, hosts on public IP addresses get no link and no information."""
+    refuse_peer: Callable[[bool], str | None] = lambda is_on_this_host: None
+    """Returns the reason for which a peer on this host, or on another one, gets no link, or None."""
     invitation_server: InvitationServer | None = None
     policy: LinkPolicy = field(default_factory=LinkPolicy)
     must_keep_link: Callable[[Address], bool] = lambda peer: False

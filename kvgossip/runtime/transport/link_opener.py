@@ -26,7 +26,7 @@ from os import urandom
 from aiohttp import WebSocketError, WSMsgType
 
 from kvgossip.model.ids import Address
-from kvgossip.runtime.addresses.address_discovery import is_public_address
+from kvgossip.runtime.addresses.address_discovery import is_public_address, is_within_host
 from kvgossip.runtime.transport.handlers import TransportConfig
 from kvgossip.runtime.transport.handshake import (
     NONCE_BYTES,
@@ -81,6 +81,7 @@ class LinkOpener:
         self._tls = config.tls
         self._tls_mode = TlsMode.from_config(config.tls)
         self._rejects_public_peers = config.rejects_public_peers
+        self._refuse_peer = config.refuse_peer
         self._dialer = PeerDialer(
             config.resolver,
             config.tls,
@@ -233,8 +234,13 @@ class LinkOpener:
     # -- both directions
 
     def _check_network(self, sock: PeerSocket, remote: PeerHello) -> None:
-        """Reject a peer with a public IP address, if this node accepts only private ones."""
+        """Reject a peer that this node does not admit from where it is, whichever of the two has dialed."""
         peername = sock.get_extra_info("peername")
+        reason = self._refuse_peer(is_within_host(peername, sock.get_extra_info("sockname")))
+        if reason is not None and not peername:
+            raise ConnectionResetError("the peer closed the connection")
+        if reason is not None:
+            raise HandshakeError(reason, peer=remote.address)
         if self._rejects_public_peers and (not peername or is_public_address(peername[0])):
             raise HandshakeError(PUBLIC_PEER_WITHOUT_SECRET, peer=remote.address)
 
