@@ -12,7 +12,7 @@ from kvgossip.inline_secrets import HIDDEN, explain_inline_secret
 
 _OUTPUTS = ("keep", "out", "plot_file", "state_file", "to", "trace")
 """Files that hold no credentials, and that the command creates under any name."""
-_READ_BY_CLIENT = ("ca_file", "token_file")
+_READ_BY_CLIENT = ("ca_file", "credentials_file", "token_file")
 """The endings of the settings that the client reports itself, if it ever needs their files."""
 _OPTIONAL = ("invitation_file",)
 """Files that the command may not need. A node that is already a member ignores its invitation."""

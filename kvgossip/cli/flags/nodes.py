@@ -4,7 +4,7 @@ from functools import cached_property
 
 from kvgossip.client.http.failover import NodeOrder
 from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, ClientCredentials, SettingNames
-from kvgossip.client.nodes.node_url import NodeUrl, parse_urls, redact_secrets
+from kvgossip.client.nodes.node_url import NodeUrl, redact_secrets
 
 TIMEOUT_S = 30.0
 """Longer than a node lets a request wait for a slow disk."""
@@ -12,7 +12,12 @@ SINGLE_NODE_COMMANDS = frozenset(
     {"backup", "compact", "declare-complete", "diff", "invite", "join", "leave", "restore", "rtt", "status"}
 )
 """Commands whose meaning depends on the node. They use the first URL and never fail over."""
-FLAGS = SettingNames(url="--url", ca_file="--ca-file FILE", token=f"--token-file FILE or {TOKEN_VARIABLE}")
+FLAGS = SettingNames(
+    url="--url",
+    ca_file="--ca-file FILE",
+    token=f"--token-file FILE or {TOKEN_VARIABLE}",
+    allow_plaintext="--allow-plaintext or KVGOSSIP_ALLOW_PLAINTEXT=true",
+)
 """The flag names that the client's error messages refer to."""
 DEFAULT_CREDENTIALS = ClientCredentials(FLAGS)
 """No token, and the system's trusted CAs."""
@@ -79,9 +84,7 @@ class Nodes:
         return nodes
 
     def _urls(self) -> list[NodeUrl]:
-        return parse_urls(
-            self._text, self.credentials.default_scheme, setting=self.credentials.setting_names.url
-        )
+        return self.credentials.parse_urls(self._text)
 
     def __str__(self) -> str:
         return redact_secrets(self._text)

@@ -5,7 +5,9 @@ from pathlib import Path
 
 from kvgossip.address import format_address
 from kvgossip.cli.flags.nodes import Nodes
+from kvgossip.cli.terminal.exit_code import usage_error
 from kvgossip.client.nodes.credentials import ClientCredentials, SettingNames, find_token
+from kvgossip.client.nodes.credentials_file import CredentialsFile
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,18 +16,36 @@ class Cluster:
 
     flag: str
     """``--from`` or ``--to``, for error messages."""
-    urls: str
+    urls: str | None
     timeout_s: float
     ca_file: Path | None = None
     token_file: Path | None = None
+    credentials_file: Path | None = None
+    """Supplies what the other settings do not."""
+    allow_plaintext: bool = False
 
     def nodes(self) -> list[Nodes]:
         """Return the settings of each node, with freshly read credentials. Raises ``SettingError``."""
-        names = SettingNames(
-            url=self.flag, ca_file=f"{self.flag}-ca-file FILE", token=f"{self.flag}-token-file FILE"
+        flag, urls, file = self.flag, self.urls, None
+        names = SettingNames(flag, f"{flag}-ca-file FILE", f"{flag}-token-file FILE", "--allow-plaintext")
+        if self.credentials_file is not None:
+            file = CredentialsFile.read(self.credentials_file)
+            file = file._replace(
+                token="" if self.token_file else file.token, ca="" if self.ca_file else file.ca
+            )
+            urls = urls or file.url
+        if urls is None:
+            raise usage_error(
+                f"name that cluster's nodes with {flag} URL, or with {flag}-credentials-file FILE"
+            )
+        credentials = ClientCredentials(
+            names,
+            ca_file=self.ca_file,
+            token=find_token(self.token_file, ""),
+            file=file,
+            allow_plaintext=self.allow_plaintext,
         )
-        credentials = ClientCredentials(names, ca_file=self.ca_file, token=find_token(self.token_file, ""))
-        return Nodes(self.urls, self.timeout_s, credentials=credentials).split()
+        return Nodes(urls, self.timeout_s, credentials=credentials).split()
 
     def addresses(self) -> set[str]:
         urls = [node.node_order.first for node in self.nodes()]

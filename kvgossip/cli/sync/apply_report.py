@@ -155,10 +155,10 @@ def _has_history(key: Key, policies: Sequence[HistoryPolicy], at_ms: int) -> boo
 def _connection_flags(arguments: argparse.Namespace) -> list[str]:
     """Return the flags that lead to the same cluster. They contain no password or token."""
     flags = ["--url", str(arguments.url)]
-    for flag, path in (("--ca-file", arguments.ca_file), ("--token-file", arguments.token_file)):
-        if path is not None:
-            flags += [flag, str(path)]
-    return flags
+    for kind in ("credentials", "ca", "token"):
+        if (path := getattr(arguments, f"{kind}_file")) is not None:
+            flags += [f"--{kind}-file", str(path)]
+    return [*flags, "--allow-plaintext"] if arguments.allow_plaintext else flags
 
 
 def _print_errors(results: Results) -> None:

@@ -2,15 +2,16 @@
 
 ``ca_file`` holds the CA that signed the nodes' certificates, or a node certificate itself. If it is set, no
 other CA is trusted. A token is sent only to the configured nodes, because redirects are never followed. A
-user name and password in a URL take precedence over the token.
+user name and password in a URL take precedence over the token. Neither is sent to another host in plaintext,
+unless the user allows it.
 
-A token file is read again when a node rejects the token, and not when the file changes. Successful requests
-therefore cost nothing extra, and a token that works is never replaced by one that the nodes do not know yet.
+A token file or credentials file is read again when a node rejects the token, and not when the file changes.
+Successful requests therefore cost nothing extra, and a token that works is never replaced by one that the
+nodes do not know yet.
 """
 
 import re
 import ssl
-import sys
 from binascii import a2b_base64
 from contextlib import suppress
 from pathlib import Path
@@ -18,18 +19,17 @@ from typing import NamedTuple
 
 from kvgossip.client.errors import SettingError
 from kvgossip.client.fork_guard import ForkGuard
-from kvgossip.client.nodes.node_url import NodeUrl
-from kvgossip.client.nodes.text_encoding import utf8_start_offset
-from kvgossip.inline_secrets import explain_inline_secret, is_inline_secret
+from kvgossip.client.nodes.credentials_file import CredentialsFile
+from kvgossip.client.nodes.node_url import NodeUrl, parse_urls
+from kvgossip.client.nodes.text_encoding import read_setting_file, utf8_start_offset
 
 TOKEN_VARIABLE = "KVGOSSIP_TOKEN"
 """The environment variable for the token.
 
 It is not a setting, which keeps the secret out of configuration files and printed settings.
 """
-FILE_BYTES_MAX = 1 << 20
 CA_FILE_BYTES_MAX = 16 << 20
-_LOOPBACK = re.compile(r"localhost|127\.[\d.]+|::1")
+_THIS_HOST = re.compile(r"localhost\.?|127\.[\d.]+|::1?|0\.0\.0\.0")
 _TOKEN = re.compile(r"[!-~]+")
 _BLOCK = rb"(-----BEGIN (TRUSTED |X509 |)CERTIFICATE-----%b([^-]*)-----END \2CERTIFICATE-----)"
 _CERTIFICATE = rb"(?:^|(?<=[\r\n])|(?<=-----))(?:\xef\xbb\xbf)?[ \t]*" + _BLOCK % rb"(?=[ \t]*[\r\n]|\s*MI)"
@@ -49,6 +49,7 @@ class SettingNames(NamedTuple):
     url: str = "url"
     ca_file: str = "ca_file"
     token: str = f"token or {TOKEN_VARIABLE}"
+    allow_plaintext: str = "allow_plaintext=True or KVGOSSIP_ALLOW_PLAINTEXT=true"
 
 
 class ClientCredentials:
@@ -62,22 +63,33 @@ class ClientCredentials:
         pinned_certificate: Path | None = None,
         token: str | None = None,
         token_file: Path | None = None,
+        file: CredentialsFile | None = None,
+        allow_plaintext: bool = False,
         skip_verification: bool = False,
     ) -> None:
         """``pinned_certificate`` is the local node's certificate, which is accepted for any host name.
 
         ``skip_verification`` accepts every certificate, and therefore sends no credentials.
-        ``token_file`` takes precedence over ``token``. Raises ``SettingError`` if the token is unusable.
+        ``token_file`` takes precedence over ``token``, and what ``file`` holds over all others. Raises
+        ``SettingError`` if the token is unusable.
         """
         self.setting_names = setting_names
-        self.ca_file = ca_file
-        self.token = find_token(token_file, token or "")
+        self._token_source = file if file is not None and file.token else None
+        self._ca_source = file if file is not None and file.ca else None
+        self.ca_file = ca_file if self._ca_source is None else self._ca_source.path
+        self.token = (
+            find_token(token_file, token or "")
+            if self._token_source is None
+            else _check_token(self._token_source.token, f"token in {self._token_source.path}")
+        )
         self.has_token = self.token is not None
         self._pinned_certificate = pinned_certificate
         # The application may change its working directory. Symlinks stay, because Kubernetes swaps them.
         self._token_file = None if token_file is None else token_file.absolute()
+        if self._token_source is not None:
+            self._token_file = self._token_source.path
+        self._allow_plaintext = allow_plaintext
         self._skip_verification = skip_verification
-        self._has_warned = False
         self._context: ssl.SSLContext | None = None
 
     @property
@@ -86,14 +98,27 @@ class ClientCredentials:
         return "http" if self.ca_file is None else "https"
 
     def headers(self, url: NodeUrl) -> dict[str, str]:
-        """Return the authentication headers for a node."""
-        if self._skip_verification:
+        """Return the authentication headers. Raises ``SettingError`` if they would travel in plaintext."""
+        if self._skip_verification or (url.credentials is None and self.token is None):
             return {}
+        if not (url.is_encrypted or self._allow_plaintext or _THIS_HOST.fullmatch(url.host)):
+            raise SettingError(
+                f"the {'token' if url.credentials is None else 'password'} would travel to {url.redacted}"
+                " unencrypted, so nothing was sent: use https://, or accept this with"
+                f" {self.setting_names.allow_plaintext}"
+            )
         if url.credentials is not None:
             from base64 import b64encode
 
             return {"Authorization": f"Basic {b64encode(url.credentials.encode()).decode()}"}
-        return {} if self.token is None else {"Authorization": f"Bearer {self.token}"}
+        return {"Authorization": f"Bearer {self.token}"}
+
+    def parse_urls(self, text: str) -> list[NodeUrl]:
+        """Raises ``SettingError`` if a URL is invalid, or must not get the credentials."""
+        urls = parse_urls(text, self.default_scheme, setting=self.setting_names.url)
+        for url in urls:  # refuse it now, and not at the first failover
+            self.headers(url)
+        return urls
 
     def refresh_token(self, rejected: str | None) -> bool:
         """Read the token file again, and return True if the token now differs from ``rejected``.
@@ -102,13 +127,26 @@ class ClientCredentials:
         """
         with suppress(SettingError, OSError):
             if self._token_file is not None and self._token_file.is_file():  # a pipe could block forever
-                self.token = find_token(self._token_file, "")
+                self.token = (
+                    find_token(self._token_file, "")
+                    if self._token_source is None
+                    else _check_token(CredentialsFile.read(self._token_file).token, "token")
+                )
         return self.token != rejected
 
     def reload(self) -> None:
         """Read the token file again now, and the trusted certificates for the next connection."""
         self.refresh_token(self.token)
+        with suppress(SettingError, OSError):
+            if self._ca_source is not None and self._ca_source.path.is_file():
+                self._ca_source = CredentialsFile.read(self._ca_source.path)
         self._context = None
+
+    def read_ca(self) -> bytes | None:
+        """Return the content that ``ca_file`` stands for, or None without one. Raises ``SettingError``."""
+        if self._ca_source is not None:
+            return self._ca_source.ca.encode()
+        return None if self.ca_file is None else read_setting_file(self.ca_file, "ca-file", CA_FILE_BYTES_MAX)
 
     @property
     def tls_context(self) -> ssl.SSLContext:
@@ -126,9 +164,11 @@ class ClientCredentials:
             context.verify_mode = ssl.CERT_NONE
         elif self.ca_file is not None:
             # The file may also hold a node's own certificate, self-signed or without its CA.
-            context = _context_from_file("ca-file", self.ca_file)
+            setting = "ca-file" if self._ca_source is None else "credentials-file"
+            context = _context_from_file(setting, self.ca_file, self.read_ca() or b"")
         elif self._pinned_certificate is not None:
-            context = _context_from_file("tls-cert", self._pinned_certificate, leaf_only=True)
+            content = read_setting_file(self._pinned_certificate, "tls-cert", CA_FILE_BYTES_MAX)
+            context = _context_from_file("tls-cert", self._pinned_certificate, content, leaf_only=True)
             context.check_hostname = False
         else:
             context = ssl.create_default_context()
@@ -176,23 +216,6 @@ class ClientCredentials:
         names = self.setting_names
         return f"pass a token with {names.token}, or a password with {names.url} {with_password}"
 
-    def warn_if_unencrypted(self, url: NodeUrl) -> None:
-        """Warn once on a terminal that credentials are being sent in plaintext.
-
-        Scripts get no warning, because it would go unread, and some treat any message as a failure.
-        """
-        is_private = url.is_encrypted or _LOOPBACK.fullmatch(url.host)
-        if is_private or self._has_warned or not self.headers(url) or not sys.stderr.isatty():
-            return
-        self._has_warned = True
-        secret_kind = "token" if url.credentials is None else "password"
-        with ForkGuard():
-            print(
-                f"kvgossip: the {secret_kind} is sent to {url.redacted} unencrypted, so an eavesdropper"
-                " can read it; use https:// if the node has a certificate",
-                file=sys.stderr,
-            )
-
 
 def find_token(file: Path | None, environment_value: str) -> str | None:
     """Return the token from ``file``, or else from ``environment_value``, or None if neither is given.
@@ -202,22 +225,27 @@ def find_token(file: Path | None, environment_value: str) -> str | None:
     """
     text, source = environment_value.strip(), TOKEN_VARIABLE
     if file is not None:
-        content = _read(file, "token-file")
+        content = read_setting_file(file, "token-file")
         text, source = content[utf8_start_offset(file, content) :].decode(errors="replace").strip(), str(file)
         if not text:
             raise SettingError(f"{file} is empty; it must contain a token")
+    return _check_token(text, source)
+
+
+def _check_token(text: str, source: str) -> str | None:
     if text and not _TOKEN.fullmatch(text):
         reason = "has more than one word" if len(text.split()) > 1 else "has invalid characters"
         raise SettingError(f"{source} {reason}; it must contain a token and nothing else")
     return text or None
 
 
-def _context_from_file(setting: str, file: Path, *, leaf_only: bool = False) -> ssl.SSLContext:
+def _context_from_file(
+    setting: str, file: Path, content: bytes, *, leaf_only: bool = False
+) -> ssl.SSLContext:
     """Create a TLS context that trusts the certificates in a file. Raises ``SettingError`` if it has none.
 
     With ``leaf_only``, only the first certificate is trusted, and not the CA chain that follows it.
     """
-    content = _read(file, setting, CA_FILE_BYTES_MAX)
     blocks = re.findall(_CERTIFICATE, content) or re.findall(_EMBEDDED_CERTIFICATE, content)
     if not blocks and not content.startswith(_DER_PREFIX):
         utf8_start_offset(file, content)  # raises a specific error for UTF-16
@@ -267,13 +295,3 @@ def _without_trust_settings(der: bytes) -> bytes:
     """Return the first ASN.1 element, which is the certificate itself."""
     header_size = 2 + (int.from_bytes(der[1:2]) & 0x7F)
     return der[: header_size + int.from_bytes(der[2:header_size])]
-
-
-def _read(file: Path, setting: str, bytes_max: int = FILE_BYTES_MAX) -> bytes:
-    if is_inline_secret(file):
-        raise SettingError(explain_inline_secret(setting))
-    try:
-        with file.open("rb") as stream:
-            return stream.read(bytes_max)
-    except OSError as error:
-        raise SettingError(f"{setting} {file} cannot be read: {error.strerror}") from None

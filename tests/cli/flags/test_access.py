@@ -2,7 +2,6 @@
 
 import json
 import ssl
-import sys
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler
@@ -12,6 +11,7 @@ from pathlib import Path
 import pytest
 import trustme
 
+from kvgossip import AsyncClient, Client, SettingError
 from kvgossip.cli.local_node import find_local_node
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
@@ -127,27 +127,43 @@ def test_no_command_prints_the_token(monkeypatch: pytest.MonkeyPatch, capfd: Cap
     assert TOKEN not in out + err
 
 
-def test_unencrypted_credentials_warn_only_on_a_terminal(
-    capsys: Captured, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("url", "kind"),
+    [
+        ("http://n1.invalid:7700", "token"),
+        ("n1.invalid:7700", "token"),
+        ("http://127.0.0.1.invalid:7700", "token"),
+        ("http://127.0.0.1:9,http://n1.invalid:7700", "token"),
+        ("http://ada:x@n1.invalid:7700", "password"),
+    ],
+)
+def test_credentials_are_not_sent_to_another_host_in_plaintext(
+    url: str, kind: str, capfd: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def warnings_for(url: str, *, token: str | None = TOKEN) -> str:
-        access = ClientCredentials(token=token)
-        for _ in range(2):
-            access.warn_if_unencrypted(*parse_urls(url))
-        return capsys.readouterr().err
+    monkeypatch.setenv("KVGOSSIP_TOKEN", TOKEN)
+    assert main(["get", "a", "--url", url]) == ExitCode.USAGE
+    err = capfd.readouterr().err
+    assert f"the {kind} would travel to http://" in err
+    assert "use https://, or accept this with --allow-plaintext or KVGOSSIP_ALLOW_PLAINTEXT=true" in err
+    for client in (Client, AsyncClient):
+        with pytest.raises(SettingError, match="use https://, or accept this with allow_plaintext=True"):
+            client(url)
+        client(url, allow_plaintext=True)
+    with pytest.raises(SettingError, match="must be True or False"):
+        Client(url, allow_plaintext="false")
+    monkeypatch.setenv("KVGOSSIP_ALLOW_PLAINTEXT", "true")
+    Client(url)
+    with pytest.raises(SettingError):
+        Client(url, allow_plaintext=False)
 
-    assert warnings_for("http://n1.example:7700") == ""
-    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
-    assert (
-        warnings_for("http://n1.example:7700").count(
-            "the token is sent to http://n1.example:7700 unencrypted"
-        )
-        == 1
-    )
-    assert "the password is sent to http://***@n1" in warnings_for("http://ada:x@n1.example:7700", token=None)
+
+def test_plaintext_is_sent_to_this_host_or_when_allowed() -> None:
+    header = {"Authorization": f"Bearer {TOKEN}"}
     for private in ("https://n1.example", "http://127.0.0.1:7700", "http://localhost:7700", "http://[::1]:1"):
-        assert warnings_for(private) == ""
-    assert warnings_for("http://n1.example:7700", token=None) == ""
+        assert ClientCredentials(token=TOKEN).headers(*parse_urls(private)) == header
+    (remote,) = parse_urls("http://n1.example:7700")
+    assert ClientCredentials(token=TOKEN, allow_plaintext=True).headers(remote) == header
+    assert ClientCredentials().headers(remote) == {}
 
 
 # -- authentication errors
