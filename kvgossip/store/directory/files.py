@@ -69,6 +69,13 @@ def is_database_file(name: str) -> bool:
     return is_engine_file(name) or is_old_file(name) or name in (LOST_LOG, RESTORING)
 
 
+def is_own_name(name: str) -> bool:
+    """Return True for the files and subdirectories that a node of this release keeps."""
+    return (
+        is_engine_file(name) or name in (*SUBDIRECTORIES, *_NODE_FILES) or fnmatchcase(name, EARLIER_DAMAGED)
+    )
+
+
 def database_files(path: Path) -> list[Path]:
     return [file for file in path.iterdir() if is_database_file(file.name) and not file.is_dir()]
 

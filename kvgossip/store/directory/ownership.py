@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from kvgossip.store.directory.files import CURRENT, DATABASE, SUBDIRECTORIES, is_database_file
+from kvgossip.store.directory.files import CURRENT, DATABASE, SUBDIRECTORIES, is_database_file, is_own_name
 
 
 class Owner(NamedTuple):
@@ -65,18 +65,32 @@ def keeping_owner(path: Path) -> Iterator[None]:
 
 @contextmanager
 def making_private(path: Path) -> Iterator[None]:
-    """If the block creates or converts the database, close the directory to other users.
+    """After the block, close the directory to other users.
 
-    Later starts leave its mode alone, so that an operator can widen it. A directory that is shared by design,
-    such as ``/dev/shm`` or a volume that the node uses through its group, only has private files.
+    An existing database stays open to its group if all others are locked out, because only an operator's
+    grant, as for a backup, gives that mode. A directory that is shared by design, such as ``/dev/shm`` or a
+    volume that the node uses through its group, keeps its mode and only has private files.
     """
     is_new = not os.path.exists(path / DATABASE) or os.path.exists(path / CURRENT)
     yield
-    if is_new:
-        with suppress(OSError):  # some file systems have no modes
-            status = path.stat()
-            if status.st_uid == (path / DATABASE).stat().st_uid and not status.st_mode & stat.S_ISVTX:
-                path.chmod(stat.S_IMODE(status.st_mode) & ~0o077)
+    with suppress(OSError):  # some file systems have no modes
+        status = path.stat()
+        is_shared = status.st_uid != (path / DATABASE).stat().st_uid or status.st_mode & stat.S_ISVTX
+        if not is_shared and (is_new or status.st_mode & stat.S_IRWXO):
+            path.chmod(stat.S_IMODE(status.st_mode) & ~0o077)
+    with suppress(OSError):
+        if path.stat().st_mode & stat.S_IRWXO:
+            _make_files_private(path)
+
+
+def _make_files_private(path: Path) -> None:
+    """The group keeps its access, which Kubernetes grants for ``fsGroup``."""
+    for name in filter(is_own_name, os.listdir(path)):
+        with suppress(OSError, NotImplementedError):  # the latter if a link cannot be told from its target
+            status = os.lstat(path / name)
+            is_link = stat.S_ISLNK(status.st_mode) or (stat.S_ISREG(status.st_mode) and status.st_nlink > 1)
+            if status.st_mode & stat.S_IRWXO and not is_link:
+                os.chmod(path / name, stat.S_IMODE(status.st_mode) & ~stat.S_IRWXO, follow_symlinks=False)
 
 
 def _hand_over_files(directory: int, owner: Owner) -> None:

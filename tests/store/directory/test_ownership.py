@@ -1,14 +1,16 @@
-"""A new data directory is private, and what root does in one leaves it usable for the node's user."""
+"""A data directory is private, and what root does in one leaves it usable for the node's user."""
 
 import os
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from kvgossip.errors import StoreError
 from kvgossip.store.directory.files import CURRENT, DATABASE
+from kvgossip.store.directory.ownership import making_private
 from kvgossip.store.sqlite.opening import open_directory
 from kvgossip.store.sqlite.repair import repair_directory
 from kvgossip.store.sqlite.restore import restore_directory
@@ -117,9 +119,48 @@ def test_a_converted_directory_is_private(tmp_path: Path) -> None:
     assert modes(path) == {0o700}
 
 
-def test_modes_that_an_operator_has_widened_stay(tmp_path: Path) -> None:
+def test_access_that_an_operator_has_granted_to_a_group_stays(tmp_path: Path) -> None:
     write(tmp_path)
     tmp_path.chmod(0o750)
     (tmp_path / DATABASE).chmod(0o640)
     write(tmp_path)
     assert modes(tmp_path, tmp_path / DATABASE) == {0o750, 0o640}
+
+
+@pytest.mark.parametrize("mode", [0o755, 0o711, 0o777])
+def test_a_directory_that_was_opened_to_all_users_is_closed_again(tmp_path: Path, mode: int) -> None:
+    write(tmp_path)
+    tmp_path.chmod(mode)
+    write(tmp_path)
+    assert modes(tmp_path) == {0o700}
+
+
+@pytest.mark.parametrize(("mode", "user"), [(0o1777, 0), (0o2777, SERVICE[0])], ids=["sticky", "volume"])
+def test_a_shared_directory_keeps_its_mode_and_has_private_files(
+    tmp_path: Path, mode: int, user: int
+) -> None:
+    need(root=True)
+    write(path := tmp_path / "data")
+    (path / "DAMAGED").mkdir()
+    (path / "secret").touch()
+    own = list(path.iterdir())
+    (path / "README").touch()
+    (tmp_path / "elsewhere").touch()
+    (path / "DAMAGED.1").symlink_to(tmp_path / "elsewhere")
+    for file in path.iterdir():
+        file.chmod(0o664)
+    os.chown(path, user, 0)
+    path.chmod(mode)
+    with making_private(path):
+        pass
+    assert (modes(path), modes(*own)) == ({mode}, {0o660})
+    assert modes(path / "README", tmp_path / "elsewhere") == {0o664}
+
+
+def test_a_node_starts_where_it_may_not_change_modes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write(tmp_path)
+    for file in (tmp_path, *tmp_path.iterdir()):
+        file.chmod(0o777)
+    monkeypatch.setattr(os, "chmod", chmod := Mock(side_effect=PermissionError))
+    write(tmp_path)
+    assert chmod.called
