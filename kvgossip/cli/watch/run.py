@@ -41,8 +41,8 @@ def add_command(commands: Commands) -> None:
         type=comma_separated,
         action=Extend,
         default=(),
-        help="do not warn when a key sets this code-loading variable, such as PATH, LD_PRELOAD or"
-        " PYTHONPATH; may be repeated",
+        help="let a key set this variable although it loads code, as PATH, LD_PRELOAD and PYTHONPATH do;"
+        " may be repeated",
     )
     parser.add_argument(
         "--forward-hup",

@@ -2,6 +2,8 @@
 
 import errno
 import json
+import os
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -11,6 +13,7 @@ from hypothesis import strategies as st
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.watch import file_sync
 from kvgossip.cli.watch.file_sync import MANIFEST, DirectoryMirror, file_name
+from tests.faults.conftest import need
 
 SOURCE = "kv keys that begin with 'a/'"
 
@@ -137,3 +140,63 @@ def test_a_replaced_file_keeps_its_mode(tmp_path: Path, mode: int) -> None:
     assert files.put("a", b"new")
     files.close()
     assert (tmp_path / "a").stat().st_mode & 0o777 == mode
+
+
+def test_only_a_directory_that_the_watch_creates_is_private(tmp_path: Path) -> None:
+    tmp_path.chmod(0o755)
+    DirectoryMirror(tmp_path, SOURCE).close()
+    DirectoryMirror(tmp_path / "new", SOURCE).close()
+    assert [path.stat().st_mode & 0o777 for path in (tmp_path, tmp_path / "new")] == [0o755, 0o700]
+
+
+@pytest.mark.parametrize("restarts", [0, 2])
+def test_a_file_keeps_its_mode_if_its_key_returns(tmp_path: Path, restarts: int) -> None:
+    files = DirectoryMirror(tmp_path, SOURCE)
+    files.put("a", b"old")
+    default = (tmp_path / "a").stat().st_mode & 0o777
+    for mode in (0o400, 0o640, default):
+        (tmp_path / "a").chmod(mode)
+        assert files.delete("a")
+        for _ in range(restarts):
+            files.close()
+            files = DirectoryMirror(tmp_path, SOURCE)
+        files.put("a", b"new")
+        files.put("b", b"other")
+        assert [(tmp_path / name).stat().st_mode & 0o777 for name in "ab"] == [mode, default]
+    files.close()
+
+
+def test_a_file_keeps_its_owner_if_its_key_returns(tmp_path: Path) -> None:
+    need(root=True)
+    with closing(DirectoryMirror(tmp_path, SOURCE)) as files:
+        files.put("a", b"old")
+        os.chown(tmp_path / "a", 4_321, 4_322)
+        files.delete("a")
+        files.put("a", b"new")
+    status = (tmp_path / "a").stat()
+    assert (status.st_uid, status.st_gid) == (4_321, 4_322)
+
+
+def test_a_file_that_another_program_removed_returns_with_its_last_known_mode(tmp_path: Path) -> None:
+    with closing(DirectoryMirror(tmp_path, SOURCE)) as files:
+        files.put("a", b"old")
+        (tmp_path / "a").chmod(0o400)
+        files.put("a", b"new")
+        (tmp_path / "a").unlink()
+        files.put("a", b"new")
+    assert (tmp_path / "a").stat().st_mode & 0o777 == 0o400
+
+
+def test_only_the_latest_changed_modes_are_remembered(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(file_sync, "REMEMBERED_MODES_MAX", 2)
+    with closing(DirectoryMirror(tmp_path, SOURCE)) as files:
+        for name in "abcd":
+            files.put(name, b"")
+            if name != "d":
+                (tmp_path / name).chmod(0o400)
+            files.delete(name)
+    DirectoryMirror(tmp_path, SOURCE).close()
+    _, *lines = map(json.loads, (tmp_path / MANIFEST).read_text().splitlines())
+    assert [line["access"] for line in lines] == ["b", "c"]
