@@ -30,7 +30,7 @@ FULL = {f"t{number:02}": "x" for number in range(TAGS_MAX)}
 def test_only_an_unnamed_local_node_in_memory_is_ephemeral(
     settings: dict[str, Any], is_ephemeral: bool
 ) -> None:
-    assert Node(**settings)._is_ephemeral_by_default() == is_ephemeral
+    assert Node(cluster="app", **settings)._is_ephemeral_by_default() == is_ephemeral
 
 
 @pytest.mark.parametrize(

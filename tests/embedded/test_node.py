@@ -42,12 +42,15 @@ def test_embedded_nodes_discover_each_other_through_the_default_ports():
     """The first node binds the first port. After it stops, a new node can take over that port."""
 
     async def main():
-        async with Node(node="a", seeds="127.0.0.1") as first, Node(node="b", seeds="127.0.0.1") as second:
+        async with (
+            Node(node="a", cluster="app", seeds="127.0.0.1") as first,
+            Node(node="b", cluster="app", seeds="127.0.0.1") as second,
+        ):
             await first.set("flags/a", 1)
             async with second.follow("flags/") as flags:
                 await until_async(lambda: flags.get("a") == 1)
             await first.close()
-            async with Node(node="c", seeds="127.0.0.1") as third:
+            async with Node(node="c", cluster="app", seeds="127.0.0.1") as third:
                 await until_async(lambda: second.members.get("c") == third.members.get("b") == "alive")
                 assert await third.get("flags/a") == 1
 

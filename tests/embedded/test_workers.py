@@ -6,6 +6,7 @@ import logging
 import socket
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
+from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
@@ -23,6 +24,7 @@ from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
 from kvgossip.runtime.addresses.seeds import SeedState
 from kvgossip.runtime.health import assess
+from kvgossip.runtime.settings import SettingsError
 from tests.suites import long
 from tests.waiting import until, until_async
 
@@ -60,7 +62,7 @@ def test_nodes_that_have_all_chosen_a_port_before_any_starts_form_one_cluster(
     monkeypatch.setattr(runtime.Node, "start", start_together)
 
     async def main() -> None:
-        nodes = [Node(node=name, seeds="127.0.0.1") for name in "abcde"]
+        nodes = [Node(node=name, cluster="app", seeds="127.0.0.1") for name in "abcde"]
         async with AsyncExitStack() as stack:
             await asyncio.gather(*map(stack.enter_async_context, nodes))
             await until_async(lambda: all(node.members.keys() == set("abcde") for node in nodes))
@@ -109,7 +111,7 @@ def test_an_unreachable_seed_is_a_warning_and_an_unused_port_of_the_range_is_not
     records: pytest.LogCaptureFixture, ports: list[int], seed: str, level: int
 ) -> None:
     async def main() -> None:
-        async with Node(seeds=seed.format(ports[-1]), wait_for_seeds=0):
+        async with Node(cluster="app", seeds=seed.format(ports[-1]), wait_for_seeds=0):
             await until_async(lambda: levels(records, "peer-unreachable"))
 
     asyncio.run(main())
@@ -125,7 +127,7 @@ def test_a_lone_worker_waits_only_if_it_has_a_seed_besides_the_local_ports(
     seeds = ["127.0.0.1", *filter(None, [other_seed.format(port=ports[-1])])]
 
     async def scenario() -> None:
-        async with Node(seeds=seeds, wait_for_seeds=0 if other_seed else None) as worker:
+        async with Node(cluster="app", seeds=seeds, wait_for_seeds=0 if other_seed else None) as worker:
             node = worker._node
             assert node is not None
             await until_async(
@@ -139,3 +141,17 @@ def test_a_lone_worker_waits_only_if_it_has_a_seed_besides_the_local_ports(
                 assert assess(node).find(Reaction.FAILS_STATUS) is None
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("seeds", ["127.0.0.1", "localhost", "[::1]", "192.0.2.1,127.0.0.1"])
+def test_a_seed_that_finds_all_local_nodes_needs_a_cluster_name_or_a_secret(
+    seeds: str, tmp_path: Path
+) -> None:
+    with pytest.raises(SettingsError, match=r'cluster="my-app".*cluster="kvgossip"'):
+        Node(seeds=seeds)
+    Node(seeds=seeds, cluster="kvgossip")
+    Node(seeds=seeds, secret_file=tmp_path / "secret")
+
+
+def test_a_seed_with_a_port_needs_no_cluster_name() -> None:
+    Node(seeds="127.0.0.1:7701")

@@ -79,9 +79,9 @@ def test_embedded_node_names_the_peer_of_a_repair(
         return {(line["node"], line.get("member")) for line in lines if line["event"] == "repair-ended"}
 
     async def main() -> None:
-        async with Node(node="a", seeds="127.0.0.1") as first:
+        async with Node(node="a", cluster="app", seeds="127.0.0.1") as first:
             await first.set("key", "value")
-            async with Node(node="b", seeds="127.0.0.1"):
+            async with Node(node="b", cluster="app", seeds="127.0.0.1"):
                 await until_async(lambda: len(repairs()) >= 2)
 
     with caplog.at_level(logging.INFO, "kvgossip.node"):
