@@ -1,6 +1,7 @@
 """A node notices if a proxy removes a fragile segment from a path, and the client then escapes it."""
 
 import asyncio
+import json
 import re
 import socket
 from itertools import product
@@ -11,7 +12,8 @@ import pytest
 
 from kvgossip import AsyncClient, Client
 from kvgossip.api.http.query import is_rewritten
-from kvgossip.client.errors import RejectedError, UnexpectedResponseError
+from kvgossip.cli.main import main
+from kvgossip.client.errors import InvalidArgument, RejectedError, UnexpectedResponseError
 from kvgossip.client.http.connection import Connection
 from kvgossip.client.http.request import Headers, HttpResponse
 from kvgossip.client.http.request_encoder import RequestEncoder
@@ -22,6 +24,11 @@ from tests.waiting import DEADLINE_S
 
 def test_dot_segments_are_always_escaped_and_empty_ones_on_request():
     for key in ("".join(letters) for size in range(1, 8) for letters in product("a./", repeat=size)):
+        if not normpath(f"/v1/kv/{key}/end").startswith("/v1/kv/"):
+            for name in (key, RawText(key.encode())):
+                with pytest.raises(InvalidArgument, match="use a batch"):
+                    target_of("kv", name)
+            continue
         plain, target = f"/v1/kv/{key}", target_of("kv", key)
         escaped = escape_empty_segments(target)
         assert unquote(target) == unquote(escaped) == plain
@@ -107,3 +114,24 @@ def test_a_rewritten_path_is_rejected_even_if_the_other_key_is_cached():
                 b"a proxy removed"
                 in server.call("GET", "/v1/kv/a", headers={"Kv-Fragile-Segments": "1"}).body
             )
+
+
+def test_a_name_that_climbs_out_of_the_path_is_served_by_batches_and_prefixes(capfd, tmp_path):
+    key = "../../billing/refund"
+    with serving(memory_node()) as server, Client(url := f"http://127.0.0.1:{server.port}") as kv:
+        kv.batch().set(key, "old").run()
+        with pytest.raises(InvalidArgument):
+            kv.set(key, "new")
+        assert kv.batch().get(key).run() == ["old"]
+        kv.batch().delete(key).run()
+        assert kv.count() == 0
+        for path in (f"mv/{key}", f"set/{key}?member=a", f"map/{key}?field=a"):
+            assert server.put(f"/v1/{path}", b"").status == 201
+        deletes = [{"kind": "mv"}, {"kind": "set", "member": "a"}, {"kind": "map", "field": "a"}]
+        file = tmp_path / "deletes"
+        file.write_text("".join(f"{json.dumps({'op': 'delete', 'key': key, **line})}\n" for line in deletes))
+        for count in (3, 0):
+            assert main(["export", "--url", url, key]) == 0
+            assert capfd.readouterr().out.count(key) == count
+            assert main(["batch", "--url", url, str(file)]) == 0
+            capfd.readouterr()

@@ -100,6 +100,8 @@ def _nginx(name: str, directory: Path, address: str, node: str, other: str) -> l
         if other:
             rules += f" location {DENIED} {{ deny all; }}"
             rules += f" location {ROUTED} {{ {location.replace(node, other)} }}"
+        if name == "nginx-shared":  # another application has all paths but the node's
+            rules += f" location ~ ^/(?!v1/|readyz) {{ access_log {directory}/other.log; return 202; }}"
         site = f"server {{ listen {address}; {rules} location / {{ {location} }} }}"
     (directory / "site.conf").write_text(site)
     (directory / "nginx.conf").write_text(MAIN.format(folder=directory))

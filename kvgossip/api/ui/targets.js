@@ -22,8 +22,17 @@ const isSameState = (left, right) => left.etag === right.etag && (!left.etag || 
 /** True if a failed write certainly had no effect. After a timeout or a proxy's 502, it may have been applied. */
 const isRefusal = (error) => error.status < 500 || error.status === 507;
 
+/** True if a proxy that merges slashes and resolves `..` would leave the endpoint's path. nginx does so in any spelling. */
+function climbsOutOfPath(name) {
+  let depth = 0;
+  return name.split("/").some((segment) => (depth += segment === ".." ? -1 : Number(segment !== "" && segment !== ".")) < 0);
+}
+
 /** Like `request`, but note the node's time, and have the node refuse a key that a proxy has rewritten. */
 async function requestData(path, options = {}) {
+  if (climbsOutOfPath(path.split("?")[0].split("/").pop().replaceAll("%2F", "/"))) {
+    throw new HttpError(400, { detail: "This name is not sent in a URL, because a proxy could follow its “..” to another application. Use kvgossip export and kvgossip batch." });
+  }
   const fragile = path.split("?")[0].replaceAll("%2F", "/").match(/\/(?=\/|\.\.?(?:\/|$))/g);
   const startMs = performance.now();
   const response = await request(path, { ...options, headers: { ...options.headers, ...(fragile && { "Kv-Fragile-Segments": fragile.length }) } });
@@ -89,7 +98,7 @@ const SINGLE_VALUE = {
   increment(amount, headers) { return requestDataJson(withParameter(this.url, "add", amount), { method: "POST", headers }); },
 };
 
-/** Browsers normalize `.` and `..` in URL paths, so keys with these names are written in batches, which have no preconditions. */
+/** Browsers normalize `.` in a path, and `..` may climb out of it, so such keys are written in batches, which have no preconditions. */
 const DOT_SEGMENT = {
   url: null,
   increment: null,
@@ -110,7 +119,7 @@ function secondsOf(ttl) {
 const keyTarget = (name) => ({
   ...SINGLE_VALUE, type: "kv", noun: "key", name, key: name, address: { key: name },
   url: `/v1/kv/${encodeURIComponent(name)}`, edit: ["edit", name], put: ["put", name, "FILE"],
-  ...(/^\.\.?$/.test(name) && DOT_SEGMENT),
+  ...((name === "." || climbsOutOfPath(name)) && DOT_SEGMENT),
 });
 
 const fieldTarget = (map, field) => ({

@@ -245,7 +245,25 @@ def test_a_value_that_a_text_field_would_corrupt_is_not_editable(
     assert tab.run("[...document.querySelectorAll('button')].every((one) => one.textContent !== 'Edit')")
 
 
-@pytest.mark.parametrize("name", [".", "..", "a//b/", "a b?c#d%2F", "mit\u202eecho\x07"])
+def test_no_request_has_a_name_that_climbs_out_of_its_path(tab: Tab, server: RunningServer) -> None:
+    name = quote("../../../billing/refund", safe="")
+    for path in (f"kv/{name}", f"mv/{name}", f"set/{name}?member=a", f"map/{name}?field=a"):
+        assert server.put(f"/v1/{path}", b"" if "member" in path else b"stored").status == 201
+    tab.open(page(server, f"#/key/kv/{name}"))
+    tab.until("document.querySelector('pre')?.textContent === 'stored'")
+    for screen in ("key/mv", "key/set", "key/map", "history/kv"):
+        tab.run("location.hash = '#/keys/kv/'")
+        tab.until("!document.body.innerText.includes('another application')")
+        tab.run(f"location.hash = '#/{screen}/{name}'")
+        tab.shows("another application")
+    paths = tab.run("performance.getEntriesByType('resource').map(({ name }) => new URL(name).pathname)")
+    assert "/v1/batch" in paths
+    assert [path for path in paths if "billing" in path] == []
+
+
+@pytest.mark.parametrize(
+    "name", [".", "..", "../../billing/refund", "a//b/", "a b?c#d%2F", "mit\u202eecho\x07"]
+)
 def test_every_name_can_be_written_read_and_deleted(tab: Tab, server: RunningServer, name: str) -> None:
     tab.open(page(server, "#/keys/kv/"))
     tab.click("New key")
