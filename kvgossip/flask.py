@@ -118,15 +118,20 @@ class Sessions(SessionInterface):
     session_class = Session
 
     def __init__(
-        self, client: Client, *, ttl: Duration | str | None = None, prefix: str = "sessions/"
+        self, client: Client, *, ttl: Duration | str | None = None, prefix: str | None = None
     ) -> None:
         """Store sessions through ``client``, in keys that start with ``prefix``.
 
         ``ttl`` is how long an unused session lasts, by default ``PERMANENT_SESSION_LIFETIME``. With
         ``SESSION_REFRESH_EACH_REQUEST = False``, it counts from the last change instead.
 
-        Give each application its own ``prefix``. Applications that share one accept each other's logins.
+        ``prefix`` is required, because applications that share one accept each other's logins.
         """
+        if prefix is None:
+            raise TypeError(
+                'prefix must be given, and differ between applications, as in prefix="shop/sessions/";'
+                ' prefix="sessions/" keeps the sessions of an earlier release'
+            )
         _check_arguments(client, prefix)
         self._client = client
         self._ttl = _parse_ttl(ttl)

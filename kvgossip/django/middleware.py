@@ -11,7 +11,7 @@ from django.contrib.sessions import middleware
 from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest, HttpResponse
 
-from kvgossip.django import client_arguments
+from kvgossip.django import client_arguments, session_prefix
 from kvgossip.django.sessions import SessionStore, current_request
 
 _DJANGOS = "django.contrib.sessions.middleware.SessionMiddleware"
@@ -31,6 +31,7 @@ class SessionMiddleware(middleware.SessionMiddleware):
         if not issubclass(self.SessionStore, SessionStore):
             return
         client_arguments()  # report a bad setting when the server starts
+        session_prefix()
         path, paths = f"{type(self).__module__}.{type(self).__qualname__}", settings.MIDDLEWARE or ()
         if path in paths and _DJANGOS in paths:  # Django's could overwrite the cookie, and drop the token
             raise ImproperlyConfigured(f"{path} replaces {_DJANGOS}; remove the latter from MIDDLEWARE")

@@ -28,6 +28,7 @@ settings.configure(
     DEBUG=True, SECRET_KEY="x" * 50, ROOT_URLCONF="app", ALLOWED_HOSTS=["*"],
     MIDDLEWARE=["kvgossip.django.middleware.SessionMiddleware"],
     SESSION_ENGINE="kvgossip.django.sessions",
+    KVGOSSIP_SESSION_PREFIX="django-sessions/",
     CACHES={"default": {"BACKEND": "kvgossip.django.cache.Cache", "LOCATION": "cache/"}},
 )
 

@@ -17,13 +17,14 @@ from kvgossip.client.errors import Unavailable, UnreachableError
 from kvgossip.django.cache import COUNTER_MAX, Cache
 
 KEY = "cache/:1:k"
+PREFIXED = {"OPTIONS": {"PREFIX": "cache/"}}
 PICKLED = "application/x-python-pickle"
 TOO_LARGE = b"x" * (3 << 20)
 
 
 @pytest.fixture
 def cache(configure):
-    return Cache("", {})
+    return Cache("cache/", {})
 
 
 @pytest.mark.sampled(5)
@@ -153,7 +154,7 @@ def test_location_is_a_prefix_or_urls(configure, store, url, dead_url):
     Cache("pages/", {}).set("k", 1)
     configure(KVGOSSIP={"url": dead_url})
     for number, location in enumerate([url, f"{dead_url},{url}", f"{dead_url}; {url}", [dead_url, url]]):
-        Cache(location, {}).set(number, 1)
+        Cache(location, PREFIXED).set(number, 1)
     Cache(url, {"OPTIONS": {"PREFIX": "own/"}}).set("k", 1)
     assert list(store.list()) == [*(f"cache/:1:{number}" for number in range(4)), "own/:1:k", "pages/:1:k"]
 
@@ -162,14 +163,14 @@ def test_a_location_meant_for_another_back_end_is_reported():
     with pytest.raises(ImproperlyConfigured, match="key prefix") as raised:
         Cache("redis://:hunter2@127.0.0.1:6379", {})
     assert "hunter2" not in str(raised.value)
-    with pytest.warns(RuntimeWarning, match="used as a key prefix"):
+    with pytest.raises(ImproperlyConfigured, match="add http://"):
         Cache("127.0.0.1:7700", {})
 
 
 def test_an_outage_is_an_error_or_by_option_a_miss(configure, dead_url, caplog):
     with pytest.raises(UnreachableError):
-        Cache(dead_url, {}).get("k")
-    cache = Cache(dead_url, {"OPTIONS": {"IGNORE_EXCEPTIONS": True}})
+        Cache(dead_url, PREFIXED).get("k")
+    cache = Cache(dead_url, {"OPTIONS": {"PREFIX": "cache/", "IGNORE_EXCEPTIONS": True}})
     cache.set("k", 1)
     cache.delete_many(["k"])
     cache.clear()
@@ -197,14 +198,14 @@ def test_an_outage_is_an_error_or_by_option_a_miss(configure, dead_url, caplog):
     ],
 )
 def test_a_lost_response_changes_no_result(configure, proxy, method, call, result):
-    cache = Cache(proxy.urls, {})
+    cache = Cache(proxy.urls, PREFIXED)
     cache.add("k", 1)
     proxy.lose(method)
     assert call(cache) == result
 
 
 def test_an_increment_whose_response_is_lost_is_not_repeated(configure, proxy):
-    cache = Cache(proxy.urls, {})
+    cache = Cache(proxy.urls, PREFIXED)
     cache.set("k", 1)
     proxy.lose("POST")
     with pytest.raises(UnreachableError):
@@ -213,7 +214,7 @@ def test_an_increment_whose_response_is_lost_is_not_repeated(configure, proxy):
 
 
 def test_incr_works_behind_a_proxy_that_weakens_etags(configure, proxy):
-    cache = Cache(proxy.urls, {})
+    cache = Cache(proxy.urls, PREFIXED)
     cache.set("k", 2**70)
     assert cache.incr("k") == 2**70 + 1
 
@@ -232,5 +233,35 @@ def test_the_async_methods_work(cache):
 
 @pytest.mark.parametrize("location", [None, [None], 7_700])
 def test_a_location_that_is_not_text_is_named_with_its_remedy(location):
-    with pytest.raises(ImproperlyConfigured, match=r"LOCATION .* omit it to use the prefix 'cache/'"):
+    with pytest.raises(ImproperlyConfigured, match=r"LOCATION .* give a key prefix"):
         Cache(location, {})
+
+
+@pytest.mark.parametrize("location", ["", "http://n1:7700"])
+def test_a_prefix_is_required_and_the_error_names_the_old_default(location):
+    with pytest.raises(ImproperlyConfigured, match="'cache/' keeps"):
+        Cache(location, {})
+
+
+@pytest.mark.parametrize("prefix", ["cache", "cache-", "shop/cache"])
+def test_a_prefix_without_a_separator_is_refused(prefix):
+    for arguments in ((prefix, {}), ("http://n1:7700", {"OPTIONS": {"PREFIX": prefix}})):
+        with pytest.raises(ImproperlyConfigured, match=f"'{prefix}/'"):
+            Cache(*arguments)
+
+
+@pytest.mark.parametrize("key_prefix", ["", "site"])
+def test_the_advice_for_such_a_prefix_keeps_the_entries(configure, store, key_prefix):
+    store.batch().set(f"cache{key_prefix}:1:k", 7).set("cache-settings/theme", "dark").run()
+    with pytest.raises(ImproperlyConfigured) as raised:
+        Cache("cache", {"KEY_PREFIX": key_prefix})
+    prefix, function = map(eval, str(raised.value).rpartition(" use ")[2].split(" with the KEY_FUNCTION "))
+    cache = Cache(prefix, {"KEY_PREFIX": key_prefix, "KEY_FUNCTION": function})
+    assert cache.get("k") == 7
+    cache.clear()
+    assert list(store.list()) == ["cache-settings/theme"]
+
+
+def test_a_key_that_climbs_out_of_the_path_is_cached(cache):
+    cache.set(key := "/../../../billing", 1)
+    assert (cache.get(key), cache.get_many([key]), cache.delete(key)) == (1, {key: 1}, True)

@@ -13,7 +13,8 @@ from django.urls import path
 
 from kvgossip.django.cache import Cache
 from kvgossip.django.middleware import SessionMiddleware
-from kvgossip.django.sessions import PREFIX, SessionStore
+from kvgossip.django.sessions import SessionStore
+from tests.client.frameworks.django_settings import PREFIX
 
 OURS = "kvgossip.django.middleware.SessionMiddleware"
 DJANGOS = "django.contrib.sessions.middleware.SessionMiddleware"
@@ -192,7 +193,7 @@ def test_listing_both_middlewares_is_refused(configure):
 )
 def test_a_wrong_kvgossip_setting_is_named_with_its_remedy(configure, setting, message):
     configure(KVGOSSIP=setting)
-    cache = Cache("", {"OPTIONS": {"IGNORE_EXCEPTIONS": True}})
+    cache = Cache("cache/", {"OPTIONS": {"IGNORE_EXCEPTIONS": True}})
     for use in (SessionStore().create, lambda: cache.get("k"), lambda: SessionMiddleware(visit)):
         with pytest.raises(ImproperlyConfigured, match=message) as raised:
             use()

@@ -8,8 +8,10 @@ from datetime import timedelta
 import django
 import pytest
 from django.contrib.sessions.backends.base import CreateError, UpdateError
+from django.core.exceptions import ImproperlyConfigured
 
-from kvgossip.django.sessions import PREFIX, SessionStore
+from kvgossip.django.sessions import SessionStore
+from tests.client.frameworks.django_settings import PREFIX
 
 pytestmark = pytest.mark.usefixtures("configure")
 LEGACY_ID = "a1" * 16
@@ -202,3 +204,18 @@ def test_legacy_keys_can_be_hashed_while_a_request_runs(cookie, store):
     running.save()
     assert read(cookie) == {"user": "ada", "page": 2}
     assert LEGACY_ID not in only_entry(store).key
+
+
+def test_a_project_with_another_prefix_neither_accepts_nor_ends_a_session(cookie, configure):
+    configure(KVGOSSIP_SESSION_PREFIX="payroll/sessions/")
+    assert read(cookie) == {}
+    SessionStore(cookie).flush()
+    configure(KVGOSSIP_SESSION_PREFIX=PREFIX)
+    assert read(cookie) == {"user": "ada"}
+
+
+@pytest.mark.parametrize("prefix", [None, "", b"a/"])
+def test_a_prefix_is_required_and_the_error_names_the_old_default(configure, prefix):
+    configure(KVGOSSIP_SESSION_PREFIX=prefix)
+    with pytest.raises(ImproperlyConfigured, match=r"KVGOSSIP_SESSION_PREFIX.*'django-sessions/'"):
+        SessionStore()

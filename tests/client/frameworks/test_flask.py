@@ -63,7 +63,7 @@ class Site:
 
 @pytest.fixture
 def site(store):
-    return Site(Sessions(store, ttl=1_000))
+    return Site(Sessions(store, prefix="sessions/", ttl=1_000))
 
 
 def only_entry(store):
@@ -214,7 +214,7 @@ def test_revoking_a_session_without_items_deletes_the_cookie(site, steps, is_emp
 
 @pytest.mark.parametrize(("ttl", "left_s"), [(86_400, 600), (100, 100)])
 def test_an_emptied_session_expires_early(store, ttl, left_s):
-    site = Site(Sessions(store, ttl=ttl))
+    site = Site(Sessions(store, prefix="sessions/", ttl=ttl))
     site.login()
     site.request(pop_user)
     assert only_entry(store).expires_ms / 1_000 <= time.time() + left_s + 1
@@ -222,7 +222,7 @@ def test_an_emptied_session_expires_early(store, ttl, left_s):
 
 @pytest.mark.parametrize("order", [1, -1])
 def test_what_an_overlapping_request_stored_does_not_expire_early(store, order):
-    site = Site(Sessions(store, ttl=86_400))
+    site = Site(Sessions(store, prefix="sessions/", ttl=86_400))
     site.login()
     site.overlap(*(pop_user, add_cart)[::order])
     assert only_entry(store).expires_ms / 1_000 > time.time() + 80_000
@@ -276,7 +276,7 @@ def test_a_renewal_moves_the_remaining_items_away_from_the_marker(site, store):
 )
 def test_an_unusable_argument_is_refused_by_name(store, name, value):
     with pytest.raises((TypeError, ValueError), match=f"^{name} must be"):
-        Sessions(**{"client": store, name: value})
+        Sessions(**{"client": store, "prefix": "sessions/", name: value})
 
 
 def test_a_session_that_is_only_read_is_renewed_without_being_overwritten(site, store):
@@ -292,7 +292,7 @@ def test_a_session_that_is_only_read_is_renewed_without_being_overwritten(site, 
 
 @pytest.mark.parametrize("is_permanent", [False, True])
 def test_reading_does_not_renew_without_refresh(store, is_permanent):
-    site = Site(Sessions(store), SESSION_REFRESH_EACH_REQUEST=False)
+    site = Site(Sessions(store, prefix="sessions/"), SESSION_REFRESH_EACH_REQUEST=False)
     site.login(_permanent=is_permanent)
     entry = only_entry(store)
     store.touch(entry.key, 500)
@@ -313,18 +313,23 @@ def test_reading_does_not_renew_without_refresh(store, is_permanent):
     ],
 )
 def test_the_ttl_is_the_lifetime_up_to_ten_years(store, ttl, lifetime, days):
-    Site(Sessions(store, ttl=ttl), PERMANENT_SESSION_LIFETIME=lifetime).login(_permanent=True)
+    Site(Sessions(store, prefix="sessions/", ttl=ttl), PERMANENT_SESSION_LIFETIME=lifetime).login(
+        _permanent=True
+    )
     assert round((only_entry(store).expires_ms / 1_000 - time.time()) / 86_400) == days
 
 
 @pytest.mark.parametrize("lifetime", [0, -5])
 def test_a_non_positive_lifetime_is_not_an_error(store, lifetime):
-    assert Site(Sessions(store), PERMANENT_SESSION_LIFETIME=lifetime).login().status_code == 200
+    assert (
+        Site(Sessions(store, prefix="sessions/"), PERMANENT_SESSION_LIFETIME=lifetime).login().status_code
+        == 200
+    )
 
 
 def test_requests_that_use_no_session_need_no_node(dead_url, tmp_path):
     (tmp_path / "a.css").write_text("a {}")
-    site = Site(Sessions(Client(dead_url)), os.fspath(tmp_path))
+    site = Site(Sessions(Client(dead_url), prefix="sessions/"), os.fspath(tmp_path))
     site.app.testing = False
     site.browser.set_cookie("session", "some-id.")
     with site.browser.get("/static/a.css") as static:
@@ -390,7 +395,7 @@ def test_unreadable_data_is_an_empty_session(site, store, body):
 
 
 def test_a_save_survives_a_lost_response(store, proxy):
-    site = Site(Sessions(Client(proxy.urls)))
+    site = Site(Sessions(Client(proxy.urls), prefix="sessions/"))
     site.login()
     proxy.lose("PUT")
     assert "Set-Cookie" in site.login(page=2).headers
@@ -398,7 +403,7 @@ def test_a_save_survives_a_lost_response(store, proxy):
 
 
 def test_a_save_works_behind_a_proxy_that_weakens_etags(store, proxy):
-    site = Site(Sessions(Client(proxy.urls)))
+    site = Site(Sessions(Client(proxy.urls), prefix="sessions/"))
     site.login()
     site.login(page=2)
     assert site.read() == {"user": "ada", "page": 2}
@@ -456,4 +461,11 @@ def test_headers_match_flasks_built_in_session_interface(store, config, monkeypa
 
     if "SESSION_COOKIE_PATH" in config:  # the browser must send the cookie to the view
         config = {**config, "APPLICATION_ROOT": "/shop/app"}
-    assert list(transcript(Sessions(store))) == list(transcript(SecureCookieSessionInterface()))
+    assert list(transcript(Sessions(store, prefix="sessions/"))) == list(
+        transcript(SecureCookieSessionInterface())
+    )
+
+
+def test_a_prefix_is_required_and_the_error_names_the_old_default(store):
+    with pytest.raises(TypeError, match='prefix="sessions/"'):
+        Sessions(store)

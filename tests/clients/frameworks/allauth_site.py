@@ -95,7 +95,8 @@ if __name__ == "__main__":
         LOGIN_REDIRECT_URL="/",
         USERSESSIONS_TRACK_ACTIVITY=True,
         SESSION_ENGINE="kvgossip.django.sessions",
-        CACHES={"default": {"BACKEND": "kvgossip.django.cache.Cache"}},
+        KVGOSSIP_SESSION_PREFIX="django-sessions/",
+        CACHES={"default": {"BACKEND": "kvgossip.django.cache.Cache", "LOCATION": "cache/"}},
     )
     django.setup()
     urlpatterns = [path("", whoami), path("records", records), path("accounts/", include("allauth.urls"))]

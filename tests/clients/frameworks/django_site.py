@@ -70,7 +70,8 @@ if __name__ == "__main__":
         DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "users.sqlite3"}},
         PASSWORD_HASHERS=["django.contrib.auth.hashers.MD5PasswordHasher"],  # fast
         SESSION_ENGINE="kvgossip.django.sessions",
-        CACHES={"default": {"BACKEND": "kvgossip.django.cache.Cache"}},
+        KVGOSSIP_SESSION_PREFIX="django-sessions/",
+        CACHES={"default": {"BACKEND": "kvgossip.django.cache.Cache", "LOCATION": "cache/"}},
     )
     django.setup()
     urlpatterns = routes()

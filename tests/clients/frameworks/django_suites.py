@@ -51,7 +51,9 @@ def build_suite() -> unittest.TestSuite:
             super().setUp()
             self.enterContext(mock.patch.object(sessions, "SessionMiddleware", import_string(MIDDLEWARE)))
 
-    @override_settings(CACHES=caches.caches_setting_for_tests(BACKEND="kvgossip.django.cache.Cache"))
+    @override_settings(
+        CACHES=caches.caches_setting_for_tests(BACKEND="kvgossip.django.cache.Cache", LOCATION="cache/")
+    )
     class Cache(caches.BaseCacheTests, TestCase):
         test_cull = unittest.skip(NO_CULLING)(lambda self: None)
         test_zero_cull = unittest.skip(NO_CULLING)(lambda self: None)
@@ -65,6 +67,7 @@ def main() -> int:
     settings.configure(
         SECRET_KEY="k" * 50,
         SESSION_ENGINE=ENGINE,
+        KVGOSSIP_SESSION_PREFIX="django-sessions/",
         USE_TZ=False,  # as in Django's own test settings
         DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
         INSTALLED_APPS=["django.contrib.sessions", "sessions_tests", "cache"],

@@ -24,7 +24,10 @@ def test_the_manuals_logout_ends_the_login(remember: bool) -> None:
         cluster.start()
         cluster.wait_ready(DEADLINE_S)
         app = flask.Flask(__name__)
-        app.secret_key, app.session_interface = "secret", Sessions(Client(cluster.nodes[0].url))
+        app.secret_key, app.session_interface = (
+            "secret",
+            Sessions(Client(cluster.nodes[0].url), prefix="sessions/"),
+        )
         LoginManager(app).user_loader(User)
         app.add_url_rule("/login", "login", lambda: str(login_user(User("ada"), remember=remember)))
         app.add_url_rule("/me", "me", lambda: current_user.get_id() or "nobody")

@@ -47,7 +47,7 @@ def partitioned(cluster: LocalCluster) -> Iterator[None]:
 
 
 def test_a_flask_logout_wins_over_a_later_write_at_another_node(cluster: LocalCluster) -> None:
-    here, there = (Site(Sessions(Client(node.url))) for node in cluster.nodes)
+    here, there = (Site(Sessions(Client(node.url), prefix="sessions/")) for node in cluster.nodes)
     here.login()
     cookie = here.browser.get_cookie("session").value
     there.browser.set_cookie("session", cookie)
@@ -102,7 +102,7 @@ def test_a_django_logout_wins_over_a_later_write_at_another_node(cluster: LocalC
 
 def test_increments_and_deletes_at_different_nodes_all_count(cluster: LocalCluster) -> None:
     with overriding(), Client(cluster.nodes[0].url) as kv:
-        here, there = (Cache(node.url, {}) for node in cluster.nodes)
+        here, there = (Cache(node.url, {"OPTIONS": {"PREFIX": "cache/"}}) for node in cluster.nodes)
         here.set("counter", 10, 1_000)
         kv.set("cache/:1:pickled", pickle.dumps(10), type="application/x-python-pickle", ttl=1_000)
         with partitioned(cluster):
