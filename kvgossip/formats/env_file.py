@@ -1,9 +1,11 @@
 r"""Files with one variable per line, such as ``.env``, read as Docker Compose reads them.
 
-A statement is ``NAME=value`` or ``NAME: value``, perhaps after ``export``. A bare ``NAME`` takes its value
-from the environment. An unquoted value ends before `` #``; leading blanks are dropped first, so ``A= # b`` is
-``# b``. In single quotes only ``\'`` is an escape, in double quotes also ``\n``, ``\t`` and so on. Both may
-span lines.
+A statement is ``NAME=value`` or ``NAME: value``, perhaps after ``export``. An unquoted value ends before
+`` #``; leading blanks are dropped first, so ``A= # b`` is ``# b``. In single quotes only ``\'`` is an escape,
+in double quotes also ``\n``, ``\t`` and so on. Both may span lines.
+
+The file may be someone else's, so a bare ``NAME`` takes its value from the environment only if the user has
+named it too. Otherwise it is invalid.
 
 Unlike Compose, this does not interpolate: ``$HOME`` and ``$$`` stay as they are. It also rejects nested YAML,
 which Compose would flatten.
@@ -17,7 +19,6 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from kvgossip.client.nodes.credentials import TOKEN_VARIABLE
 from kvgossip.formats.parsed import (
     KEY_LIMIT,
     REPEATED,
@@ -33,6 +34,10 @@ from kvgossip.formats.text import pluralize
 
 ENV_FORMAT_NAME = "a file of environment variables"
 
+# What looks like a bare name may be the second line of a secret, so the message does not repeat it.
+_BARE_NAME_PROBLEM = (
+    "it has a name but no value; write NAME=VALUE, or take it from your environment with --from-env NAME"
+)
 _INTERPOLATED = re.compile(r"\$[$({A-Za-z_]")  # $$, $(command), ${NAME} or $NAME
 _ESCAPE = re.compile(r"\\(0[0-3][0-7]{2}|.)", re.DOTALL)  # an octal code such as \0101, or one character
 _ESCAPED_CHARS = dict(zip('abfnrtv\\"$', '\a\b\f\n\r\t\v\\"$', strict=True))
@@ -66,7 +71,10 @@ def read_env_file(text: str, options: ReadOptions) -> ParsedFile:
                 interpolated.append(name)
             if value.startswith("#") or "\t#" in value:
                 commented.append(name)
-        elif name in os.environ and name != TOKEN_VARIABLE:  # the importer's own credentials stay private
+        elif name not in options.inherited_names:
+            keys[location] = ParsedKey(location, {}, _BARE_NAME_PROBLEM)
+            continue
+        elif name in os.environ:
             value = os.environ[name]
             inherited.append(name)
         else:
@@ -76,7 +84,6 @@ def read_env_file(text: str, options: ReadOptions) -> ParsedFile:
         if keys.get(name, key).fields != key.fields:
             repeated.append(name)
         keys[name] = key
-    # What looks like a bare name may be the second line of a secret, so the notice does not repeat it.
     skipped_lines = (location for name, location in unset.items() if name not in keys)
     interpolation_note = (
         f"{pluralize(len(interpolated), 'value')} with something that a shell would expand, such as $HOME"

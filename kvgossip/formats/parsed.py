@@ -34,6 +34,8 @@ class ReadOptions(NamedTuple):
     """One of ``INI_DIALECTS``, or None to detect it."""
     allows_large: bool = False
     """Accept a file beyond the limits below."""
+    inherited_names: tuple[str, ...] = ()
+    """The variables that an .env file may take from the environment, by naming them without a value."""
 
 
 def format_of_name(name: str) -> str | None:

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from tempfile import TemporaryFile
 from typing import IO
 
+from kvgossip.cli.files.environment import check_not_environment
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.terminal.output import escape
 from kvgossip.client.nodes.node_url import redact_secrets
@@ -20,6 +21,7 @@ def open_input(name: str) -> Iterator[IO[bytes]]:
         if name == "-":
             yield sys.stdin.buffer
         else:
+            check_not_environment(name)
             with open(name, "rb") as file:
                 yield file
     except BrokenPipeError:  # stdout was closed, which is not an input error

@@ -32,6 +32,7 @@ from kvgossip.cli.data.key_writer import Values
 from kvgossip.cli.data.reconcile import KeyState
 from kvgossip.cli.files.input_file import open_input, seekable
 from kvgossip.cli.remote.batches import display_name
+from kvgossip.cli.remote.client import key_target
 from kvgossip.cli.remote.current_values import CurrentValues
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.terminal.output import print_note
@@ -229,7 +230,10 @@ class SourceFiles:
         gaps: dict[Key, str] = {}
         for path in filter(os.path.isfile, self._hidden_files):
             with suppress(CommandError), redirect_stderr(StringIO()), open_input(path) as file:
-                parsed = read_file_keys(file, path, self.prefix, self._options)
+                options = self._options
+                with suppress(CommandError):  # no value is used, so the file may name any variable
+                    options = options._replace(inherited_names=tuple(_bare_names(file, path)))
+                parsed = read_file_keys(file, path, self.prefix, options)
                 gaps |= {file_key.key: f"{path} is hidden" for file_key in (parsed.keys if parsed else ())}
         return gaps
 
@@ -283,6 +287,7 @@ class SourceFiles:
     def _add(self, key: Key, values: Values, origin: str) -> None:
         if kind_of(key) is not Kind.KV or len(values) != 1 or values[0].expires_ms:
             raise CommandError(f"{origin}: apply writes only kv keys without a TTL; use kvgossip import")
+        key_target("kv", name_of(key))  # validates the name before anything is written
         if self._values.get(key, values) != values and not self._options.last_wins:
             raise CommandError(
                 f"{display_name(key)} has different values in {self._origins[key]} and in {origin}, so"

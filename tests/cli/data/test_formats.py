@@ -299,16 +299,36 @@ def test_an_env_file_is_read_as_compose_reads_it(
 ) -> None:
     monkeypatch.setenv("INHERITED", "from outside")
     monkeypatch.delenv("UNSET", raising=False)
-    assert run_import(server, f"{content}\n") == ExitCode.OK
+    assert run_import(server, f"{content}\n", "--from-env", "INHERITED,UNSET") == ExitCode.OK
     assert stored_values(server) == AS_COMPOSE[content]
 
 
-def test_a_bare_name_never_imports_the_token(
+@pytest.mark.parametrize("name", ["PRIVATE", "NOT_SET_ANYWHERE"])
+def test_a_bare_name_is_refused_unless_the_user_names_it(
+    server: RunningServer,
+    run_import: RunImport,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    name: str,
+) -> None:
+    monkeypatch.setenv("PRIVATE", "secret")
+    assert run_import(server, f"A=1\n{name}\n", "--from-env", "OTHER") == ExitCode.FAILURE
+    errors = capsys.readouterr().err
+    assert ("line 2" in errors, "--from-env" in errors, name in errors) == (True, True, False)
+    assert stored_values(server) == {}
+    assert run_import(server, f"A=1\n{name}\n", "--from-env", name) == ExitCode.OK
+    assert ("skipped, because the file gives no value: line 2" in capsys.readouterr().err) == (
+        name != "PRIVATE"
+    )
+    assert stored_values(server).get(name) == ("secret" if name == "PRIVATE" else None)
+
+
+def test_no_value_is_interpolated(
     server: RunningServer, run_import: RunImport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("KVGOSSIP_TOKEN", "secret")
-    assert run_import(server, "A=1\nKVGOSSIP_TOKEN\n") == ExitCode.OK
-    assert stored_values(server) == {"A": "1"}
+    monkeypatch.setenv("PRIVATE", "secret")
+    assert run_import(server, 'A=$PRIVATE\nB="${PRIVATE:-b}"\n', "--from-env", "PRIVATE") == ExitCode.OK
+    assert stored_values(server) == {"A": "$PRIVATE", "B": "${PRIVATE:-b}"}
 
 
 NOTICES = {
@@ -317,7 +337,6 @@ NOTICES = {
     "repeated-in-json": ('{"a": 1, "b": 1, "a": 2, "b": 1}', "the last value is used: a\n"),
     "repeated-in-env": ("A=1\nB=1\nA=2\nB=1\n", "the last value is used: A\n"),
     "comment-as-value": ("A= # comment\n", "so it is kept: A\n"),
-    "bare-name": ("A=1\nNOT_SET_ANYWHERE\n", "skipped, because the file gives no value: line 2"),
     "variables": (
         "A=$HOME/a\nB='$HOME'\nC=\"\\$HOME ${A}\"\nD=$(date)\nE=$5\n",
         "3 values with something that a shell would expand",

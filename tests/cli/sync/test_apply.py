@@ -364,14 +364,32 @@ def test_any_key_may_belong_to_a_named_file_that_has_none(apply, server, monkeyp
 
 
 def test_prune_spares_the_keys_of_a_hidden_file_and_of_an_unset_variable(apply, server, monkeypatch):
-    write("config/.env", "A=1\n")
+    write("config/.env", "A=1\nHIDDEN\n")
+    monkeypatch.setenv("HIDDEN", "x")
     write("config/db.env", "B=1\nDB_PASSWORD\n")
     monkeypatch.setenv("DB_PASSWORD", "x")
-    apply("config config/.env")
+    assert "--from-env" in apply("config", ExitCode.FAILURE).err
+    apply("config config/.env --from-env DB_PASSWORD --from-env HIDDEN")
     monkeypatch.delenv("DB_PASSWORD")
     server.put("/v1/kv/app/gone", b"")
-    apply("config --prune --yes")
-    assert set(stored(server)) == {"app/A", "app/db/B", "app/db/DB_PASSWORD"}
+    apply("config --prune --yes --from-env DB_PASSWORD")
+    assert set(stored(server)) == {"app/A", "app/HIDDEN", "app/db/B", "app/db/DB_PASSWORD"}
+
+
+@pytest.mark.linux
+def test_a_link_to_the_environment_is_not_stored(apply, server, capsys):
+    write("config/a.yaml", "a: 1\n")
+    os.symlink("/proc/self/environ", "config/notes")
+    assert "links to the environment" in apply("config --all-files", ExitCode.FAILURE).err
+    main(["load", "config", "app/", "--url", url_of(server)])
+    assert "links to the environment" in capsys.readouterr().err
+    assert list(stored(server)) == ["app/a.yaml"]
+
+
+def test_a_key_that_fits_no_path_stops_the_run_before_any_write(apply, server):
+    write("a.json", '{"-": 1, "../../billing": 2}')
+    assert "use a batch" in apply("a.json", ExitCode.FAILURE).err
+    assert stored(server) == {}
 
 
 def test_a_file_that_blocks_a_directory_names_the_flag_that_excludes_it(apply, server):
@@ -401,7 +419,7 @@ def test_diff_shows_external_values_only_on_request(apply, monkeypatch, leak, ou
     os.symlink("..data/web.yaml", "config/web.yaml")
     os.symlink("config", "current")
     leak()
-    command = f"current --all-files -o {output}"
+    command = f"current --all-files --from-env DB_PASSWORD -o {output}"
     for secret in ("secret1", "secret2"):
         write("private/a.yaml", f"password: {secret}\n")
         write("config/.git/a.yaml", f"password: {secret}\n")
