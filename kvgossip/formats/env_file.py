@@ -71,10 +71,10 @@ def read_env_file(text: str, options: ReadOptions) -> ParsedFile:
                 interpolated.append(name)
             if value.startswith("#") or "\t#" in value:
                 commented.append(name)
-        elif name not in options.inherited_names:
+        elif name not in options.inherited_names and not SECTION_HEADER.fullmatch(name):
             keys[location] = ParsedKey(location, {}, _BARE_NAME_PROBLEM)
             continue
-        elif name in os.environ:
+        elif name in options.inherited_names and name in os.environ:
             value = os.environ[name]
             inherited.append(name)
         else:
