@@ -127,7 +127,8 @@ def test_a_lone_worker_waits_only_if_it_has_a_seed_besides_the_local_ports(
     seeds = ["127.0.0.1", *filter(None, [other_seed.format(port=ports[-1])])]
 
     async def scenario() -> None:
-        async with Node(cluster="app", seeds=seeds, wait_for_seeds=0 if other_seed else None) as worker:
+        wait_s, is_remote = 0 if other_seed else None, other_seed == "seed.invalid"
+        async with Node(cluster="app", seeds=seeds, wait_for_seeds=wait_s, open_peers=is_remote) as worker:
             node = worker._node
             assert node is not None
             await until_async(
