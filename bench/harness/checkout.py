@@ -6,6 +6,9 @@ from pathlib import Path
 
 from kvgossip.cli.local_cluster import NodeProcess
 
+OPEN_FLAGS = ("--open-clients", "--open-peers")
+"""What a node in a network namespace needs. A version that is open by default rejects them."""
+
 
 @cache
 def write_bytecode(checkout: Path) -> None:
@@ -18,4 +21,6 @@ def use_checkout(node: NodeProcess, checkout: Path | None) -> None:
     if checkout is not None:
         directory = checkout.resolve()
         write_bytecode(directory)
+        if not (directory / "kvgossip/runtime/admission.py").exists():
+            node.command = [word for word in node.command if word not in OPEN_FLAGS]
         node.command = ["env", "-C", str(directory), f"PYTHONPATH={directory}", *node.command]

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from bench.harness.checkout import OPEN_FLAGS
 from kvgossip.cli.local_cluster import NodeProcess
 
 _NEIGHBOR_LIMITS = [Path(f"/proc/sys/net/ipv4/neigh/default/gc_thresh{number}") for number in (3, 2, 1)]
@@ -35,6 +36,8 @@ class Network:
                 address_map[address] = f"{self._address(number)}:{address.rpartition(':')[2]}"
         for name, node in zip(self._names, nodes, strict=True):
             command = [_rewrite_addresses(argument, address_map) for argument in node.command]
+            if "--peer-listen" in command:  # a kvgossip node; only this host can reach the bridge
+                command += OPEN_FLAGS
             node.command = ["ip", "netns", "exec", name, *command]
             node.api, node.peer = address_map[node.api], address_map[node.peer]
 

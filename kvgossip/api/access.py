@@ -1,4 +1,4 @@
-"""Authenticates HTTP requests, and aborts those whose permission is revoked while they run.
+"""Admits and authenticates HTTP requests, and aborts those whose permission is revoked while they run.
 
 After a revocation, listings and backups end with a last part that says why. Whatever is still running
 ``GRACE_S`` later loses its connection.
@@ -10,6 +10,7 @@ from time import monotonic
 
 from kvgossip.api.http.problem import Problem, ProblemError, problem_of
 from kvgossip.api.http.request import Request
+from kvgossip.runtime.admission import Admission, ClientRefusal
 from kvgossip.service.access import AccessControl, Permit
 from kvgossip.service.errors import OperationError
 
@@ -18,6 +19,19 @@ ACCESS_PROBLEMS = frozenset(
     {Problem.UNKNOWN_ACCOUNT, Problem.TOO_MANY_GUESSES, Problem.UNKNOWN_HOST, Problem.MISSING_RIGHT}
 )
 """Problems that reject a request before its body is read."""
+_REFUSAL_PROBLEMS = {
+    ClientRefusal.OTHER_HOST: Problem.OTHER_HOST,
+    ClientRefusal.ACCOUNTS_PENDING: Problem.NOT_READY,
+    ClientRefusal.PLAINTEXT: Problem.PLAINTEXT_CREDENTIALS,
+}
+
+
+def check_admission(admission: Admission, request: Request) -> None:
+    """Raise 403, or 503 while the node may yet get accounts, if the request's connection rules it out."""
+    has_credentials = "Authorization" in request.headers
+    refusal = admission.refuse_client(request.connection.restrictions, has_credentials=has_credentials)
+    if refusal is not None:
+        raise ProblemError(_REFUSAL_PROBLEMS[refusal], refusal.value, must_close=True)
 
 
 async def authenticate(access: AccessControl, request: Request) -> Permit:

@@ -19,6 +19,7 @@ from kvgossip.resp.replies import CommandError, Reply
 from kvgossip.resp.scripting.cache import ScriptCache
 from kvgossip.resp.scripting.interpreter import Interpreter
 from kvgossip.runtime.addresses.endpoint import Endpoint
+from kvgossip.runtime.admission import NO_RESTRICTIONS
 from kvgossip.service.access import UNRESTRICTED
 from kvgossip.service.caller import Caller
 from kvgossip.service.keyspace.fingerprint import KeyFingerprint
@@ -237,6 +238,7 @@ class RedisClient:
         self.id = server.last_client_id
         self.address = address
         self.local_address = local
+        self.restrictions = NO_RESTRICTIONS
         self.connected_s = self.active_s = monotonic()
         self.is_disconnected = False
         self.sentinel = SentinelUse()

@@ -9,6 +9,7 @@ from itertools import chain
 from typing import NamedTuple, TypeAlias
 
 from kvgossip.errors import KvGossipError
+from kvgossip.runtime.admission import ClientRefusal
 from kvgossip.service.errors import Reason, classify
 from kvgossip.service.keyspace.key_types import WrongTypeError
 
@@ -89,6 +90,11 @@ def error_text(error: Exception) -> str:
         classified = classify(error, what="a Redis command")
         text = f"{_ERROR_PREFIXES.get(classified.reason, 'ERR')} {classified}"
     return text.replace("\r", " ").replace("\n", " ")
+
+
+def refusal_text(refusal: ClientRefusal) -> str:
+    """``DENIED`` is the code of Redis's protected mode. After ``LOADING``, clients try again."""
+    return f"{'LOADING' if refusal is ClientRefusal.ACCOUNTS_PENDING else 'DENIED'} {refusal.value}"
 
 
 def encode_error(text: str) -> bytes:

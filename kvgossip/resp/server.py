@@ -122,12 +122,7 @@ class RedisConnections:
 
     def admit(self, connection: RedisConnection) -> bool:
         """Accept a connection. Return False if the limit is reached and no idle connection can be evicted."""
-        # Connections that are still tracked but are no longer clients are lingering.
-        lingering_count = len(self._activity) + len(self._rejected) - len(self.server.clients)
-        if lingering_count >= LINGERING_MAX:
-            tracked = chain(self._rejected, self._evicted, self._activity)
-            lingering = next(candidate for candidate in tracked if candidate.client.is_disconnected)
-            lingering.abort()
+        self._limit_lingering()
         if not self.limits.make_room(self):
             self._counts["rejected"] += 1
             self._rejected.add(connection)
@@ -140,6 +135,11 @@ class RedisConnections:
         if self._timer is None:
             self._schedule_sweep()
         return True
+
+    def reject(self, connection: RedisConnection) -> None:
+        """Track a connection that only gets an error, and so must not evict another."""
+        self._limit_lingering()
+        self._rejected.add(connection)
 
     def evict_idle(self) -> bool:
         return self._eviction_order.evict(self._close_if_idle, now_s=monotonic(), idle_s_min=RECLAIM_AFTER_S)
@@ -194,6 +194,14 @@ class RedisConnections:
         for connection in (*self._activity, *self._rejected):
             connection.abort()
         self.server.interpreter.close()
+
+    def _limit_lingering(self) -> None:
+        # Connections that are still tracked but are no longer clients are lingering.
+        lingering_count = len(self._activity) + len(self._rejected) - len(self.server.clients)
+        if lingering_count >= LINGERING_MAX:
+            tracked = chain(self._rejected, self._evicted, self._activity)
+            lingering = next(candidate for candidate in tracked if candidate.client.is_disconnected)
+            lingering.abort()
 
     def _require_accounts(self) -> None:
         for connection in list(self._activity):

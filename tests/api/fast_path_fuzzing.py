@@ -53,7 +53,7 @@ class FakeTransport(asyncio.Transport):
     """An in-memory transport that collects the output of a connection."""
 
     def __init__(self) -> None:
-        super().__init__()
+        super().__init__({"peername": ("127.0.0.1", 50_000), "sockname": ("127.0.0.1", 7700)})
         self.output = bytearray()
         self.is_closed = False
 

@@ -13,6 +13,7 @@ from kvgossip.api.http.response import BufferedResponse
 from kvgossip.api.router import Router
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
+from kvgossip.runtime.admission import NO_RESTRICTIONS
 from kvgossip.service.access import UNRESTRICTED
 from kvgossip.service.service import Service
 from tests.api.http.call_counts import count_calls
@@ -40,7 +41,9 @@ class FakeRequest:
 
     method, version, content, remote = "GET", HttpVersion11, EMPTY_PAYLOAD, "127.0.0.1"
     permit, session, recorder, replicas = UNRESTRICTED, None, None, None
-    connection = SimpleNamespace(origin=SimpleNamespace(record_wait=lambda duration_s: None))
+    connection = SimpleNamespace(
+        restrictions=NO_RESTRICTIONS, origin=SimpleNamespace(record_wait=lambda duration_s: None)
+    )
 
     def __init__(self, path, **headers):
         self.raw_path = path

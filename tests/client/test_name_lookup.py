@@ -17,7 +17,7 @@ class FakeDns:
     """Resolves one name, but only while ``responds`` is set."""
 
     def __init__(self):
-        self.name = f"{uuid.uuid4().hex}.test"
+        self.name = f"host-{uuid.uuid4().hex}"  # a node would reject an unknown name with a domain
         self.addresses = [("127.0.0.1", 1)]
         self.responds = threading.Event()
         self.lookup_count = 0

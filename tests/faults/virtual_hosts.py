@@ -53,6 +53,10 @@ class Machine:
         command = self.command("serve", "--data-dir", str(self.data_dir), *arguments)
         self.process = Launch(command, self.directory / "log", self.environment).start()
 
+    def serve_open(self, *arguments: str) -> None:
+        """Like ``serve``, but admit the peers and clients of other machines without credentials."""
+        self.serve(*arguments, "--open-peers", "--open-clients")
+
     def kill(self) -> None:
         """SIGKILL, as a crash would. Safe to call twice."""
         if self.process is not None:

@@ -11,12 +11,13 @@ therefore rejected if their headers show another origin:
   ``Origin``, the ``Host`` must therefore be an IP address, ``localhost``, or the host of an allowed origin.
 
 Pages cannot forge these headers. Non-browser clients send neither, so they always pass. Reads pass too,
-because without CORS headers another origin cannot see the response. A page that uses DNS rebinding can still
-read, since its GET looks like any other client's.
+because without CORS headers another origin cannot see the response.
 
-A node with accounts or TLS therefore requires an allowed host name on every request (``AllowedHosts``), and
-trusts pages served under those names. ``/livez`` and ``/readyz`` are exempt, because load balancers send
-arbitrary names. So are HTTP/1.0 requests without ``Host``, which browsers never send.
+The GET of a page that uses DNS rebinding looks like any other client's, except that it names the attacker's
+domain. Every node therefore rejects an unknown host name with a domain (``AllowedHosts``). One with accounts
+or TLS also rejects those without, and trusts pages served under the allowed names. ``/livez`` and ``/readyz``
+are exempt, because load balancers send arbitrary names. So are HTTP/1.0 requests without ``Host``, which
+browsers never send.
 
 Origins listed in ``--allow-origin`` have full access. They get CORS headers on every response, and their
 preflight requests succeed.
@@ -235,60 +236,83 @@ def _check_host(headers: MultiMapping[str]) -> None:
         )
 
 
-def check_allowed_host(raw_target: str, headers: MultiMapping[str], allowed_hosts: "AllowedHosts") -> None:
-    """Raise ``ProblemError`` (421) if the requested host is not in ``allowed_hosts``."""
+async def check_allowed_host(
+    raw_target: str, headers: MultiMapping[str], allowed_hosts: "AllowedHosts"
+) -> None:
+    """Raise ``ProblemError`` (421) unless ``allowed_hosts`` accepts the requested host."""
     authority = split_authority(raw_target)
     requested = headers.get("Host", "") if authority is None else authority
-    if requested and not allowed_hosts.allows(requested):
-        host = Host.parse(requested)
-        raise ProblemError(
-            Problem.UNKNOWN_HOST,
-            f"the request is addressed to {requested[:_QUOTED_CHARS_MAX]!r}; use the node's IP address,"
-            f" or start the node with --allow-host {quote(host.name) if host else 'NAME'}",
-        )
+    if allowed_hosts.accepts(requested):
+        return
+    host = Host.parse(requested)
+    if host is not None and await allowed_hosts.is_canonical_name(host.name):
+        return
+    name = quote(host.name) if host else "NAME"
+    raise ProblemError(
+        Problem.UNKNOWN_HOST,
+        f"the request is addressed to {requested[:_QUOTED_CHARS_MAX]!r}; use the node's IP address,"
+        f" or start the node with --allow-host {name} (KVGOSSIP_ALLOW_HOST={name})",
+    )
 
 
 class AllowedHosts:
     """The host names under which clients may address a node.
 
-    They are any IP address, ``localhost``, the machine's host name, the hosts in ``listen``,
-    ``advertise_api``, ``allow_host`` and ``allow_origin``, and the names in the node's certificate, where
-    ``*`` matches one label.
+    They are any IP address, ``localhost``, the machine's short and fully qualified name, the hosts that the
+    node listens on or advertises, those in ``seeds``, ``allow_host`` and ``allow_origin``, and the names in
+    the node's certificate, where ``*`` matches one label.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
         settings = node.settings
-        endpoints = [settings.listen, *([settings.advertise_api] if settings.advertise_api else [])]
+        endpoints = (settings.listen, settings.advertise_api, settings.advertise_peer, *settings.seeds)
         self._names = {
             _normalize(name)
             for name in (
                 gethostname(),
-                *(Endpoint.parse(text).host for text in endpoints),
+                *(Endpoint.parse(text).host for text in endpoints if text),
                 *settings.allow_host,
                 *(origin.name for origin in settings.allowed_origins),
             )
         }
         self._certificate_names: Collection[str] = ()
-        self._cache: dict[str, bool] = {}
+        self._allowed: set[str] = set()
+        """Recent authorities that name this node. Refusals are not kept: the node may learn a name."""
+        self.accepted: set[str] = set()
+        """Recent authorities that ``accepts`` has passed. It is valid only while ``is_enforced`` is false."""
 
     @property
     def is_enforced(self) -> bool:
-        """True if the node has accounts (``guard``) or TLS, so that even reads need an allowed host name."""
+        """True if the node has accounts (``guard``) or TLS, so that even a name like ``n1`` must be known."""
         return self._node.guard is not None or self._node.settings.tls_cert is not None
+
+    def accepts(self, authority: str) -> bool:
+        """True if a request may be addressed to ``authority``, which is empty if it names no host."""
+        if self._node.guard is not None or self._node.settings.tls_cert is not None:  # saves a call
+            return self.allows(authority) or not authority
+        if authority not in self.accepted:
+            if _has_domain(authority) and not self.allows(authority):
+                return False
+            _remember(self.accepted, authority)
+        return True
 
     def allows(self, authority: str) -> bool:
         """True if ``authority``, a host with or without a port, names this node."""
         certificate_names = self._current_certificate_names()
         if certificate_names != self._certificate_names:
             self._certificate_names = certificate_names
-            self._cache.clear()
-        is_allowed = self._cache.get(authority)
-        if is_allowed is None:
-            if len(self._cache) >= _CACHE_SIZE_MAX:
-                self._cache.clear()
-            is_allowed = self._cache[authority] = self._matches(authority)
-        return is_allowed
+            self._allowed.clear()
+        if authority not in self._allowed:
+            if not self._matches(authority):
+                return False
+            _remember(self._allowed, authority)
+        return True
+
+    async def is_canonical_name(self, name: str) -> bool:
+        """True for the machine's fully qualified name. Once it is found, ``allows`` knows it too."""
+        await self._node.canonical_name.look_up_for(name)
+        return self.allows(name)
 
     def _matches(self, authority: str) -> bool:
         if authority.startswith("["):
@@ -302,11 +326,24 @@ class AllowedHosts:
             host.is_rebinding_safe
             or host.name in self._names | certificate_names
             or f"*.{parent_domain}" in certificate_names
+            or host.name in map(_normalize, self._node.discovered_names())
         )
 
     def _current_certificate_names(self) -> Collection[str]:
         tls = self._node.client_tls
         return () if tls is None else tls.names
+
+
+def _has_domain(authority: str) -> bool:
+    """False for a name that no stranger can register, such as ``n1`` or ``app.localhost``."""
+    host = Host.parse(authority)
+    return "." in authority and not (host is not None and host.name.endswith(".localhost"))
+
+
+def _remember(authorities: set[str], authority: str) -> None:
+    if len(authorities) >= _CACHE_SIZE_MAX:
+        authorities.clear()
+    authorities.add(authority)
 
 
 def _normalize(name: str) -> str:

@@ -6,7 +6,7 @@ from typing import Any, Protocol, TypeVar
 
 from kvgossip.api.http.cors import cors_headers
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.http.request import Request, RequestHead
+from kvgossip.api.http.request import ClientConnection, Request, RequestHead
 from kvgossip.api.http.response import CONNECTION_CLOSE, Response
 from kvgossip.api.http.upload import UploadBudget
 from kvgossip.api.http_server.head_cache import HeadCache
@@ -40,13 +40,15 @@ class FastPathHandler(Protocol):
     """The fast path, as a connection sees it.
 
     ``respond_from_cache`` takes a cached response, the head of the request that hit it, and the client's
-    address. It returns the bytes to send, or None if the cache cannot be used. ``begin`` starts serving a
+    connection. It returns the bytes to send, or None if the cache cannot be used. ``begin`` starts serving a
     parsed request, and returns False if the request needs the router. ``route`` calls the router for a GET,
     and may cache its response.
     """
 
     @property
-    def respond_from_cache(self) -> Callable[[CachedResponse, RequestHead, str], bytes | None]: ...
+    def respond_from_cache(
+        self,
+    ) -> Callable[[CachedResponse, RequestHead, ClientConnection], bytes | None]: ...
 
     def begin(self, request: Request, responder: FastPathResponder) -> bool: ...
 

@@ -36,8 +36,10 @@ function showPollError(error) {
   if (error.status === 403) {
     stopCallbacks.splice(0).forEach((stop) => stop());
     fill($("main"), el("section", { class: "panel empty" }, el("h1", {}, "Permission denied"),
-      el("p", {}, `${error.message} An operator can grant it with “kvgossip account add”.`),
-      el("button", { type: "button", onclick: signOut }, "Sign in with another account")));
+      ...(error.lacksPermission ? [
+        el("p", {}, `${error.message} An operator can grant it with “kvgossip account add”.`),
+        el("button", { type: "button", onclick: signOut }, "Sign in with another account"),
+      ] : [el("p", {}, error.message)])));
     return;
   }
   unreachableSinceMs ||= Date.now();

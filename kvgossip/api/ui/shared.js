@@ -44,6 +44,7 @@ class HttpError extends Error {
     if (waitS) parts += ` Try again in ${waitS} seconds.`;
     super(parts);
     this.status = status;
+    this.lacksPermission = /missing-right/.test(problem.type);
     this.headers = headers;
   }
 }

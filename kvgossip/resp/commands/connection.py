@@ -9,7 +9,16 @@ from kvgossip.model.tokens.session_token import Session
 from kvgossip.resp.arguments import SYNTAX_ERROR, parse_database, parse_integer
 from kvgossip.resp.client_state import CommandMode, CommandTable, RedisClient, wrong_arity
 from kvgossip.resp.commands.info import REDIS_VERSION
-from kvgossip.resp.replies import OK, CommandError, Reply, error_text, format_argument, status, verbatim
+from kvgossip.resp.replies import (
+    OK,
+    CommandError,
+    Reply,
+    error_text,
+    format_argument,
+    refusal_text,
+    status,
+    verbatim,
+)
 from kvgossip.resp.unsupported import unknown_subcommand
 from kvgossip.service.caller import DEFAULT_WAIT_S, Caller, check_disk_responds, check_ready
 from kvgossip.service.errors import OperationError
@@ -196,6 +205,9 @@ async def _authenticate(client: RedisClient, name: bytes, secret: bytes) -> None
     The credentials are formatted as an HTTP ``Authorization`` header, because both ports share one
     authenticator.
     """
+    refusal = client.node.admission.refuse_client(client.restrictions, has_credentials=True)
+    if refusal is not None:
+        raise CommandError(refusal_text(refusal))
     access = client.server.service.access
     address = client.address[0]
     caller = client.keyspace.caller

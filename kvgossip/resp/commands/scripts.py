@@ -41,8 +41,7 @@ from kvgossip.resp.reply_encoder import ReplyEncoder
 from kvgossip.resp.scripting.cache import Script, ScriptCache, sha1_hex
 from kvgossip.resp.scripting.interpreter import MEMORY_BYTES_MAX, ScriptStoppedError
 from kvgossip.resp.unsupported import record_disabled, record_unsupported, unknown_subcommand
-from kvgossip.runtime.addresses.address_discovery import normalize_ip
-from kvgossip.runtime.addresses.endpoint import Endpoint
+from kvgossip.runtime.addresses.address_discovery import is_within_host
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.keyspace import generic, staging
 from kvgossip.service.keyspace.keyspace import NoMemoryError, Steps, T
@@ -158,7 +157,11 @@ def _check_enabled(client: RedisClient) -> None:
     is_authenticated = client.keyspace.caller.permit.is_restricted
     if setting == "never":
         error = "ERR scripts are disabled on this node by --redis-scripts never"
-    elif setting == "auto" and not is_authenticated and not _is_local(client):
+    elif (
+        setting == "auto"
+        and not is_authenticated
+        and not is_within_host(client.address, client.local_address)
+    ):
         error = (
             "NOPERM only local or authenticated clients may run scripts; start the node with --accounts,"
             " or with --redis-scripts always if you trust its network"
@@ -170,12 +173,6 @@ def _check_enabled(client: RedisClient) -> None:
         client.server.has_refused_script = True
         client.node.log_event("script-refused", address=client.address[0], reason=error)
     raise CommandError(error)
-
-
-def _is_local(client: RedisClient) -> bool:
-    """True for a client on the loopback interface, or one that connects from the node's own IP address."""
-    host, node_host = client.address[0], client.local_address[0]
-    return bool(host) and (host == node_host or Endpoint(normalize_ip(host), 0).is_loopback)
 
 
 def _require_operate(client: RedisClient) -> None:

@@ -270,7 +270,7 @@ def is_within_host(peername: tuple[str, int] | None, sockname: tuple[str, int] |
 
     A program that connects to an address of its own host has that address as its source, or a loopback one.
     """
-    if not peername or not sockname:
+    if not (peername and peername[0] and sockname):
         return False
     return peername[0] == sockname[0] or ip_address(normalize_ip(without_zone(peername[0]))).is_loopback
 

@@ -88,7 +88,8 @@ def test_a_difference_lists_every_group_briefly(
 def test_an_open_member_is_reported_everywhere_and_changes_no_exit_code(
     tmp_path: Path, capsys: Captured
 ) -> None:
-    with serving(memory_node("n1", accounts=write_accounts(tmp_path / "accounts", ada=ADMIN))) as first:
+    accounts = write_accounts(tmp_path / "accounts", ada=ADMIN)
+    with serving(memory_node("n1", accounts=accounts, open_peers=True)) as first:
         seed = first.node.replica.members(first.node.now())[0].member.peer
         with serving(memory_node("n2", seeds=(seed,))) as second:
             until(lambda: second.get("/v1/cluster/check").json()["converged"] is True)

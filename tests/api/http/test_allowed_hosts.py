@@ -1,9 +1,11 @@
-"""With accounts or TLS, a node accepts only allowed host names, which defeats DNS rebinding."""
+"""A node accepts only allowed host names, which defeats DNS rebinding."""
 
+import socket
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 from pathlib import Path
 from socket import gethostname
+from typing import Any
 
 import pytest
 
@@ -66,7 +68,9 @@ def test_other_hosts_are_421_except_for_health_probes(server: RunningServer, hos
 def test_rejection_suggests_allow_host_and_precedes_authentication(server: RunningServer) -> None:
     response = server.call("GET", "/v1/kv/a", headers={"Host": "evil.example:7700"})
     assert (response.status, response.problem) == (421, "unknown-host")
-    assert str(response.json()["detail"]).endswith("or start the node with --allow-host evil.example")
+    assert str(response.json()["detail"]).endswith(
+        "or start the node with --allow-host evil.example (KVGOSSIP_ALLOW_HOST=evil.example)"
+    )
 
 
 def test_http_1_0_request_needs_no_host(server: RunningServer) -> None:
@@ -118,17 +122,68 @@ def test_only_current_certificate_names_are_allowed(monkeypatch: pytest.MonkeyPa
     assert not allowed_hosts.allows("n1.example")
 
 
-def test_any_host_is_accepted_without_accounts_or_tls() -> None:
+@pytest.fixture(scope="module")
+def plain(request_path_mode: None) -> Iterator[RunningServer]:
+    """A node with neither accounts nor TLS, whose key ``a`` is in the read cache if that is in use."""
+    node = memory_node(allow_host=("kv.ns.svc",))
+    node.settings = replace(node.settings, advertise_api="api.example:80", advertise_peer="peer.example:80")
+    with serving(node) as server:
+        server.put("/v1/kv/a", b"hunter2")
+        for target in 5 * ("/v1/kv/a", "/v1/kv"):
+            server.get(target)
+        yield server
+
+
+@pytest.mark.parametrize(
+    "host",
+    ["n7", "n7:7700", "app.localhost", "10.0.0.1", "[::1]", "kv.ns.svc:7700", "api.example", "peer.example"],
+)
+def test_plain_node_accepts_its_own_names_and_those_without_a_domain(plain: RunningServer, host: str) -> None:
+    for _ in range(3):
+        assert plain.call("GET", "/v1/kv/a", headers={"Host": host}).status == 200
+
+
+@pytest.mark.parametrize("host", ["evil.example:7700", "evil.", "a!b.example", "localhost.evil.example"])
+def test_plain_node_rejects_other_names_also_from_the_cache(plain: RunningServer, host: str) -> None:
+    for method, target in 2 * (("GET", "/v1/kv/a"), ("GET", "/v1/kv"), ("DELETE", "/v1/kv/a")):
+        assert plain.call(method, target, headers={"Host": host}).status == 421
+    assert plain.call("GET", "/readyz", headers={"Host": host}).status == 200
+
+
+def test_plain_node_checks_an_absolute_form_target_despite_a_known_host(plain: RunningServer) -> None:
+    request = b"GET %b/v1/status HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+    assert plain.send_raw(request % b"").startswith(b"HTTP/1.1 200 ")
+    assert plain.send_raw(request % b"http://evil.example").startswith(b"HTTP/1.1 421 ")
+
+
+def test_the_names_of_the_seeds_are_allowed() -> None:
+    assert AllowedHosts(memory_node(seeds=("kv-peers.ns.svc",))).accepts("kv-peers.ns.svc:7700")
+
+
+def test_the_fully_qualified_name_is_looked_up_once_and_only_for_a_candidate(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    lookups, getaddrinfo = [], socket.getaddrinfo
+
+    def resolve(host: str, *arguments: Any, **keywords: Any) -> Any:
+        if keywords.get("flags") != socket.AI_CANONNAME:
+            return getaddrinfo(host, *arguments, **keywords)
+        lookups.append(host)
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "N1.corp.example", ("10.0.0.1", 0))]
+
     with serving(memory_node()) as server:
-        assert (
-            server.call("GET", "/v1/kv/a", headers={"Host": "any.example", "Authorization": "Basic x"}).status
-            == 404
-        )
+        monkeypatch.setattr(socket, "gethostname", lambda: "n1")
+        monkeypatch.setattr(socket, "getaddrinfo", resolve)
+        assert server.call("GET", "/v1/kv/a", headers={"Host": "evil.example"}).status == 421
+        assert not lookups
+        for host, expected in 2 * (("n1.corp.example:7700", 404), ("n1.evil.example", 421)):
+            assert server.call("GET", "/v1/kv/a", headers={"Host": host}).status == expected
+        assert lookups == ["n1"]
 
 
 def test_tls_alone_enables_host_check() -> None:
     node = memory_node()
     node.settings = replace(node.settings, tls_cert=Path("n1.pem"))  # the port itself stays plaintext
     with serving(node) as server:
-        for host, expected in (("localhost", 404), ("evil.example", 421), ("localhost", 404)):
+        for host, expected in (("localhost", 404), ("evil.example", 421), ("n7", 421), ("localhost", 404)):
             assert server.call("GET", "/v1/kv/a", headers={"Host": host}).status == expected

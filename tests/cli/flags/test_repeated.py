@@ -16,7 +16,7 @@ Captured = pytest.CaptureFixture[str]
         ("list -o json --output plain", "--output", 'output = "plain"'),
         ("get --prefix a/ --prefix b/", "--prefix", 'prefix = "b/"'),
         ("import --prefix a/ --prefix b/", "--prefix", 'prefix = "b/"'),
-        ("serve --seeds a --seeds b", "--seeds", 'seeds = ["b"]'),
+        ("serve --seeds a --seeds b --open-peers", "--seeds", 'seeds = ["b"]'),
         ("sim check --seeds 1 --seeds 2", "--seeds", "seeds = 2"),
     ],
 )

@@ -11,6 +11,7 @@ import pytest
 import trustme
 
 from kvgossip.cli.main import main
+from tests.cli.in_process import run_in_process
 
 Captured = pytest.CaptureFixture[str]
 PREFIX = "kvgossip: serve would not start: "
@@ -81,7 +82,9 @@ def test_the_report_is_the_error_of_serve(flags: str, capsys: Captured) -> None:
     "flags",
     [
         "",
-        "--profile wan --seeds n1,n2 --listen 0.0.0.0:0",
+        "--profile wan --seeds n1,n2 --listen 0.0.0.0:0 --secret-file secret",
+        "--seeds n1,n2 --open-peers",
+        f"--peer-listen :7701 --invitation {INVITATION}",
         "--data-dir data --trace trace --secret-file secret",
         f"--data-dir data --invitation {INVITATION}",
         f"--invitation {INVITATION}",
@@ -91,6 +94,13 @@ def test_the_report_is_the_error_of_serve(flags: str, capsys: Captured) -> None:
 )
 def test_a_valid_configuration_gets_no_report(flags: str, capsys: Captured) -> None:
     assert report(capsys, flags) == ""
+
+
+def test_a_peer_port_that_strangers_could_use_is_reported(capsys: Captured) -> None:
+    refusal = report(capsys, "--seeds n1,n2").removeprefix(PREFIX)
+    assert "--open-peers (KVGOSSIP_OPEN_PEERS=true)" in refusal
+    result = run_in_process("serve", "--seeds", "n1,n2")
+    assert (result.returncode, result.stderr) == (2, f"kvgossip: {refusal}")
 
 
 def test_usable_certificates_and_accounts_get_no_report(capsys: Captured) -> None:

@@ -67,7 +67,7 @@ def wait_for_addresses(machine: Machine, *hosts: Machine, url: str = "127.0.0.1:
 def test_hosts_that_swap_addresses_connect_again(tmp_path: Path, seeds: str) -> None:
     with machines(tmp_path, ("vm1", "vm2"), hosts="{0} vm1\n{1} vm2") as (first, second):
         for machine in first, second:
-            machine.serve("--listen", "0.0.0.0:7700", "--seeds", seeds, "--peer-listen", "0.0.0.0:7701")
+            machine.serve_open("--listen", "0.0.0.0:7700", "--seeds", seeds, "--peer-listen", "0.0.0.0:7701")
         converged([first, second])
         renumber(first, "198.18.0.2")
         renumber(second, "198.18.0.1")
@@ -91,7 +91,7 @@ def test_ports_on_an_interface_move_to_its_new_address(tmp_path: Path, secret_fl
     flags += ["--seeds", "198.18.0.1", *secret_flags]
     with machines(tmp_path, ("vm1", "vm2")) as (first, second):
         for machine in first, second:
-            machine.serve(*flags)
+            machine.serve_open(*flags)
         wait_for_addresses(first, first, second, url="198.18.0.1:7700")
         renumber(second, "198.18.0.9")
         wait_for_addresses(first, first, second, url="198.18.0.9:7700")
@@ -124,7 +124,7 @@ def test_link_local_addresses_work_in_every_flag(tmp_path: Path, secret_flags: l
             ]
             if machine is second:
                 flags += ["--seeds", f"{first.address}:7701", "--advertise-peer", f"{host}:7701"]
-            machine.serve(*flags, *secret_flags)
+            machine.serve_open(*flags, *secret_flags)
         wait_for_addresses(third, first, second, url=f"{first.address}:7700")
         until(
             lambda: (
@@ -151,5 +151,5 @@ def test_stable_address_is_preferred(tmp_path: Path, flags: tuple[str, ...]) -> 
         ip(machine, "address add fd79::1/64 dev eth0 mngtmpaddr nodad")
         ip(machine, "address add fd79::dead/64 dev eth0 preferred_lft 0 nodad")
         until(lambda: ip(machine, "-6 address show temporary -tentative"), "it has a temporary address")
-        machine.serve(*flags)
+        machine.serve_open(*flags)
         assert until(lambda: members(machine))["vm1"]["peer"] == "[fd79::1]:7701"

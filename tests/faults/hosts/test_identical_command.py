@@ -41,7 +41,7 @@ def check_healthy(cluster_hosts: list[Machine]) -> None:
 def test_three_machines(tmp_path: Path, host_names: tuple[str, ...], hosts: str, seeds: str) -> None:
     with machines(tmp_path, host_names, hosts=hosts) as cluster_hosts:
         for machine in cluster_hosts:
-            machine.serve("--seeds", seeds)
+            machine.serve_open("--seeds", seeds)
         converged(cluster_hosts)
         check_healthy(cluster_hosts)
         for machine in cluster_hosts:
@@ -81,7 +81,7 @@ def test_node_of_the_last_release_can_join(tmp_path: Path) -> None:
         old.program = RELEASES[-1].build(tmp_path).python("-m", "kvgossip")
         old.serve("--seeds", seeds, "--peer-listen", "0.0.0.0:7701")
         for machine in others:
-            machine.serve("--seeds", seeds)
+            machine.serve_open("--seeds", seeds)
         converged(cluster_hosts)
         check_healthy(cluster_hosts)
 
@@ -90,9 +90,9 @@ def test_advertised_loopback_address_is_reported_on_both_sides_with_a_remedy(tmp
     """Two such nodes have one address, so only one of them gets a link."""
     with machines(tmp_path, ("box1", "box2", "box3")) as cluster_hosts:
         hub, *hidden = cluster_hosts
-        hub.serve("--seeds", "198.18.0.1")
+        hub.serve_open("--seeds", "198.18.0.1")
         for machine in hidden:
-            machine.serve("--seeds", "198.18.0.1", "--peer-listen", "127.0.0.1:7701")
+            machine.serve_open("--seeds", "198.18.0.1", "--peer-listen", "127.0.0.1:7701")
         until(lambda: hub.events("loopback-advertised") and hub.events("peer-refused"), "it says so")
         until(lambda: any(machine.events("loopback-advertised") for machine in hidden), "one says so")
         until(lambda: any(machine.events("peer-refused") for machine in hidden), "the other one says so")

@@ -87,7 +87,7 @@ def test_three_machines_form_an_encrypted_cluster_with_three_commands(tmp_path: 
         until(lambda: run(n3, "kvgossip get greeting").stdout == WRITTEN, "the third has it")
         converged(members)
 
-        outsider = start(n4, f"{SERVE} --seeds n1")
+        outsider = start(n4, f"{SERVE} --seeds n1 --open-peers")
         until(
             lambda: run(n4, "kvgossip status").returncode == 5,
             "the stranger says that nobody takes it in",

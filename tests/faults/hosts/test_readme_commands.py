@@ -50,7 +50,7 @@ def test_invited_machines_replicate_and_an_uninvited_one_does_not() -> None:
         for node in (first, second, third):
             assert '"unencrypted_links": []' in node.run("kvgossip status -o json")
 
-        outsider.run("kvgossip serve --data-dir data --seeds n1,n2,n3 > serve.log 2>&1 &")
+        outsider.run("kvgossip serve --data-dir data --seeds n1,n2,n3 --open-peers > serve.log 2>&1 &")
         outsider.perform(ConsoleStep("kvgossip status", ("kvgossip: not joined…",)))
         assert outsider.run(VALUE).strip() != "true"
 

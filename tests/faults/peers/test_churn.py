@@ -16,7 +16,7 @@ from tests.waiting import DEADLINE_S, until
 NODE_COUNT = 4
 CRASH_EVERY = 10
 TUNING = {"frontier_interval_ms": 1_200}
-EXPECTED_WARNINGS = {"data-not-kept", "secret-is-default", "loop-stalled"}
+EXPECTED_WARNINGS = {"data-not-kept", "loop-stalled"}
 """The nodes have neither a directory nor a secret, and the machine may be busy."""
 
 

@@ -65,7 +65,9 @@ def host(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> FakeHost:
 
 @asynccontextmanager
 async def running(**settings: Any) -> AsyncIterator[Node]:
-    node = Node(Settings(**{"listen": "0.0.0.0:7700", "peer_listen": "[::]:0", **settings}))
+    node = Node(
+        Settings(**{"listen": "0.0.0.0:7700", "peer_listen": "[::]:0", "open_peers": True, **settings})
+    )
     await node.start(bind(Endpoint("127.0.0.1", 0)))
     try:
         yield node

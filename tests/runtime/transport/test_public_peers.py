@@ -1,8 +1,6 @@
 """Tests that an automatically opened peer port without a secret rejects public IP addresses."""
 
 import asyncio
-import json
-from io import StringIO
 from pathlib import Path
 
 import pytest
@@ -11,8 +9,6 @@ from kvgossip.runtime.addresses.address_discovery import is_public_address
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.settings import Settings
-from kvgossip.runtime.startup import warn_without_secret
-from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport import link_opener, remote_lookup
 from kvgossip.runtime.transport.websocket import _ResolverAdapter
 from tests.runtime.peers import LoopbackPeer, run_with_two
@@ -44,35 +40,6 @@ def test_restriction_applies_only_without_secret_and_peer_listen() -> None:
     assert Settings(seeds=("n2",)).shuns_internet
     assert not Settings(seeds=("n2",), secret_file=Path("secret")).shuns_internet
     assert not Settings(seeds=("n2",), peer_listen="0.0.0.0:7701").shuns_internet
-
-
-@pytest.mark.parametrize(
-    ("settings", "bound", "message"),
-    [
-        (Settings(), "127.0.0.1:7701", "any program on this host can join the cluster"),
-        (
-            Settings(seeds=("n2",)),
-            "[::]:7701",
-            "any host on a private network that can reach port 7701 can join the cluster (internet addresses"
-            " are rejected)",
-        ),
-        (
-            Settings(seeds=("n2",), peer_listen="0.0.0.0:7701"),
-            "0.0.0.0:7701",
-            "anyone who can reach 0.0.0.0:7701 can join the cluster",
-        ),
-    ],
-    ids=["loopback", "opened-by-itself", "opened-by-a-flag"],
-)
-def test_the_log_says_who_can_join_without_a_secret(settings: Settings, bound: str, message: str) -> None:
-    lines = StringIO()
-    log = Log(node="n1", cluster="test", stream=lines)
-    warn_without_secret(settings, Endpoint.parse(bound), log)
-    log.close()
-    event = json.loads(lines.getvalue())
-    assert event["event"] == "secret-is-default"
-    assert event["reason"].startswith(f"{message}: ")
-    assert "invite" not in event["reason"], "it refuses a cluster that has members and no secret"
 
 
 @pytest.mark.parametrize("is_dialer", [True, False])

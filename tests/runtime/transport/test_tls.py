@@ -326,7 +326,7 @@ def test_stalled_handshakes_are_bounded_in_number(tmp_path: Path, monkeypatch: p
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        ({"tls": "allow"}, "tls requires a certificate: add --tls-cert"),
+        ({"tls": "require"}, "tls requires a certificate: add --tls-cert"),
         ({"tls_ca": Path("ca.pem")}, "tls-ca requires a certificate"),
         ({"tls_key": Path("a.key"), "peer_tls_cert": Path("b.pem")}, "tls-key requires a certificate"),
         ({"tls": "maybe", "tls_cert": Path("a.pem")}, "'maybe' is neither allow nor require"),
@@ -352,17 +352,6 @@ def test_node_reports_the_certificate_validity_of_each_port(tmp_path: Path) -> N
         only_nodes = LoopbackNode("n1", peer_tls_cert=tmp_path / "a.pem")
         assert only_nodes.certificate_terms() == both.certificate_terms()[1:]
         assert LoopbackNode("n1").certificate_terms() == []
-
-    run(main())
-
-
-@pytest.mark.parametrize(("host", "is_logged"), [("127.0.0.1", False), ("0.0.0.0", True)])
-def test_unauthenticated_port_on_a_wildcard_logs_a_warning(host: str, is_logged: bool) -> None:
-    async def main() -> None:
-        node = LoopbackNode("n1", listen=f"{host}:0")
-        await node.start()
-        await node.stop()
-        assert ("port-is-open" in node.logged()) == is_logged
 
     run(main())
 
