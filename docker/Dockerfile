@@ -33,10 +33,11 @@ RUN echo 'kvgossip:x:10001:10001::/data:/usr/sbin/nologin' >> /etc/passwd \
     && mkdir -m 0700 /data && mkdir -m 0750 /etc/kvgossip && chown 10001:10001 /data /etc/kvgossip
 COPY --from=build /opt/kvgossip /opt/kvgossip
 
+# A client of a published port comes from another address, so it needs an account or KVGOSSIP_OPEN_CLIENTS=true. The peer
+# port stays on loopback until the node has a secret, a CA or KVGOSSIP_OPEN_PEERS=true.
 ENV PATH=/opt/kvgossip/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
     KVGOSSIP_LISTEN=:7700 \
-    KVGOSSIP_PEER_LISTEN=:7701 \
     KVGOSSIP_DATA_DIR=/data
 
 USER 10001:10001

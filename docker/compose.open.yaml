@@ -8,8 +8,10 @@
 services:
   n1: &open
     environment: # an empty variable counts as unset
+      KVGOSSIP_OPEN_CLIENTS: "true"
+      KVGOSSIP_OPEN_PEERS: "true" # the peer port is only on the internal network
       KVGOSSIP_SECRET_FILE: ""
-      KVGOSSIP_TLS: ""
+      KVGOSSIP_TLS: ${TLS:-}
       KVGOSSIP_TLS_CERT: ""
       KVGOSSIP_TLS_KEY: ""
       KVGOSSIP_TLS_CA: ""

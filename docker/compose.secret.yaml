@@ -9,8 +9,9 @@
 services:
   n1: &secret
     environment: # an empty variable counts as unset
+      KVGOSSIP_OPEN_CLIENTS: "true"
       KVGOSSIP_SECRET_FILE: /run/secrets/kvgossip
-      KVGOSSIP_TLS: ""
+      KVGOSSIP_TLS: ${TLS:-}
       KVGOSSIP_TLS_CERT: ""
       KVGOSSIP_TLS_KEY: ""
       KVGOSSIP_TLS_CA: ""

@@ -118,7 +118,7 @@ class Cluster:
 
     def extra_apis(self) -> list[Api]:
         """Return clients for the replicas of the service ``node``, which have ephemeral ports."""
-        return [Api(_published_port(container)) for container in self.containers("node")]
+        return [Api(published_port(container)) for container in self.containers("node")]
 
     def partition(self, *arguments: str) -> str:
         return run(DOCKER / "partition.sh", *arguments, env=self.environment)
@@ -169,7 +169,7 @@ def _has_name(api: Api, name: str, state: str) -> bool:
     return name in api.names(state)
 
 
-def _published_port(container: str) -> int:
+def published_port(container: str) -> int:
     settings = inspect(container)["NetworkSettings"]
     assert isinstance(settings, dict)
     return int(settings["Ports"]["7700/tcp"][0]["HostPort"])

@@ -13,6 +13,8 @@ from tests.waiting import until
 
 pytestmark = pytest.mark.docker
 
+OPEN_PEERS = "KVGOSSIP_OPEN_PEERS=true"
+
 
 @pytest.fixture
 def cleanup() -> Iterator[ExitStack]:
@@ -21,20 +23,29 @@ def cleanup() -> Iterator[ExitStack]:
 
 
 @pytest.mark.parametrize(
-    ("variable", "code", "message"),
+    ("variables", "code", "message"),
     [
         ("KVGOSSIP_SEED=n2:7701", 2, "KVGOSSIP_SEED is not a setting: did you mean KVGOSSIP_SEEDS?"),
         ("KVGOSSIP_LISTEN=nowhere", 2, "listen: 'nowhere' is not an address"),
-        ("KVGOSSIP_LISTEN=:7701", 2, "clients and peers need separate ports"),
+        ("KVGOSSIP_SEEDS=n2", 2, "add --open-peers (KVGOSSIP_OPEN_PEERS=true)"),
+        (f"{OPEN_PEERS} KVGOSSIP_LISTEN=[::]:7701", 2, "clients and peers need separate ports"),
         ("KVGOSSIP_ALLOW_FAULTS=yes", 2, "KVGOSSIP_ALLOW_FAULTS: 'yes' must be true or false"),
         ("KVGOSSIP_TUNING_FANOUT=many", 2, "KVGOSSIP_TUNING_FANOUT: 'many' is not an integer"),
         ("KVGOSSIP_SECRET_FILE=/run/secrets/none", 1, "/run/secrets/none cannot be read"),
-        ("KVGOSSIP_PEER_LISTEN=198.51.100.1:7701", 1, "peer-listen 198.51.100.1:7701 cannot be used"),
-        ("KVGOSSIP_PEER_LISTEN=no-such-name.invalid:7701", 1, "peer-listen no-such-name.invalid:7701"),
+        (
+            f"{OPEN_PEERS} KVGOSSIP_PEER_LISTEN=198.51.100.1:7701",
+            1,
+            "peer-listen 198.51.100.1:7701 cannot be used",
+        ),
+        (
+            f"{OPEN_PEERS} KVGOSSIP_PEER_LISTEN=no-such-name.invalid:7701",
+            1,
+            "peer-listen no-such-name.invalid:7701",
+        ),
     ],
 )
-def test_invalid_variable_fails_with_one_line(image: str, variable: str, code: int, message: str) -> None:
-    result = attempt("docker", "run", "--rm", "--env", variable, image)
+def test_invalid_variable_fails_with_one_line(image: str, variables: str, code: int, message: str) -> None:
+    result = attempt("docker", "run", "--rm", *(f"--env={variable}" for variable in variables.split()), image)
     assert result.returncode == code, result
     assert message in _only_line(result.stderr)
 
@@ -58,8 +69,8 @@ def test_port_that_is_taken_is_reported(image: str, cleanup: ExitStack) -> None:
     first = _start(image, cleanup)
     until(lambda: _responds(first), "the first node answers")
     for variable, message in (
-        ("KVGOSSIP_PEER_LISTEN=:7702", "listen :7700 cannot be used: Address already in use"),
-        ("KVGOSSIP_LISTEN=:7703", "peer-listen :7701 cannot be used: Address already in use"),
+        ("KVGOSSIP_PEER_LISTEN=127.0.0.1:7702", "listen :7700 cannot be used: Address already in use"),
+        ("KVGOSSIP_LISTEN=:7703", "peer-listen 127.0.0.1:7701 cannot be used: Address already in use"),
     ):
         result = attempt("docker", "run", "--rm", "--network", f"container:{first}", "--env", variable, image)
         assert result.returncode == 1
@@ -71,11 +82,12 @@ def test_a_seed_that_cannot_be_reached_is_waited_for(image: str, cleanup: ExitSt
     network = f"kvgossip-seed-{os.getpid()}"
     run("docker", "network", "create", "--internal", network)
     cleanup.callback(run, "docker", "network", "rm", network)
-    early = _start(image, cleanup, "--network", network, "--env", "KVGOSSIP_SEEDS=late:7701")
+    options = ("--network", network, "--env", OPEN_PEERS)
+    early = _start(image, cleanup, *options, "--env", "KVGOSSIP_SEEDS=late:7701")
     until(lambda: "waiting-for-seeds" in _log(early), "a node without its seed says that it waits")
     assert not _responds(early)
     until(lambda: "seed-unresolved" in _log(early), "it says that the seed does not resolve")
-    late = _start(image, cleanup, "--network", network, "--network-alias", "late")
+    late = _start(image, cleanup, *options, "--network-alias", "late")
     until(lambda: len(_members(early)) == 2, "the early node knows the late one")
     until(lambda: len(_members(late)) == 2, "and the late one the early one")
     until(lambda: _responds(early), "the early node serves")

@@ -132,10 +132,11 @@ def test_nodes_that_share_a_secret_are_a_cluster_of_their_own(image: str, tmp_pa
         until(lambda: is_formed_and_converged(apis), "both are one cluster", ignoring=NoResponse)
         log = attempt("docker", "logs", with_secret.container("n1")).stderr
         assert "node-started" in log
-        assert "secret-is-default" not in log
+        assert apis[0].status()["unencrypted_links"] == []
         joining = ("--env", "KVGOSSIP_PEER_LISTEN=peers:7701", "--env", "KVGOSSIP_SEEDS=peers:7701")
         outsider = run(
-            *("docker", "run", "--detach", "--network", network, "--network-alias", "peers", *joining, image)
+            *("docker", "run", "--detach", "--network", network, "--network-alias", "peers", *joining),
+            *("--env", "KVGOSSIP_OPEN_PEERS=true", image),
         ).strip()
         until(lambda: "secret-differs" in attempt("docker", "logs", outsider).stderr, "it is refused")
         assert is_formed_and_converged(apis)

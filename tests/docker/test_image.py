@@ -5,7 +5,10 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from tests.docker.api import Api
+from tests.docker.cluster import published_port
 from tests.docker.engine import ROOT, attempt, base_image, image_bytes, inspect, memory_mib, run
+from tests.docs.markdown import read, section
 from tests.waiting import until
 
 pytestmark = pytest.mark.docker
@@ -83,6 +86,28 @@ def test_node_runs_unprivileged_and_writes_only_to_its_volume(start: Start) -> N
     diff = run("docker", "diff", container)
     assert not diff.strip(), f"written outside of the volume: {diff}"
     assert run("docker", "exec", container, "ls", "/data").split()
+
+
+def test_a_published_port_refuses_clients_until_the_variable_that_it_names_is_set(start: Start) -> None:
+    closed = start("--publish", "127.0.0.1::7700")
+    until(lambda: _is_up(closed), "the node answers", pause_s=0.5)
+    reply = Api(published_port(closed)).get("greeting")
+    assert reply.status == 403
+    (variable,) = re.findall(r"KVGOSSIP_\w+=\w+", reply.json()["detail"])
+    assert variable in section(read("docs/operations/containers.md"), "Running a single container")
+    until(lambda: variable in _log(closed), "the log names it too")
+    opened = start("--publish", "127.0.0.1::7700", "--env", variable)
+    until(lambda: _is_up(opened), "the node answers", pause_s=0.5)
+    assert Api(published_port(opened)).put("greeting", "hello").status == 201
+
+
+def test_a_container_without_a_secret_invites_another(start: Start) -> None:
+    first = start()
+    until(lambda: _is_up(first), "the node answers", pause_s=0.5)
+    (invitation,) = re.findall(r"--invitation (\S+)", run("docker", "exec", first, "kvgossip", "invite"))
+    second = start("--env", f"KVGOSSIP_INVITATION={invitation}")
+    until(lambda: _is_up(second), "the invited node answers", pause_s=0.5)
+    run("docker", "exec", second, "kvgossip", "check", "--members", "2", "--wait", "60")
 
 
 def test_the_health_check_turns_healthy_and_imports_nothing_heavy(start: Start) -> None:

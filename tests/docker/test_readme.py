@@ -173,6 +173,24 @@ def test_faults_are_on_by_default_only_in_the_trial_cluster_on_loopback(
         assert config["services"][name]["environment"]["KVGOSSIP_ALLOW_FAULTS"] == expected
 
 
+@pytest.mark.parametrize(
+    ("variables", "expected"),
+    [
+        ("", "true"),
+        ("PUBLISH=0.0.0.0", "false"),
+        ("PUBLISH=0.0.0.0 KVGOSSIP_OPEN_CLIENTS=true", "true"),
+        ("COMPOSE_FILE=docker/compose.yaml", None),
+        ("COMPOSE_FILE=docker/compose.yaml KVGOSSIP_OPEN_CLIENTS=true", "true"),
+    ],
+)
+def test_clients_need_no_account_by_default_only_in_the_trial_cluster_on_loopback(
+    trial: TrialCluster, variables: str, expected: str | None
+) -> None:
+    config = json.loads(trial.paste(f"{variables} docker compose config --format json"))
+    for name in (*NODES, "node"):
+        assert config["services"][name]["environment"].get("KVGOSSIP_OPEN_CLIENTS") == expected
+
+
 def test_one_variable_changes_the_fanout_and_tuning_variables_reach_the_nodes(trial: TrialCluster) -> None:
     """The next test runs ``docker/up.sh`` without these variables."""
     (switch,) = scripts(section(PAGE, "Choosing the fan-out"))
