@@ -8,12 +8,14 @@ separate setting from the same source. So ``--credentials-file`` overrides ``KVG
 import argparse
 import os
 from collections.abc import Mapping
+from pathlib import Path
 
 from kvgossip.cli.flags.configuration import clean_environment, settings_of_node
 from kvgossip.cli.flags.nodes import FLAGS, SINGLE_NODE_COMMANDS, Nodes
 from kvgossip.cli.flags.setting import ResolvedSetting, Setting
+from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, ClientCredentials
-from kvgossip.client.nodes.credentials_file import CredentialsFile
+from kvgossip.client.nodes.credentials_file import CREDENTIALS_VARIABLE, CredentialsFile
 
 LOCAL_NODE_SETTINGS = ("listen", "tls_cert")
 
@@ -62,6 +64,20 @@ def connection_settings(
         arguments.timeout,
         first_only=arguments.path[0] in SINGLE_NODE_COMMANDS,
         credentials=credentials,
+        is_default=file is None and resolved["url"].source == "default",
         read_replicas=getattr(arguments, "read_replicas", None),
         write_replicas=getattr(arguments, "write_replicas", None),
     )
+
+
+def credentials_hint(arguments: argparse.Namespace, failure: CommandError) -> str:
+    """Return a suffix for the error of a command that lacks the credentials of the secured local node."""
+    nodes = getattr(arguments, "url", None)
+    if failure.status != 400 or not isinstance(nodes, Nodes) or not nodes.is_default:
+        return ""
+    from kvgossip.cli.flags.data_directory import UNNAMED, is_secured
+    from kvgossip.store.directory.files import DEFAULT_PARENT
+
+    if not is_secured(Path(DEFAULT_PARENT, UNNAMED)):
+        return ""
+    return f"; this node also needs an account, so set {CREDENTIALS_VARIABLE}, as `kvgossip init` has printed"

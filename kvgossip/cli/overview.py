@@ -45,8 +45,8 @@ First steps:
 """
 _FOOT = """\
 Commands connect to http://127.0.0.1:7700 by default. To use other nodes, pass
---url URL[,URL...] or set KVGOSSIP_URL. For TLS and accounts, see --ca-file and
---token-file. `kvgossip --version` prints the version.
+--url URL[,URL...] or set KVGOSSIP_URL. For TLS and accounts, see `kvgossip
+help init` and --credentials-file. `kvgossip --version` prints the version.
 
 Exit codes: 0 success, 1 failure, 2 usage error, 3 not found, 4 unreachable or
 timed out, 5 unhealthy or not converged, 6 conflict, 7 too few replicas,

@@ -1,4 +1,4 @@
-"""Reads the secret file, which holds one secret, or a list of them during secret rotation.
+"""Reads and creates the secret file, which holds one secret, or a list of them during secret rotation.
 
 A file whose first line is ``kvgossip-secrets`` is a list with one secret per line. The node uses the first
 and also accepts the others. Lists tolerate blank lines, surrounding whitespace, a byte-order mark, UTF-16 and
@@ -11,7 +11,9 @@ The line ``no-secret`` denotes the default secret of nodes without a secret file
 a secret in a rolling restart.
 """
 
+import os
 import re
+from base64 import b64encode
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,6 +23,7 @@ from kvgossip.model.cluster_identity import SECRET_BYTES_MIN
 
 LIST_HEADER = b"kvgossip-secrets"
 NO_SECRET = b"no-secret"
+NEW_SECRET_BYTES = 32
 SECRET_BYTES_MAX = 4_096
 SECRETS_MAX = 8
 """The maximum length of the list. Rotation needs only two secrets.
@@ -49,6 +52,15 @@ _SPLIT_SECRET_REMEDY = (
 
 class SecretFileError(LocalError):
     """A secret file cannot be used. The message begins with a verb, and never shows a secret."""
+
+
+def create_secret(path: Path) -> None:
+    """Write a random secret, unless the file exists. Raises ``OSError``."""
+    from kvgossip.security.files import locked, write_atomically  # needs POSIX
+
+    with locked(path):
+        if not os.path.exists(path):
+            write_atomically(path, b64encode(os.urandom(NEW_SECRET_BYTES)) + b"\n")
 
 
 def read_secrets(path: Path) -> tuple[bytes, ...]:

@@ -71,6 +71,17 @@ def write_atomically(path: Path, data: bytes) -> None:
         sync_directory(target.parent)
 
 
+def create_private_directory(path: Path) -> None:
+    """Create a missing directory durably. Root assigns it to the parent's owner. Raises ``OSError``."""
+    if path.exists():
+        return
+    path.mkdir(mode=0o700, exist_ok=True)
+    if not os.geteuid():
+        owner = path.parent.stat()
+        os.chown(path, owner.st_uid, owner.st_gid)
+    sync_directory(path.parent)
+
+
 def sync_directory(directory: Path) -> None:
     """Fsync a directory, so that created and renamed files survive a power loss."""
     descriptor = os.open(directory, os.O_RDONLY)

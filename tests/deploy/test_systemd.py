@@ -17,6 +17,7 @@ from tests.waiting import DEADLINE_S
 
 DIRECTORY = DOCKER / "systemd"
 UNIT = DIRECTORY / "kvgossip.service"
+DROP_IN = DIRECTORY / "credentials.conf"
 STOP_S_MAX = 10
 """How long an orderly stop may take."""
 EXPOSURE_MAX = 20
@@ -24,9 +25,9 @@ EXPOSURE_MAX = 20
 
 
 def directives() -> dict[str, list[str]]:
-    """Return the values of each directive, in order, across all sections."""
+    """Return the values of each directive, in order, across all sections of the unit and its drop-in."""
     found: dict[str, list[str]] = defaultdict(list)
-    for line in UNIT.read_text().splitlines():
+    for line in (UNIT.read_text() + DROP_IN.read_text()).splitlines():
         name, separator, value = line.partition("=")
         if separator and not line.startswith("#"):
             found[name].append(value)
@@ -69,7 +70,7 @@ def analyze(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_systemd_understands_every_line(tmp_path: Path) -> None:
-    response = analyze("verify", "--man=no", str(installed(tmp_path, UNIT.read_text())))
+    response = analyze("verify", "--man=no", str(installed(tmp_path, UNIT.read_text() + DROP_IN.read_text())))
     assert response.returncode == 0
     assert UNIT.name not in response.stderr, response.stderr
 

@@ -17,7 +17,7 @@ from tests.docs.nodes import has_curl, run_section, shell
 SECURITY = read("docs/operations/security.md")
 PAGE = read("docs/operations/accounts.md")
 FILE_SECTION = section(PAGE, "The accounts file")
-FILES, START = scripts(section(SECURITY, "Securing a new cluster"))
+FILES, START = scripts(section(SECURITY, "Supplying your own credentials"))
 EXPORT, *OPT_IN, ADD, ROTATE, REMOVE = parse_steps(section(SECURITY, "Accounts"))
 
 

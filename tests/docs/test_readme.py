@@ -96,6 +96,8 @@ def test_each_of_the_first_two_commands_installs_what_it_runs(tmp_path, line, in
 def test_no_command_is_outside_the_sections_that_tests_run() -> None:
     titles = (HTTP, "Run a cluster in Docker", BENCHMARK)
     tested = [script for title in titles for script, _ in steps(section(PAGE, title))]
+    tested += scripts(read("docs/operations/security.md"))[:1]  # tests/faults/hosts/test_secure_cluster.py
+    assert scripts(section(PAGE, "Run a secure cluster")) == tested[-1:]
     others = commands("".join(script for script in scripts(PAGE) if script not in tested))
     for command in filter(HELP_OR_VERSION.fullmatch, others):
         done = subprocess.run([sys.executable, "-m", *command.split()], capture_output=True, check=False)

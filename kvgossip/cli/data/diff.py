@@ -3,7 +3,6 @@
 import argparse
 from pathlib import Path
 
-from kvgossip.cli.files.environment import add_from_env
 from kvgossip.cli.flags.arguments import KINDS, Commands, add_format, add_url
 from kvgossip.cli.flags.read_options import add_read_options, read_options
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
@@ -29,7 +28,6 @@ def add_command(commands: Commands) -> None:
         "--kind", choices=KINDS, help="only keys of this kind, or only sets or maps (default: all)"
     )
     add_read_options(parser)
-    add_from_env(parser)
     add_format(parser, "json prints the differences as an array (default: plain)")
     add_url(parser)
 
@@ -60,5 +58,5 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         prefix=arguments.prefix,
         kinds=kinds,
         output=arguments.format,
-        options=read_options(arguments)._replace(inherited_names=tuple(arguments.from_env)),
+        options=read_options(arguments),
     )

@@ -4,7 +4,6 @@ import argparse
 import os
 from importlib.util import find_spec
 
-from kvgossip.cli.files.environment import add_from_env
 from kvgossip.cli.flags.arguments import Commands, add_format, add_url
 from kvgossip.cli.flags.key_selection import warn_of_missing_separator
 from kvgossip.cli.flags.read_options import add_read_options, read_options
@@ -52,7 +51,6 @@ def add_command(commands: Commands) -> None:
         help="for mv keys, keep the values that only the node has, or replace them with those in FILE",
     )
     add_read_options(parser)
-    add_from_env(parser)
     add_format(parser, "with --dry-run, json prints the changes as an array (default: plain)")
     add_url(parser)
 
@@ -78,7 +76,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         arguments.url,
         prefix=arguments.prefix,
         siblings=arguments.siblings,
-        options=read_options(arguments)._replace(inherited_names=tuple(arguments.from_env)),
+        options=read_options(arguments),
         preview=preview,
     )
 

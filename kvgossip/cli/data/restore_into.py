@@ -33,7 +33,7 @@ from kvgossip.node.membership.peer_registry import META_MEMBERS
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.store.backup_format import BackupReader, BackupRow
-from kvgossip.store.directory.files import JOINED, SECRET
+from kvgossip.store.directory.files import JOINED, SECRET, SECURITY
 from kvgossip.store.sqlite.restore import restore_directory
 
 LISTED_MEMBERS_MAX = 5
@@ -92,7 +92,8 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confir
     if not (path / SECRET).exists():
         print(
             "backups do not contain the cluster secret: if the cluster has one, first copy it from another"
-            f" node to {quote(str(path / SECRET))}, or add --secret-file"
+            f" node to {quote(str(path / SECRET))}, or add --secret-file; if `kvgossip init` set it up, copy"
+            f" the directory {SECURITY} too"
         )
     if not members:
         print(

@@ -1,24 +1,10 @@
-"""Keeps someone else's file from reading the user's environment, unless ``--from-env`` names the variable."""
+"""Keeps someone else's file from reading the user's environment through a link."""
 
-import argparse
 import os
 import re
 from pathlib import Path
 
-from kvgossip.cli.flags.arguments import Extend, comma_separated
-
 _ENVIRONMENT_FILE = re.compile(r"/proc/.+/environ")
-
-
-def add_from_env(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "--from-env",
-        metavar="NAME",
-        type=comma_separated,
-        action=Extend,
-        default=(),
-        help="if an .env file has this name without a value, take it from the environment; may be repeated",
-    )
 
 
 def check_not_environment(path: str | Path) -> None:

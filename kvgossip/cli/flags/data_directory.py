@@ -18,10 +18,22 @@ from pathlib import Path
 from kvgossip.cli.flags.setting import COMPUTED_DEFAULT, ResolvedSetting, Setting
 from kvgossip.cli.terminal.exit_code import CommandError, usage_error
 from kvgossip.errors import DirectoryInUseError, KvGossipError
-from kvgossip.store.directory.files import DEFAULT_PARENT, JOINED, SECRET
+from kvgossip.store.directory.files import (
+    ACCOUNTS,
+    CA_CERT,
+    DEFAULT_PARENT,
+    JOINED,
+    NODE_CERT,
+    NODE_KEY,
+    SECRET,
+    SECURITY,
+    SETTINGS,
+)
 
 UNNAMED = "default"
 ALTERNATIVES = "name a directory with --data-dir DIR, or keep no data with --in-memory"
+SECURED_LISTEN = ":7700"
+_SETTING_FILES = (JOINED, SECRET, SECURITY, SETTINGS)
 
 
 def choose_data_dir(
@@ -46,9 +58,36 @@ def choose_data_dir(
         return {settings["data_dir"]: ResolvedSetting(None, in_memory.source)}
     if data_dir.value is not COMPUTED_DEFAULT or re.search(r":0+\s*$", getattr(arguments, "listen", "")):
         return {}
-    arguments.data_dir = Path(DEFAULT_PARENT, _file_name(getattr(arguments, "node", UNNAMED)))
-    _check_trusted(arguments.data_dir)
+    arguments.data_dir = default_data_dir(getattr(arguments, "node", None))
     return {settings["data_dir"]: ResolvedSetting(arguments.data_dir, "default")}
+
+
+def default_data_dir(node: str | None) -> Path:
+    """Return the directory of a node without ``--data-dir``. Raises ``CommandError`` if it is untrusted."""
+    path = Path(DEFAULT_PARENT, _file_name(UNNAMED if node is None else node))
+    _check_trusted(path)
+    return path
+
+
+def is_secured(path: Path) -> bool:
+    """Return True if ``kvgossip init`` has set up the data directory, or the cluster that invited it."""
+    return os.path.exists(path / CA_CERT)
+
+
+def implied_settings(path: Path, *, has_certificate: bool) -> dict[str, str]:
+    """Return the ``serve`` settings that follow from the files in a data directory.
+
+    ``has_certificate`` means that the user has named one, which then replaces the node's own.
+    """
+    implied = {"secret_file": str(path / SECRET)} if os.path.exists(path / SECRET) else {}
+    if is_secured(path):
+        # Name the secret even if it is lost, so that the node does not start without it.
+        implied = {"secret_file": str(path / SECRET), "listen": SECURED_LISTEN}
+        if not has_certificate:
+            implied |= {"tls_cert": str(path / NODE_CERT), "tls_key": str(path / NODE_KEY)}
+        if os.path.exists(path / ACCOUNTS):
+            implied["accounts"] = str(path / ACCOUNTS)
+    return implied
 
 
 def directory_error(path: Path | None, error: KvGossipError) -> CommandError:
@@ -73,7 +112,7 @@ def _check_trusted(path: Path) -> None:
         for directory in (path.parent, path):
             if owners is not None and directory.lstat().st_uid not in owners:
                 raise CommandError(f"{directory} belongs to another user: {ALTERNATIVES}")
-        if path.stat().st_mode & 0o007 and any(os.path.exists(path / name) for name in (JOINED, SECRET)):
+        if path.stat().st_mode & 0o007 and any(os.path.exists(path / name) for name in _SETTING_FILES):
             raise CommandError(
                 f"{path} holds a cluster's settings, but is not private: if it is yours, run chmod 700 on it;"
                 f" otherwise, {ALTERNATIVES}"

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.inline_secrets import HIDDEN, explain_inline_secret
 
-_OUTPUTS = ("keep", "out", "plot_file", "state_file", "to", "trace")
-"""Files that hold no credentials, and that the command creates under any name."""
+_OUTPUTS = ("keep", "out", "plot_file", "save_credentials", "state_file", "to", "trace")
+"""Files that the command creates under any name."""
 _READ_BY_CLIENT = ("ca_file", "credentials_file", "token_file")
 """The endings of the settings that the client reports itself, if it ever needs their files."""
 _OPTIONAL = ("invitation_file",)

@@ -36,11 +36,14 @@ class Nodes:
         credentials: ClientCredentials = DEFAULT_CREDENTIALS,
         read_replicas: str | None = None,
         write_replicas: str | None = None,
+        is_default: bool = False,
     ) -> None:
         """``text`` is the value of ``--url``. With ``first_only``, only its first URL is used.
 
         ``read_replicas`` is the ``copies`` of every GET and HEAD, and ``write_replicas`` that of the rest.
         """
+        self.is_default = is_default
+        """True if the user has named no node."""
         self.read_replicas = read_replicas
         self.write_replicas = write_replicas
         self.unconfirmed_writes: list[str] = []

@@ -2,6 +2,7 @@
 
 import argparse
 
+from kvgossip.cli.flags.arguments import Extend, comma_separated
 from kvgossip.formats.parsed import FORMATS, INI_DIALECTS, ReadOptions
 
 
@@ -50,6 +51,14 @@ def add_read_options(parser: argparse.ArgumentParser, *, is_typed_by_default: bo
         " (default: plain, except in files such as my.cnf and php.ini)",
     )
     parser.add_argument(
+        "--from-env",
+        metavar="NAME",
+        type=comma_separated,
+        action=Extend,
+        default=(),
+        help="if an .env file has this name without a value, take it from the environment; may be repeated",
+    )
+    parser.add_argument(
         "--allow-large",
         action="store_true",
         help="read a configuration file beyond the default limits, which may take gigabytes of memory",
@@ -73,4 +82,5 @@ def read_options(arguments: argparse.Namespace) -> ReadOptions:
         profiles=tuple(arguments.profiles or ()),
         ini_dialect=arguments.ini_dialect,
         allows_large=arguments.allow_large,
+        inherited_names=tuple(arguments.from_env),
     )

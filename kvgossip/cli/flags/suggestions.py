@@ -46,7 +46,7 @@ OTHER_NAMES = _index_by_synonym(
         "members": "cluster member node nodes peers",
         "gc": "tombstones",
         "revert": "rollback undelete undo",
-        "serve": "agent init server start",
+        "serve": "agent server start",
         "set": "create update write",
         "set KEY TEXT --if-absent": "setnx",
         "set KEY TEXT --if-match ETAG": "cas",

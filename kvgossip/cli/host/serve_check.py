@@ -11,6 +11,7 @@ from pathlib import Path
 from random import Random
 
 from kvgossip.cli.host.accept_invitation import needs_invitation, read_invitation
+from kvgossip.cli.host.secured_node import has_own_certificate
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.runtime.accounts.enforcement import NodeAccounts
 from kvgossip.runtime.settings import DEFAULT_CLUSTER, Settings
@@ -29,7 +30,7 @@ def check_startup(arguments: argparse.Namespace, settings: Settings) -> None:
         settings.read_secrets()
     if not _is_stream(settings.accounts):
         NodeAccounts(settings, lambda name, details: None)
-    if not any(
+    if not has_own_certificate(settings) and not any(  # its own is issued when the node starts
         _is_stream(getattr(settings, field.name)) for field in fields(settings) if "tls" in field.name
     ):
         open_tls(settings, lambda name, details: None)

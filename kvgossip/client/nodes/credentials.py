@@ -97,6 +97,11 @@ class ClientCredentials:
         """The scheme for an address that has none. Configuring a CA implies HTTPS."""
         return "http" if self.ca_file is None else "https"
 
+    @property
+    def is_pinned(self) -> bool:
+        """True if only the local node's own certificate is trusted."""
+        return self.ca_file is None and self._pinned_certificate is not None
+
     def headers(self, url: NodeUrl) -> dict[str, str]:
         """Return the authentication headers. Raises ``SettingError`` if they would travel in plaintext."""
         if self._skip_verification or (url.credentials is None and self.token is None):

@@ -213,6 +213,22 @@ def sort_by_preference(addresses: Iterable[IpAddress]) -> list[IpAddress]:
     )
 
 
+def routable_addresses() -> list[str]:
+    """Return the addresses at which other hosts may reach this one, best first. No packet is sent.
+
+    Those of the default routes come first, because other hosts cannot reach a container bridge.
+    """
+    outbound = set()
+    for destination in ("192.0.2.1", "2001:db8::1"):  # reserved for documentation, RFC 5737 and 3849
+        with suppress(OSError):
+            outbound.add(prefer_stable(source_address_for(destination, 9)))
+    addresses = sort_by_preference(
+        address for _, address in interface_addresses() if not (address.is_loopback or address.is_link_local)
+    )
+    addresses.sort(key=lambda address: (str(address) not in outbound, address.version))
+    return list(map(str, addresses))
+
+
 def prefer_stable(local_ip: str) -> str:
     """Return the most stable local address in the network of ``local_ip``.
 

@@ -36,14 +36,20 @@ class CanonicalName:
             ended.set()
 
         def run() -> None:
-            name = None
-            with suppress(OSError, UnicodeError):
-                name = socket.getaddrinfo(socket.gethostname(), None, flags=socket.AI_CANONNAME)[0][3]
+            name = look_up_canonical_name()
             with suppress(RuntimeError):  # the loop is closed, so no caller is waiting
                 loop.call_soon_threadsafe(finish, name)
 
         Thread(target=run, name="name-lookup", daemon=True).start()
         return ended
+
+
+def look_up_canonical_name() -> str | None:
+    """Return the name, or None if the lookup fails. This may block for many seconds."""
+    try:
+        return socket.getaddrinfo(socket.gethostname(), None, flags=socket.AI_CANONNAME)[0][3]
+    except (OSError, UnicodeError):
+        return None
 
 
 def _first_label(name: str) -> str:

@@ -38,6 +38,9 @@ class JoinCredentials:
     """The content of a secret file."""
     seeds: tuple[str, ...]
     """Addresses of members, starting with the inviting node."""
+    profile: str
+    files: Mapping[str, str] = field(repr=False)
+    """The shared files of ``runtime/security_directory.py``, if the cluster has any."""
 
 
 class InvitationClient:
@@ -84,11 +87,14 @@ class InvitationClient:
         """
         document = self._request({"applicant": applicant_id, "node": node})
         seeds = document.get("seeds")
+        files = document.get("files")
         other_seeds = seeds if isinstance(seeds, list) else []
         return JoinCredentials(
             self.cluster,
             b64decode(str(document.get("secret"))),
             tuple(dict.fromkeys((self.address, *map(str, other_seeds)))),
+            str(document.get("profile", "lan")),
+            files if isinstance(files, dict) else {},
         )
 
     def close(self) -> None:

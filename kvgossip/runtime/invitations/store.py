@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from threading import Lock
 
-from kvgossip.security.files import sync_directory, write_atomically
+from kvgossip.security.files import create_private_directory, sync_directory, write_atomically
 from kvgossip.security.invitation import (
     InvitationError,
     InvitationState,
@@ -50,7 +50,7 @@ class InvitationStore:
 
         Raises ``InvitationError`` if too many are open.
         """
-        self._create_directory()
+        create_private_directory(self._path)
         self._delete_stale(now_s)
         if sum(issued.state(now_s) is InvitationState.OPEN for issued in self.all()) >= OPEN_MAX:
             raise InvitationError(
@@ -105,16 +105,6 @@ class InvitationStore:
                 if issued is not None:
                     invitations.append(issued)
         return sorted(invitations, key=lambda issued: (-issued.created_s, issued.id))
-
-    def _create_directory(self) -> None:
-        """Create a private directory. If running as root, assign it to the data directory's owner."""
-        if self._path.exists():
-            return
-        self._path.mkdir(mode=0o700, exist_ok=True)
-        if not os.geteuid():
-            owner = self._path.parent.stat()
-            os.chown(self._path, owner.st_uid, owner.st_gid)
-        sync_directory(self._path.parent)
 
     def _delete_stale(self, now_s: float) -> None:
         for name in self._file_names():

@@ -38,8 +38,17 @@ JOINED = "joined.toml"
 INVITATIONS = "invitations"
 APPLICANT = "applicant"
 """Holds the ID with which this node redeems an invitation, until it has finished joining."""
-_NODE_FILES = (SECRET, JOINED, INVITATIONS, APPLICANT)
-"""The node's other files: the cluster secret, its join settings and its invitations."""
+SETTINGS = "settings.toml"
+"""Unlike ``JOINED``, it has the settings that survive a change of the cluster's name."""
+SECURITY = "security"
+"""``runtime/security_directory.py`` describes the files in it, whose paths follow."""
+CA_CERT, CA_KEY = f"{SECURITY}/ca.pem", f"{SECURITY}/ca.key"
+NODE_CERT, NODE_KEY = f"{SECURITY}/node.pem", f"{SECURITY}/node.key"
+ACCOUNTS = f"{SECURITY}/accounts"
+ADMIN_CREDENTIALS = f"{SECURITY}/admin.toml"
+PEER_ADDRESS = f"{SECURITY}/peer.json"
+_NODE_FILES = (SECRET, JOINED, INVITATIONS, APPLICANT, SETTINGS, SECURITY)
+"""The node's other files, which ``kvgossip init`` and invitations write."""
 
 _ENGINE_FILE = re.compile(rf"{re.escape(DATABASE)}(-wal|-shm|-journal|-sums|-new)?|journal\.(\d+|synced)")
 OLD_FILE = re.compile(

@@ -54,7 +54,7 @@ PATHS = (
     "my company files/production cluster secret",
 )
 REMEDY = "needs the name of a file"
-OUTPUT_FILES = {"--trace", "--plot", "--to", "--state-file", "--keep", "--out"}
+OUTPUT_FILES = {"--trace", "--plot", "--to", "--state-file", "--keep", "--out", "--save-credentials"}
 FILE_FLAGS = {
     (action.dest, flag): (path, command)
     for path, command in reversed(list(commands_of(build_parser())))

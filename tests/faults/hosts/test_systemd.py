@@ -14,9 +14,10 @@ from tests.waiting import DEADLINE_S, until
 pytestmark = [pytest.mark.faults, pytest.mark.xdist_group("systemd")]  # the machines start once
 
 PAGE = section(read("docs/operations/running.md"), "Running under systemd")
-PROGRAM, NODE, REPAIR = scripts(PAGE)
-FILES, _ = scripts(section(read("docs/operations/security.md"), "Securing a new cluster"))
+PROGRAM, FOUND, JOIN, NODE, REPAIR = scripts(PAGE)
+FILES, START = scripts(section(read("docs/operations/security.md"), "Supplying your own credentials"))
 (CHECK,) = parse_steps(PAGE)
+OWN_CHECK = START.splitlines()[-1].replace("5m", "10s")
 CHECKOUT = "/checkout"
 JOURNAL = "journalctl --unit=kvgossip --output=cat --no-pager"
 MAIN_PID = "systemctl show kvgossip --property=MainPID --value"
@@ -26,7 +27,7 @@ COPIES = "/run/kvgossip-reload"
 
 @pytest.fixture(scope="module")
 def machines() -> Iterator[list[SystemdHost]]:
-    """Three machines that run a node each."""
+    """Three machines that run a node each, with the operator's own credentials."""
     with ExitStack() as running:
         cluster_hosts = [running.enter_context(booted(name)) for name in ("n1", "n2", "n3")]
         connect(cluster_hosts)
@@ -34,12 +35,18 @@ def machines() -> Iterator[list[SystemdHost]]:
         first.check_output(PROGRAM, directory=CHECKOUT, is_online=True)
         first.check_output(FILES, directory=CHECKOUT)
         for machine in others:
-            copy(first, machine, "/opt/kvgossip", "/usr/local/bin/kvgossip")
+            install(first, machine)
             copy(first, machine, *(f"{CHECKOUT}/{name}" for name in ("secret", "accounts", "tls")))
-        others[-1].check_output(f"sed -i 's/ AF_NETLINK//' {CHECKOUT}/docker/systemd/kvgossip.service")
+        others[-1].check_output("sed -i 's/ AF_NETLINK//' /etc/systemd/system/kvgossip.service")
         for machine in cluster_hosts:
             machine.check_output(NODE, directory=CHECKOUT)
         yield cluster_hosts
+
+
+def install(source: SystemdHost, target: SystemdHost) -> None:
+    """Run the page's first step, but copy what pip has installed."""
+    copy(source, target, "/opt/kvgossip")
+    target.check_output(PROGRAM.partition("\n")[2], directory=CHECKOUT)
 
 
 def copy(source: SystemdHost, target: SystemdHost, *paths: str) -> None:
@@ -53,10 +60,10 @@ def copy(source: SystemdHost, target: SystemdHost, *paths: str) -> None:
 
 
 def wait_converged(machines: list[SystemdHost]) -> None:
-    """Wait until the page's last command prints what the page shows. It runs where the files were made."""
+    """Wait until the manual's check succeeds. It runs where the files were made."""
 
     def has_converged() -> bool:
-        return output_matches(CHECK.expected, machines[0].run(CHECK.command, directory=CHECKOUT).stdout)
+        return output_matches(CHECK.expected, machines[0].run(OWN_CHECK, directory=CHECKOUT).stdout)
 
     until(has_converged, str(CHECK.expected), pause_s=0.5)
 
@@ -67,6 +74,29 @@ def state(machine: SystemdHost) -> dict[str, str]:
         "systemctl show kvgossip --property=ActiveState,SubState,NRestarts,ExecMainStatus"
     )
     return dict(line.split("=", 1) for line in output.splitlines())
+
+
+def test_init_and_invitations_form_a_cluster_that_survives_restarts(machines: list[SystemdHost]) -> None:
+    with ExitStack() as running:
+        first, *others = hosts = [running.enter_context(booted(name)) for name in ("m1", "m2", "m3")]
+        connect(hosts)
+        for machine in hosts:
+            install(machines[0], machine)
+        *found, invite = FOUND.strip().splitlines()
+        first.check_output("\n".join(found))
+        for inviter, machine in zip(hosts, others, strict=False):
+            # On a busy machine, the node may need longer to start than ``invite`` waits.
+            until(
+                lambda inviter=inviter: " is ready" in inviter.check_output(JOURNAL), "the inviter is ready"
+            )
+            invitation = inviter.check_output(f"{invite} 2> /dev/null").split()[-1]
+            machine.check_output(JOIN.replace("…", invitation))
+        for _ in range(2):
+            until(lambda: output_matches(CHECK.expected, first.run(CHECK.command).stdout), "they converge")
+            for machine in hosts:
+                assert '"level": "error"' not in machine.check_output(JOURNAL)
+                assert state(machine)["NRestarts"] == "0"
+                machine.check_output("systemctl restart kvgossip")
 
 
 def test_documented_commands_form_a_cluster(machines: list[SystemdHost]) -> None:

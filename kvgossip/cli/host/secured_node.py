@@ -1,0 +1,84 @@
+"""What ``serve`` does in addition for a *secured* node, whose data directory has the cluster's CA.
+
+It issues and renews the node's certificate, and records its peer address for ``kvgossip invite``. The modules
+that need ``cryptography`` are slow to import, so other nodes do not load them.
+"""
+
+import asyncio
+import json
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from threading import Event as ThreadEvent
+from threading import Thread
+from typing import TYPE_CHECKING, NamedTuple
+
+from kvgossip.cli.flags.data_directory import is_secured
+from kvgossip.node.interface.effects import Event
+from kvgossip.runtime.settings import Settings, SettingsError
+from kvgossip.security.files import write_atomically
+from kvgossip.store.directory.files import NODE_CERT, PEER_ADDRESS
+
+if TYPE_CHECKING:
+    from kvgossip.runtime.node import Node
+    from kvgossip.runtime.telemetry.log import Log
+
+
+class PeerAddress(NamedTuple):
+    node: str
+    advertised: str
+    bound: str
+    has_tls_ca: bool
+
+
+def has_own_certificate(settings: Settings) -> bool:
+    """Return True if the node issues its certificate to itself."""
+    return settings.data_dir is not None and settings.tls_cert == settings.data_dir / NODE_CERT
+
+
+def issue_certificate(settings: Settings) -> None:
+    """Give the node a current certificate before it starts. Raises ``SettingsError`` if it has none at all.
+
+    On a full disk, it starts with the old one.
+    """
+    if settings.data_dir is None or not has_own_certificate(settings):
+        return
+    from kvgossip.runtime.security_directory import describe_failure, ensure_certificate, local_names
+    from kvgossip.security.tls.certificate_authority import IssuanceError
+
+    try:
+        ensure_certificate(settings.data_dir, local_names(settings), datetime.now(UTC))
+    except (OSError, IssuanceError) as error:
+        if not (settings.data_dir / NODE_CERT).exists():
+            raise SettingsError(describe_failure(settings.data_dir, error)) from None
+
+
+def start_renewal(node: "Node", log: "Log") -> Callable[[], None]:
+    """Keep the certificate of a started node current. Return the function that ends this."""
+    stopped, loop = ThreadEvent(), asyncio.get_running_loop()
+
+    def report(reason: str) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(log.write, Event("certificate-refused", {"reason": reason}))
+
+    if has_own_certificate(node.settings):
+        from kvgossip.runtime.security_directory import keep_certificate_current
+
+        arguments = (node.settings, stopped, report)
+        Thread(target=keep_certificate_current, args=arguments, name="certificate", daemon=True).start()
+    return stopped.set
+
+
+def record_peer_address(node: "Node") -> None:
+    settings = node.settings
+    if settings.data_dir is not None and is_secured(settings.data_dir):
+        peer = node.replica.members(node.now())[0].member.peer
+        address = PeerAddress(settings.node, peer, node.peer_bound.address, settings.tls_ca is not None)
+        with suppress(OSError):  # on a full disk, the last record is probably still right
+            write_atomically(settings.data_dir / PEER_ADDRESS, json.dumps(address._asdict()).encode())
+
+
+def read_peer_address(data_dir: Path) -> PeerAddress:
+    """Return what the node recorded at its last start. Raises ``OSError``."""
+    return PeerAddress(**json.loads((data_dir / PEER_ADDRESS).read_bytes()))

@@ -1,0 +1,62 @@
+"""Inspects and prepares the data directory of a stopped node, before it founds or joins a cluster."""
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import NamedTuple
+
+from kvgossip.model.cluster_identity import ClusterRecord, ClusterSecret
+from kvgossip.model.ids import Key
+from kvgossip.model.ledger_row import ROW_PREFIX
+from kvgossip.node.membership.local_cluster import META_CLUSTER
+from kvgossip.node.membership.peer_registry import META_MEMBERS
+from kvgossip.security.files import write_atomically
+from kvgossip.store.directory.checks import has_database
+from kvgossip.store.sqlite.opening import open_directory
+from kvgossip.store.sqlite.store import SqliteStore
+
+
+class StoredNode(NamedTuple):
+    """The defaults describe a directory in which no node has run."""
+
+    cluster: str | None = None
+    has_rows: bool = False
+    has_members: bool = False
+    has_replicated_accounts: bool = False
+
+
+def inspect_directory(path: Path) -> StoredNode:
+    """Raises ``StoreError``, also if a node is running there."""
+    if not has_database(path):
+        return StoredNode()
+    names: list[str] = []
+
+    def find_digest_seed(store: SqliteStore) -> int:
+        """Return the hash seed that the store needs in order to open, and note the cluster name."""
+        stored = store.get_meta(META_CLUSTER)
+        if stored is None:
+            return ClusterSecret.derive("").digest_seed
+        record = ClusterRecord.decode(stored)
+        names.append(record.name)
+        return record.identity.digest_seed
+
+    # If rows were lost, the node must still learn of that at its next start, so keep the marker.
+    store = open_directory(path, find_digest_seed, keeps_data_loss_marker=True)
+    try:
+        return StoredNode(
+            names[0] if names else None,
+            has_rows=store.tree.root.row_count > 0,
+            has_members=next(iter(store.scan_meta(META_MEMBERS)), None) is not None,
+            has_replicated_accounts=bool(
+                store.scan(Key(ROW_PREFIX), Key(ROW_PREFIX + b"\xff"), rows_max=1, bytes_max=1)
+            ),
+        )
+    finally:
+        store.close()
+
+
+def save_settings(file: Path, origin: str, settings: Mapping[str, object]) -> None:
+    """Write a settings file of the data directory. ``origin`` follows "Written". Raises ``OSError``."""
+    lines = [f"# Written {origin}. Flags, variables and a --config file take precedence."]
+    lines += [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in settings.items()]
+    write_atomically(file, "".join(f"{line}\n" for line in lines).encode())

@@ -1,0 +1,107 @@
+"""A secured node issues its own certificate, and reissues it when it is due."""
+
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from threading import Event
+
+import pytest
+
+from kvgossip.runtime import security_directory
+from kvgossip.runtime.security_directory import ensure_certificate, keep_certificate_current, local_names
+from kvgossip.runtime.settings import Settings
+from kvgossip.security.tls.certificate import Certificate, CertificateFiles
+from kvgossip.security.tls.certificate_authority import load_certificate, subject_alt_names
+from tests.cli.in_process import run_in_process
+
+NOW = datetime.now(UTC)
+NAMES = ["n1", "10.0.0.1"]
+
+
+@pytest.fixture
+def data(tmp_path: Path) -> Path:
+    assert run_in_process("init", "--data-dir", tmp_path / "data").returncode == 0
+    ensure_certificate(tmp_path / "data", NAMES, NOW)
+    return tmp_path / "data"
+
+
+def certificate(data: Path):
+    return load_certificate((data / "security/node.pem").read_bytes())
+
+
+def check_usable(data: Path) -> None:
+    Certificate.load(
+        CertificateFiles(*(data / "security" / name for name in ("node.pem", "node.key", "ca.pem")))
+    )
+
+
+@pytest.mark.parametrize(
+    ("names", "days", "is_reissued"),
+    [
+        (NAMES, 364, False),
+        (["N1.", "0.0.0.0", "10.0.0.0/8", "no name"], 0, False),
+        (NAMES, 366, True),
+        (NAMES, 5_000, True),
+        (NAMES, -1, True),
+        (["n1", "10.0.0.2"], 0, True),
+    ],
+)
+def test_a_certificate_is_reissued_only_if_it_is_due(
+    data: Path, names: list[str], days: int, is_reissued: bool
+) -> None:
+    before, now = certificate(data), NOW + timedelta(days=days)
+    ensure_certificate(data, names, now)
+    after = certificate(data)
+    assert (after != before) == is_reissued
+    assert after.not_valid_before_utc <= now < after.not_valid_after_utc - timedelta(days=364)
+    assert after.public_key() == before.public_key(), "the node never reads a mismatched pair"
+    assert subject_alt_names(after) == tuple(names if is_reissued else NAMES)
+
+
+@pytest.mark.parametrize("name", ["node.pem", "node.key"])
+def test_a_lost_or_damaged_file_is_replaced(data: Path, name: str) -> None:
+    for spoil in (Path.unlink, lambda path: path.write_text("-----BEGIN")):
+        spoil(data / "security" / name)
+        ensure_certificate(data, NAMES, NOW)
+        check_usable(data)
+
+
+def test_a_new_ca_takes_effect(data: Path, tmp_path: Path) -> None:
+    assert run_in_process("init", "--data-dir", tmp_path / "new").returncode == 0
+    for name in ("security/ca.pem", "security/ca.key"):
+        (tmp_path / "new" / name).replace(data / name)
+    ensure_certificate(data, NAMES, NOW)
+    check_usable(data)
+
+
+def test_configured_names_are_included() -> None:
+    settings = Settings(
+        advertise_api="203.0.113.9:443", allow_host=("kv.example",), advertise_redis=("a=r.example:1",)
+    )
+    assert {"203.0.113.9", "kv.example", "r.example", "localhost"} <= set(local_names(settings))
+
+
+def test_a_running_node_follows_its_addresses_and_reports_a_failure_once(
+    data: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stopped, reports, seen = Event(), [], []
+    key = data / "security/ca.key"
+    steps = [
+        lambda: None,
+        lambda: key.rename(data / "away"),
+        lambda: None,
+        lambda: (data / "away").rename(key),
+        stopped.set,
+    ]
+
+    def next_names(_: Settings) -> list[str]:
+        seen.append(subject_alt_names(certificate(data)))
+        steps.pop(0)()
+        return [f"10.0.1.{len(seen)}"]
+
+    monkeypatch.setattr(security_directory, "local_names", next_names)
+    monkeypatch.setattr(security_directory, "POLL_INTERVAL_S", 0)
+    monkeypatch.setattr("socket.getaddrinfo", lambda *_, **__: [(0, 0, 0, "n1.example", ())])
+    keep_certificate_current(Settings(data_dir=data), stopped, reports.append)
+    assert seen[1:] == [*[("10.0.1.1", "n1.example")] * 3, ("10.0.1.4", "n1.example")]
+    (report,) = reports
+    assert "copy ca.pem and ca.key from another node" in report
