@@ -17,6 +17,7 @@ from tests.api.admin.test_lag import BEHIND, STALLED, UNKNOWN
 from tests.api.server import RunningServer, memory_node, serving, stopped_wall_clock
 from tests.clients.tab import Tab, open_tab
 from tests.faults.conftest import MakeCluster, need
+from tests.other_host import from_another_host
 from tests.security.accounts import password, write_accounts
 from tests.waiting import DEADLINE_S
 
@@ -697,6 +698,13 @@ def test_the_ui_reflects_the_permissions_of_the_signed_in_account(
     tab.until("document.querySelector('pre')?.textContent === 'hers'")
     assert "Authorization" not in tab.run("location.href")
     tab.run("sessionStorage.clear()")
+
+
+def test_a_browser_on_another_host_is_told_how_to_get_in(tab: Tab) -> None:
+    with serving(memory_node()) as server, from_another_host():
+        tab.open(page(server))
+        tab.shows("--open-clients (KVGOSSIP_OPEN_CLIENTS=true)")
+        assert "another account" not in tab.run("document.querySelector('main').innerText")
 
 
 def test_accounts_are_listed_only_for_operators_and_warnings_are_shown(

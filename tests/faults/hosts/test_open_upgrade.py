@@ -1,10 +1,10 @@
-"""An open cluster of the last release is upgraded under writes, by the changelog's steps."""
+"""A cluster of 0.16.0 is upgraded without downtime: an open one by the changelog's steps."""
 
 import json
 import shlex
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -120,4 +120,40 @@ def test_no_write_fails_or_is_lost_while_the_nodes_get_flags_variables_or_keys(t
         keys = {write["key"] for write in acknowledged()}
         for node in nodes:
             assert keys <= set(node.run("list").stdout.split())
+            assert not node.events("peer-refused") + node.events("port-is-closed")
+
+
+def test_a_secured_cluster_needs_no_step(tmp_path: Path) -> None:
+    old_program = OPEN_RELEASE.build(tmp_path).python("-m", "kvgossip")
+    secret, accounts, token, tls = (tmp_path / name for name in ("secret", "accounts", "token", "tls"))
+    secret.write_text("a secret that two machines share")
+    with machines(tmp_path, ("n1", "n2", "app"), hosts="{0} n1\n{1} n2") as (*nodes, client):
+        assert client.run("certs", str(tls), "n1", "n2").returncode == 0
+        add = ("account", "add", "admin", "--write", "--operate", "--token", "--accounts", str(accounts))
+        token.write_text(client.run(*add).stdout)
+
+        def start(node: Machine, program: Sequence[str]) -> None:
+            node.program, own = program, tls / node.host_name
+            node.serve(
+                *("--listen", "0.0.0.0:7700", "--seeds", "n1,n2", "--secret-file", str(secret)),
+                *("--tls-cert", f"{own}.pem", "--tls-key", f"{own}.key", "--accounts", str(accounts)),
+            )
+
+        def succeed_at(node: Machine, *command: str) -> None:
+            login = ("--ca-file", str(tls / "ca.pem"), "--token-file", str(token))
+            result = client.run(*command, "--url", f"https://{node.host_name}:7700", *login)
+            assert result.returncode == 0, result.stdout + result.stderr
+
+        check = ("check", "--members", "2", "--wait", "5m")
+        for node in nodes:
+            start(node, old_program)
+        for node in nodes:
+            succeed_at(node, *check)
+        for node in nodes:
+            assert node.process is not None
+            node.process.terminate()
+            assert node.process.wait(DEADLINE_S) == 0
+            start(node, PROGRAM)
+            succeed_at(node, *check)
+            succeed_at(node, "set", node.host_name, "1", "--replicas", "all")
             assert not node.events("peer-refused") + node.events("port-is-closed")
