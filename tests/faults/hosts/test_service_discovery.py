@@ -108,6 +108,7 @@ def site(make_cluster: MakeCluster, tmp_path: Path) -> Iterator[tuple[Network, l
         net.write_etc(cleanup, "nsswitch.conf", "hosts: files\n")
         for host in hosts:
             host.node.command[host.node.command.index("--listen") + 1] = "0.0.0.0:7700"
+            host.node.command += ["--allow-host", host.name]  # the node runs under this machine's name
             host.node.api = f"{host.address}:7700"
             host.directory.mkdir()
             (host.directory / "index.html").write_text(host.name)
