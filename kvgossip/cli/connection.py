@@ -8,16 +8,17 @@ separate setting from the same source. So ``--credentials-file`` overrides ``KVG
 import argparse
 import os
 from collections.abc import Mapping
-from pathlib import Path
 
 from kvgossip.cli.flags.configuration import clean_environment, settings_of_node
 from kvgossip.cli.flags.nodes import FLAGS, SINGLE_NODE_COMMANDS, Nodes
 from kvgossip.cli.flags.setting import ResolvedSetting, Setting
-from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, ClientCredentials
+from kvgossip.cli.terminal.exit_code import CommandError, usage_error
+from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, ClientCredentials, is_this_host
 from kvgossip.client.nodes.credentials_file import CREDENTIALS_VARIABLE, CredentialsFile
+from kvgossip.client.nodes.node_url import parse_urls
 
 LOCAL_NODE_SETTINGS = ("listen", "tls_cert")
+_CHANGES_ONE_NODE = ("compact", "declare-complete", "join", "leave")
 
 
 def connection_settings(
@@ -37,6 +38,7 @@ def connection_settings(
         file, rank = CredentialsFile.read(arguments.credentials_file), resolved["credentials_file"].rank
         if resolved["url"].rank > rank:
             url = file.url
+            _check_node_is_named(arguments.path[0], url)
         if resolved["token_file"].rank <= rank:
             file = file._replace(token="")
         if resolved["ca_file"].rank <= rank:
@@ -64,20 +66,26 @@ def connection_settings(
         arguments.timeout,
         first_only=arguments.path[0] in SINGLE_NODE_COMMANDS,
         credentials=credentials,
-        is_default=file is None and resolved["url"].source == "default",
+        is_default=resolved["url"].source == "default",
         read_replicas=getattr(arguments, "read_replicas", None),
         write_replicas=getattr(arguments, "write_replicas", None),
     )
 
 
 def credentials_hint(arguments: argparse.Namespace, failure: CommandError) -> str:
-    """Return a suffix for the error of a command that lacks the credentials of the secured local node."""
+    """Return a suffix for the error of a command that was not told that the local node is secured."""
     nodes = getattr(arguments, "url", None)
-    if failure.status != 400 or not isinstance(nodes, Nodes) or not nodes.is_default:
+    if not (isinstance(nodes, Nodes) and nodes.is_default and "this port requires TLS" in str(failure)):
         return ""
-    from kvgossip.cli.flags.data_directory import UNNAMED, is_secured
-    from kvgossip.store.directory.files import DEFAULT_PARENT
+    if arguments.path == ("invite",):
+        return "; after `kvgossip init`, run this in the node's working directory instead, or add --data-dir"
+    return f"; after `kvgossip init`, set {CREDENTIALS_VARIABLE} instead (docs/operations/security.md)"
 
-    if not is_secured(Path(DEFAULT_PARENT, UNNAMED)):
-        return ""
-    return f"; this node also needs an account, so set {CREDENTIALS_VARIABLE}, as `kvgossip init` has printed"
+
+def _check_node_is_named(command: str, urls: str) -> None:
+    """Raise ``CommandError`` if ``command`` would change whichever node a credentials file lists first."""
+    if command in _CHANGES_ONE_NODE and not is_this_host(first := parse_urls(urls, "https")[0]):
+        raise usage_error(
+            f"{command} changes one node, so name it with --url, such as https://127.0.0.1:7700 for this"
+            f" host's; the credentials file starts with {first.redacted}"
+        )

@@ -14,7 +14,7 @@ and marks the directory as complete.
 import socket
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from threading import Event
 
@@ -44,6 +44,8 @@ SHARED_FILES = (CA_KEY, ACCOUNTS, CA_CERT)
 """In the order in which they are written."""
 RENEWAL_MARGIN = NODE_VALIDITY / 2
 """A certificate is reissued this long before it expires."""
+BACKDATE = timedelta(days=7)
+"""Clients accept a new certificate even if the node's clock is this far ahead."""
 POLL_INTERVAL_S = 5.0
 """How often the certificate is compared with the clock and the host's addresses."""
 
@@ -101,7 +103,7 @@ def ensure_certificate(data_dir: Path, names: Iterable[str], now: datetime) -> N
             and authority.has_issued(current)
         ):
             return
-    write_atomically(data_dir / NODE_CERT, certificate_to_pem(authority.sign(key, wanted, now)))
+    write_atomically(data_dir / NODE_CERT, certificate_to_pem(authority.sign(key, wanted, now - BACKDATE)))
 
 
 def keep_certificate_current(settings: Settings, stopped: Event, report: Callable[[str], None]) -> None:

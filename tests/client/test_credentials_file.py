@@ -91,6 +91,18 @@ def test_a_setting_from_the_same_source_overrides_the_file(
         assert len(other.requests) == 2
 
 
+@pytest.mark.parametrize("command", ["leave", "compact", "declare-complete", "join n2"])
+def test_the_file_chooses_no_other_host_for_a_command_that_changes_one_node(
+    node, file: Path, capfd: pytest.CaptureFixture[str], command: str
+) -> None:
+    argv = [*command.split(), "--credentials-file", str(file)]
+    file.write_bytes(CredentialsFile.read(file)._replace(url="https://n1.invalid:7700").encode())
+    assert main(argv) == ExitCode.USAGE
+    assert "changes one node, so name it with --url" in capfd.readouterr().err
+    main([*argv, "--url", node.url.replace("http:", "https:")])
+    assert set(tokens(node)) == {TOKEN}
+
+
 def test_a_rejected_token_is_read_again(file: Path) -> None:
     credentials = ClientCredentials(file=CredentialsFile.read(file))
     assert not credentials.refresh_token(TOKEN)

@@ -37,11 +37,12 @@ def check_usable(data: Path) -> None:
 @pytest.mark.parametrize(
     ("names", "days", "is_reissued"),
     [
-        (NAMES, 364, False),
+        (NAMES, 357, False),
+        (NAMES, -7, False),
         (["N1.", "0.0.0.0", "10.0.0.0/8", "no name"], 0, False),
-        (NAMES, 366, True),
+        (NAMES, 359, True),
         (NAMES, 5_000, True),
-        (NAMES, -1, True),
+        (NAMES, -8, True),
         (["n1", "10.0.0.2"], 0, True),
     ],
 )
@@ -71,6 +72,11 @@ def test_a_new_ca_takes_effect(data: Path, tmp_path: Path) -> None:
         (tmp_path / "new" / name).replace(data / name)
     ensure_certificate(data, NAMES, NOW)
     check_usable(data)
+
+
+def test_the_ca_is_valid_whatever_the_clock_of_init(data: Path) -> None:
+    ca = load_certificate((data / "security/ca.pem").read_bytes())
+    assert (ca.not_valid_before_utc.year, ca.not_valid_after_utc.year) == (2024, 2125)
 
 
 def test_configured_names_are_included() -> None:

@@ -43,7 +43,7 @@ class Nodes:
         ``read_replicas`` is the ``copies`` of every GET and HEAD, and ``write_replicas`` that of the rest.
         """
         self.is_default = is_default
-        """True if the user has named no node."""
+        """True if the user has named no node, except through a credentials file."""
         self.read_replicas = read_replicas
         self.write_replicas = write_replicas
         self.unconfirmed_writes: list[str] = []

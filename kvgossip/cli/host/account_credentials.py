@@ -34,7 +34,9 @@ def prepare_credentials(path: Path, account: str, nodes: Nodes) -> CredentialsFi
         Endpoint.parse(member["api"])
         for member in members
         if member["api"] and member["state"] != "left" and not member["api"].endswith(":0")
-    ][:NODES_MAX]
+    ]
+    # A loopback address leads a client on another host to the wrong node, or to none.
+    endpoints = ([endpoint for endpoint in endpoints if not endpoint.is_loopback] or endpoints)[:NODES_MAX]
     endpoints += [fallback for endpoint in endpoints for fallback in _by_address(endpoint)]
     urls = ",".join(dict.fromkeys(f"https://{endpoint.address}" for endpoint in endpoints))
     return CredentialsFile(path, account, urls, token="", ca=_trusted_certificates(nodes))
@@ -57,7 +59,7 @@ def _check_writable(path: Path, account: str) -> None:
         with suppress(SettingError):
             owner = CredentialsFile.read(path).account if path.is_file() else None
         if owner != account:
-            raise usage_error(f"{path} exists, and is not a credentials file of {account}: name another file")
+            raise usage_error(f"{path} is not a readable credentials file of {account}: name a new file")
     try:
         TemporaryFile(dir=path.parent).close()
     except OSError as error:

@@ -15,8 +15,8 @@ from kvgossip.cli.flags.arguments import Commands
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode, usage_error
 
 ADMINISTRATOR = "admin"
-CA_VALIDITY = timedelta(days=36_500)
-"""Like the secret, the CA does not expire in practice, because nobody could renew the clients' copies."""
+CA_START, CA_VALIDITY = datetime(2025, 1, 1, tzinfo=UTC), timedelta(days=36_525)
+"""Nobody could renew the clients' copies, so the CA depends on no clock, and does not expire in practice."""
 _SAVED = ("cluster", "listen", "profile")
 
 
@@ -99,6 +99,7 @@ def _check_unchanged(path: Path, given: dict[str, str]) -> None:
     for key, value in given.items():
         if stored[key] != value:
             remedy = "use `kvgossip rename`" if key == "cluster" else f"give --{key} to `kvgossip serve`"
+            remedy += ", and --url to the other commands" if key == "listen" else ""
             raise usage_error(
                 f"{path} is already set up with --{key} {stored[key]}: to change that, {remedy}"
             )
@@ -144,7 +145,7 @@ def _set_up(path: Path, given: dict[str, str]) -> None:
             if settings := {key: given[key] for key in keys if key in given}:
                 save_settings(path / file, "by `kvgossip init`", settings)
         key, token = certificates.make_key(), make_token()
-        authority = certificates.CertificateAuthority.create(key, datetime.now(UTC), CA_VALIDITY)
+        authority = certificates.CertificateAuthority.create(key, CA_START, CA_VALIDITY)
         ca = certificates.certificate_to_pem(authority.certificate).decode()
         url = find_local_node({"listen": given.get("listen", SECURED_LISTEN)}, has_ca_file=True).url
         credentials = CredentialsFile(path / files.ADMIN_CREDENTIALS, ADMINISTRATOR, url, token, ca)

@@ -6,6 +6,7 @@ that need ``cryptography`` are slow to import, so other nodes do not load them.
 
 import asyncio
 import json
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -18,6 +19,7 @@ from kvgossip.cli.flags.data_directory import is_secured
 from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.security.files import write_atomically
+from kvgossip.store.directory.checks import check_directory, has_database
 from kvgossip.store.directory.files import NODE_CERT, PEER_ADDRESS
 
 if TYPE_CHECKING:
@@ -35,6 +37,22 @@ class PeerAddress(NamedTuple):
 def has_own_certificate(settings: Settings) -> bool:
     """Return True if the node issues its certificate to itself."""
     return settings.data_dir is not None and settings.tls_cert == settings.data_dir / NODE_CERT
+
+
+def check_not_wiped(settings: Settings) -> None:
+    """Raise ``SettingsError`` if a secured node has lost its database, and has no seed to get it back from.
+
+    It would found an empty cluster, which accepts the first administrator's token even if that was revoked.
+    """
+    path = settings.data_dir
+    if path is None or settings.seeds or not os.path.exists(path / PEER_ADDRESS) or has_database(path):
+        return
+    check_directory(path)  # an interrupted repair has no database until this finishes it
+    if not has_database(path):
+        raise SettingsError(
+            f"{path} belongs to a node that has run before, but its database is gone: name a member with"
+            " --seeds, restore a backup into it, or delete it to start over"
+        )
 
 
 def issue_certificate(settings: Settings) -> None:

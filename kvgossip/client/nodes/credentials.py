@@ -106,7 +106,7 @@ class ClientCredentials:
         """Return the authentication headers. Raises ``SettingError`` if they would travel in plaintext."""
         if self._skip_verification or (url.credentials is None and self.token is None):
             return {}
-        if not (url.is_encrypted or self._allow_plaintext or _THIS_HOST.fullmatch(url.host)):
+        if not (url.is_encrypted or self._allow_plaintext or is_this_host(url)):
             raise SettingError(
                 f"the {'token' if url.credentials is None else 'password'} would travel to {url.redacted}"
                 " unencrypted, so nothing was sent: use https://, or accept this with"
@@ -220,6 +220,10 @@ class ClientCredentials:
         with_password = url.redacted.replace("://", "://user:password@", 1)
         names = self.setting_names
         return f"pass a token with {names.token}, or a password with {names.url} {with_password}"
+
+
+def is_this_host(url: NodeUrl) -> bool:
+    return _THIS_HOST.fullmatch(url.host) is not None
 
 
 def find_token(file: Path | None, environment_value: str) -> str | None:

@@ -15,9 +15,10 @@ from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client.nodes.credentials_file import CredentialsFile
 from kvgossip.security import files
+from kvgossip.store.directory.files import database_files
 from tests.cli.in_process import run_in_process
 from tests.cli.processes import command, read_until, signal_and_wait
-from tests.waiting import until
+from tests.waiting import DEADLINE_S, until
 
 
 @pytest.fixture
@@ -118,7 +119,13 @@ def test_an_invitation_is_not_ignored_where_init_ran_by_mistake(data: Path) -> N
     init(data)
     result = run_in_process("serve", "--data-dir", data, "--invitation", f"cf3841cc{'00' * 16}@127.0.0.1:1")
     assert result.returncode == ExitCode.USAGE
-    assert "run init only on the first host" in result.stderr
+    assert "only for the first node of a cluster" in result.stderr
+
+
+def test_a_member_ignores_its_invitation_even_if_it_holds_the_administrators_file(data: Path) -> None:
+    init(data)
+    (data / "joined.toml").write_text('seeds = ["n1:7701"]')
+    config_of(data, "--invitation", f"cf3841cc{'00' * 16}@127.0.0.1:1")
 
 
 def test_invite_names_a_stopped_node_and_leaves_no_invitation_open(
@@ -221,7 +228,7 @@ def test_a_saved_credentials_file_is_private_and_replaces_only_its_own_account(
 
     until(lambda: "cluster" in account("list", "--cluster").stdout, "the accounts are replicated")
     for path, message in (
-        (admin, "is not a credentials file of app"),
+        (admin, "is not a readable credentials file of app"),
         (tmp_path / "no/file", "cannot be written"),
     ):
         refused = account("add", "app", "--write", "app/", "--save-credentials", path)
@@ -243,3 +250,37 @@ def test_a_saved_credentials_file_is_private_and_replaces_only_its_own_account(
         "mirror", "--prefix", "app/", "--from-credentials-file", file, "--to-credentials-file", admin
     )
     assert "name the same node" in same.stderr
+
+
+@pytest.mark.long
+def test_a_first_node_that_has_lost_its_database_founds_no_second_cluster(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    admin = nodes.init()
+    first = nodes.start("a")
+    nodes.start("b", "--invitation", nodes.invite("a"))
+    with Client(credentials_file=admin) as client:
+        client.set("k", "v", replicas=2)
+        first.kill()
+        first.wait()
+        for file in database_files(tmp_path / "a"):
+            file.unlink()
+        with command(
+            "serve", "--data-dir", tmp_path / "a", "--peer-listen", nodes.addresses["a"][1]
+        ) as alone:
+            assert (
+                "its database is gone: name a member with --seeds" in alone.communicate(timeout=DEADLINE_S)[1]
+            )
+        nodes.start("a", "--seeds", nodes.addresses["b"][1])
+        until(
+            lambda: run_in_process("get", "k", "--credentials-file", admin).stdout == "v", "it has the data"
+        )
+
+
+@pytest.mark.long
+def test_a_command_without_credentials_is_told_what_it_lacks(nodes: Nodes) -> None:
+    nodes.init()
+    nodes.start("a")
+    local = {"KVGOSSIP_LISTEN": nodes.addresses["a"][0]}
+    assert "set KVGOSSIP_CREDENTIALS_FILE instead" in run_in_process("status", env=local).stderr
+    assert "or add --data-dir" in run_in_process("invite", env=local).stderr
