@@ -32,6 +32,7 @@ def trusting_node(
         allow_origin=allow_origin,
         allow_host=allow_host,
         open_metrics=open_metrics,
+        open_peers=True,  # a node with accounts and no secret would refuse its peers
         log_to=log_to,
         **settings,
     )

@@ -92,7 +92,8 @@ class FrontEnds:
 
 @asynccontextmanager
 async def front_ends(guard=None, **settings):
-    node = memory_node(tuning=Tuning(frontier_interval_ms=HOUR_MS), **settings)  # GC would change the tokens
+    tuning = Tuning(frontier_interval_ms=HOUR_MS)  # GC would change the tokens
+    node = memory_node(tuning=tuning, open_peers=True, **settings)
     node.guard = guard
     await node.start()
     try:

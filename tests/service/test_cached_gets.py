@@ -69,7 +69,7 @@ def draw_request(rng, tokens):
 async def compare(seed):
     """Returns the number of hits."""
     rng, offset_ms = Random(seed), 0
-    node = memory_node(allow_origin=("https://app.example",) * (seed % 3 == 0))
+    node = memory_node(allow_origin=("https://app.example",) * (seed % 3 == 0), open_peers=True)
     authenticator = node.guard = RevokingAuthenticator() if seed % 2 else None
     await node.start()
     other = memory_node("n2", seeds=(str(node.peer_bound),))

@@ -36,6 +36,7 @@ class RunningCluster:
 
 @contextmanager
 def running_cluster(count: int, **settings: Any) -> Iterator[RunningCluster]:
+    settings["open_peers"] = "accounts" in settings  # they have no secret
     with ExitStack() as stack:
         first = stack.enter_context(serving(memory_node("n1", **settings), uvloop.new_event_loop))
         seeds = (str(first.node.peer_bound),)

@@ -300,7 +300,7 @@ def test_invitation_key_is_redacted_in_all_output(nodes: list[NodeSpec]) -> None
 
 
 def test_invite_and_join_work_with_environment_variables_only(nodes: list[NodeSpec]) -> None:
-    """This mirrors the container image: no flags, and a peer port that listens on all interfaces."""
+    """As in a container, there are no flags. The peer port is on all interfaces, which needs the opt-out."""
 
     def environment(node: NodeSpec) -> dict[str, str]:
         port = node.peer.rpartition(":")[2]
@@ -313,7 +313,7 @@ def test_invite_and_join_work_with_environment_variables_only(nodes: list[NodeSp
         }
 
     n1, n2, _ = nodes
-    with command("serve", env=environment(n1)) as first:
+    with command("serve", env={**environment(n1), "KVGOSSIP_OPEN_PEERS": "true"}) as first:
         read_until(first, "is ready")
         created = n1.run("invite", "--at", n1.peer, KVGOSSIP_URL="", **environment(n1))
         assert created.returncode == 0, created.stderr
