@@ -16,7 +16,7 @@ from tests.waiting import until
 EVENTS = section(read("docs/reference/admin-api.md"), "Membership events")
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]
 PACKAGES = "|".join(sorted(path.parent.name for path in ROOT.glob("kvgossip/*/__init__.py")))
-DOTTED = re.compile(rf"\bkvgossip\.(?:{PACKAGES})\.[\w.]*\w")
+DOTTED = re.compile(rf"(?<!/)\bkvgossip\.(?:{PACKAGES})\.[\w.]*\w")  # not a file name
 NAMES = sorted({name for page in PAGES for name in DOTTED.findall(page.read_text())})
 
 
