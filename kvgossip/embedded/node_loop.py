@@ -1,14 +1,14 @@
 """Lets other event loops call an embedded node, which runs on the loop that started it.
 
-Writes and calls with ``replicas`` need the node's loop, and are handed over to it. Other reads and watches
-stay on the caller's loop, where they work even while the node's loop is paused, as between tests, or is
-blocked by waiting for the caller.
+The node's state has no locks, so every call is handed over to that loop, even a read.
 
 Whenever a call has to wait, the caller pings the node's loop, and gives up if that does not respond.
 """
 
 import asyncio
+import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
+from concurrent.futures import Future, wait
 from contextlib import aclosing, suppress
 from typing import Any, TypeVar
 
@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 PING_INTERVAL_S = 0.05
 START_TIMEOUT_S = 1.0
-"""How long a write waits for a loop that is not running, because its thread may be about to start it."""
+"""How long a call waits for a loop that is not running, because its thread may be about to start it."""
 
 
 class LoopStalledError(UnreachableError, RuntimeError):
@@ -31,47 +31,83 @@ class NodeLoop:
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
+        self._thread = threading.current_thread()
 
     @property
     def is_current(self) -> bool:
         return asyncio.get_running_loop() is self._loop
 
-    async def hand_over(self, call: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def run(self, call: Callable[[], Coroutine[Any, Any, T]], *, is_write: bool = False) -> T:
         """Run ``call`` on the node's loop. Raises ``LoopStalledError``."""
+        if self.is_current:
+            return await call()
         # Queue the call only on a loop that responds, or it would take effect long after it has failed.
         caller_loop, has_responded = asyncio.get_running_loop(), asyncio.Event()
         _call_unless_closed(self._loop, lambda: _call_unless_closed(caller_loop, has_responded.set))
-        await self._wait(has_responded.wait(), TIMEOUT_S if self._loop.is_running() else START_TIMEOUT_S)
+        await self._wait(has_responded.wait(), self._response_timeout_s)
         result = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call(), self._loop))
-        return await self._wait(result, TIMEOUT_S, maybe_applied=True)
+        return await self._wait(result, TIMEOUT_S, maybe_applied=is_write)
 
-    async def supervise(self, call: Awaitable[T]) -> T:
-        """Run ``call`` on the caller's loop. Raises ``LoopStalledError``."""
-        return await self._wait(call, TIMEOUT_S)
+    def run_blocking(self, call: Callable[[], T]) -> T:
+        """Like ``run``, for properties and methods that cannot be awaited."""
+        if self._is_owner:
+            return call()
+
+        def run_call() -> None:
+            try:
+                result.set_result(call())
+            except Exception as error:
+                result.set_exception(error)
+
+        result: Future[T] = Future()
+        _call_unless_closed(self._loop, run_call)
+        if not wait([result], self._response_timeout_s).done:
+            raise self._stalled_error()
+        return result.result()
+
+    def run_soon(self, call: Callable[[], None]) -> None:
+        """Run ``call`` on the node's loop, without waiting for it."""
+        _call_unless_closed(self._loop, call)
 
     async def supervise_each(self, items: AsyncGenerator[T, None]) -> AsyncGenerator[T, None]:
         """Yield ``items``, none of which is None, in any loop. Raises ``LoopStalledError``."""
         async with aclosing(items):
             while True:
                 step = anext(items, None)
-                if (item := await (step if self.is_current else self.supervise(step))) is None:
+                if (item := await (step if self.is_current else self._wait(step, TIMEOUT_S))) is None:
                     return
                 yield item
+
+    @property
+    def _is_owner(self) -> bool:
+        """Whether this thread runs the loop, or started the node and has paused the loop since."""
+        if not self._loop.is_running():
+            return threading.current_thread() is self._thread or self._loop.is_closed()
+        try:
+            return self.is_current
+        except RuntimeError:  # this thread has no loop
+            return False
+
+    @property
+    def _response_timeout_s(self) -> float:
+        return TIMEOUT_S if self._loop.is_running() else START_TIMEOUT_S
+
+    def _stalled_error(self, *, maybe_applied: bool = False) -> LoopStalledError:
+        state = "blocked" if self._loop.is_running() else "not running"
+        return LoopStalledError(
+            f"the event loop that started this node is {state}, and this call came from another one;"
+            " start the node in the event loop that uses it",
+            maybe_applied=maybe_applied,
+        )
 
     async def _wait(self, call: Awaitable[T], silence_s_max: float, *, maybe_applied: bool = False) -> T:
         # Pings are counted and not timed, so that a pause of the caller's loop is not blamed on the node's.
         pings: list[None] = []
         result = asyncio.ensure_future(call)
         try:
-            # The timeout also wakes this loop, which does not notice when another thread completes a future.
             while not (await asyncio.wait([result], timeout=PING_INTERVAL_S))[0]:
                 if len(pings) * PING_INTERVAL_S >= silence_s_max:
-                    raise LoopStalledError(
-                        "the event loop that started this node is"
-                        f" {'blocked' if self._loop.is_running() else 'not running'}, and this call came from"
-                        " another one; start the node in the event loop that uses it",
-                        maybe_applied=maybe_applied,
-                    )
+                    raise self._stalled_error(maybe_applied=maybe_applied)
                 pings.append(None)
                 _call_unless_closed(self._loop, pings.clear)
             return result.result()

@@ -2,13 +2,17 @@
 
 import asyncio
 import threading
-from contextlib import aclosing, contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, aclosing, contextmanager
 
 import pytest
 
 from kvgossip import Node, UnreachableError
 from kvgossip.embedded import node_loop
-from tests.waiting import DEADLINE_S
+from kvgossip.service import operations, ranges
+from kvgossip.service.caller import Caller
+from kvgossip.service.watch import Watcher
+from tests.waiting import DEADLINE_S, until_async
 
 
 def run(coroutine):
@@ -88,16 +92,56 @@ def test_calls_complete_while_the_loop_of_the_node_runs(home, node):
         run(main())
 
 
-def test_reads_need_no_response_from_the_loop_of_the_node(node, stall):
+def test_only_the_loop_of_the_node_touches_its_state(home, node, monkeypatch):
+    loops = {}
+
+    def record(owner, name):
+        original = getattr(owner, name)
+
+        def recording(*args, **kwargs):
+            loops.setdefault(name, set()).add(asyncio.get_running_loop())
+            return original(*args, **kwargs)
+
+        monkeypatch.setattr(owner, name, recording)
+
+    methods = {
+        operations: ["read"],
+        ranges: ["count", "read_page"],
+        Watcher: ["__init__", "next_events_or_heartbeat", "close"],
+        Caller: ["token"],
+        Node: ["_new_caller"],
+        type(node._node.replica): ["members"],
+    }
+    for owner, names in methods.items():
+        for name in names:
+            record(owner, name)
+
     async def main():
         assert await node.get("flags/a") == await node.get("flags/a", max_staleness=5) == 1
-        assert await node.delete_prefix("none/") == 0
+        assert await node.count() == await node.resume(node.session).count() == 1
         assert [key async for key in node.list()] == ["flags/a"]
         assert (await node.batch().get("flags/a").run())[0] == 1
+        assert list(node.members.values()) == ["alive"]
         async with node.follow("flags/") as flags:
-            assert dict(flags) == {"a": 1}
+            await node.set("flags/b", 2)
+            await until_async(lambda: flags.copy() == {"a": 1, "b": 2})
+        await until_async(lambda: "close" in loops)
 
-    run(main())
+    home.set_debug(True)  # rejects a wake-up from another thread
+    with running(home):
+        run(main())
+    assert loops == {name: {home} for names in methods.values() for name in names}
+
+
+def test_properties_work_between_two_runs_of_the_loop_but_only_in_its_thread(node, short_timeouts):
+    assert node.resume(node.session).members
+    with ThreadPoolExecutor(1) as thread, pytest.raises(UnreachableError, match="not running"):
+        thread.submit(lambda: node.members).result()
+
+
+def test_a_running_node_cannot_be_entered_again(home, node):
+    with pytest.raises(RuntimeError, match="already running"):
+        home.run_until_complete(node.__aenter__())
 
 
 @pytest.mark.parametrize(
@@ -109,8 +153,10 @@ def test_reads_need_no_response_from_the_loop_of_the_node(node, stall):
         lambda node: node.close(),
         lambda node: node.get("b", replicas="all"),
         lambda node: node.delete_prefix("flags/"),
+        lambda node: node.get("flags/a"),
+        lambda node: node.count(),
     ],
-    ids=["set", "batch", "keep_alive", "close", "replicas", "delete_prefix"],
+    ids=["set", "batch", "keep_alive", "close", "replicas", "delete_prefix", "get", "count"],
 )
 def test_a_call_that_needs_a_stalled_loop_raises(node, stall, short_timeouts, call):
     with pytest.raises(UnreachableError, match=f"the event loop that started this node is {stall}") as caught:
@@ -137,12 +183,26 @@ def test_a_write_raises_if_the_loop_stops_in_the_middle(home, node, monkeypatch)
     home.run_forever()  # consumes the request to stop that ``running`` has left
 
 
-def test_a_watch_raises_at_a_stalled_loop_but_a_follower_keeps_its_values(node, stall, short_timeouts):
+def test_a_watch_raises_at_a_stalled_loop(node, stall, short_timeouts):
+    with pytest.raises(RuntimeError, match=f"started this node is {stall}"):
+        run(anext(node.watch("flags/")))
+
+
+def test_a_follower_keeps_its_values_while_the_loop_is_stalled_and_then_resumes(home, node, monkeypatch):
     async def main():
-        async with node.follow("flags/") as flags:
-            for _ in range(2):  # outlasts the follower's own timeout
-                with pytest.raises(RuntimeError, match=f"started this node is {stall}"):
-                    await anext(node.watch("flags/", only_new=True))
-            assert flags["a"] == 1
+        async with AsyncExitStack() as stack:
+            with running(home):
+                flags = await stack.enter_async_context(node.follow("flags/"))
+            monkeypatch.setattr(node_loop, "START_TIMEOUT_S", 0.1)
+            with monkeypatch.context() as patch:
+                patch.setattr(node_loop, "TIMEOUT_S", 0.1)
+                with running(home):  # ends the wait that began with the longer timeout
+                    home.call_soon_threadsafe(home.create_task, node.set("flags/a", 2))
+                    await until_async(lambda: flags["a"] == 2)
+                await until_async(lambda: flags._last_error is not None)
+            assert flags["a"] == 2
+            with running(home):
+                await node.set("flags/a", 3)
+                await until_async(lambda: flags["a"] == 3)
 
     run(main())

@@ -44,6 +44,9 @@ class _LoopPool:
 class AsyncConnectionPool:
     """Sends requests over pooled connections, failing over from node to node until one responds."""
 
+    cluster_id = ""
+    """The ID of the nodes' cluster, if it is known without a request."""
+
     def __init__(self, node_order: NodeOrder, *, timeout_s: float, credentials: ClientCredentials) -> None:
         self.node_order = node_order
         self.timeout_s = timeout_s
