@@ -1,7 +1,7 @@
 """Converts between Python values (strings, bytes and JSON types) and stored bytes with a content type."""
 
 import json
-from typing import Any
+from typing import Any, NoReturn
 
 TEXT = "text/plain"
 JSON = "application/json"
@@ -9,6 +9,7 @@ BYTES = "application/octet-stream"
 FORM = "application/x-www-form-urlencoded"
 """The type that ``curl -d`` sends. A GET returns such text as ``text/plain``; listings keep this type."""
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+_BOOLEANS = {b"true": True, b"on": True, b"yes": True, b"false": False, b"off": False, b"no": False}
 
 
 def encode(value: object) -> tuple[bytes, str]:
@@ -34,6 +35,16 @@ def decode(body: bytes, content_type: str) -> Any:
     except (ValueError, LookupError, RecursionError):  # the body does not match its content type
         pass
     return body
+
+
+def parse_flag(body: bytes) -> Any:
+    """Parse JSON, or true/false, on/off, yes/no in any case. Raises ``ValueError`` or ``RecursionError``."""
+    word = body.strip().lower()
+    return _BOOLEANS[word] if word in _BOOLEANS else json.loads(body, parse_constant=_reject_constant)
+
+
+def _reject_constant(name: str) -> NoReturn:
+    raise ValueError(f"{name} is not JSON")
 
 
 def _charset(parameters: str) -> str:

@@ -1,6 +1,7 @@
 """A follower's cache file has the keys that were alive when it stopped, and no others."""
 
 import json
+import re
 import shutil
 import socket
 import time
@@ -14,6 +15,7 @@ from kvgossip.client.entry import Entry
 from kvgossip.client.following import live_mapping, renewal_checks, snapshot_file
 from kvgossip.client.following.live_mapping import LiveMapping
 from kvgossip.client.following.renewal_checks import RenewalChecks
+from kvgossip.client.following.subscription import StreamSource
 from kvgossip.client.http import failover
 from kvgossip.service import watch
 from tests.api.stub_server import UNREACHABLE_URL
@@ -49,7 +51,9 @@ def file(tmp_path):
 
 
 def load(file, prefix=""):
-    return LiveMapping(prefix, json=False, on_change=None, cache_file=file)
+    """Load the file as a client of the node that it came from."""
+    nodes = [StreamSource(url) for url in re.findall(r'"url": "(.*?)"', file.read_text())] if prefix else []
+    return LiveMapping(prefix, json=False, on_change=None, cache_file=file, nodes=nodes)
 
 
 def feed(mapping, *events):
@@ -80,6 +84,7 @@ def test_only_renewed_keys_outlive_their_ttl_after_a_close_or_a_crash(connect, k
     assert len(load(crashed, prefix)) == 3
     clock.ahead_s = 100 * HOUR_S
     assert set(load(crashed, prefix)) == {"renewed", "rewritten"}
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"url": UNREACHABLE_URL}))
     for _ in range(2):
         with connect(UNREACHABLE_URL).follow(prefix, cache_file=file) as keys:
             assert values_of(keys) == {"renewed": "up"}

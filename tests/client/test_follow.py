@@ -18,13 +18,14 @@ from kvgossip.node.watches import cursor
 from tests.api.server import memory_node, serving, url_of
 from tests.api.stub_server import UNREACHABLE_URL
 from tests.client.blocking_adapter import values_of
+from tests.client.test_foreign_cache_file import FIRST_RELEASE
 from tests.waiting import DEADLINE_S, until
 
 
 def test_a_mapping_follows_every_change(kv):
     reported = []
     kv.delete("flags/new-ui")
-    kv.set("flags/old", "on")
+    kv.set("flags/old", '"on"')
     with kv.follow("flags/", json=True, on_change=lambda *change: reported.append(change)) as flags:
         assert values_of(flags) == {"old": "on"}
         kv.set("flags/new-ui", False)
@@ -62,7 +63,7 @@ def test_a_failing_callback_does_not_stop_the_follower(kv, caplog):
 def test_a_follower_survives_an_outage_and_starts_from_a_snapshot(connect, tmp_path):
     saved = tmp_path / "flags.json"
     with serving(memory_node()) as server:
-        kv = connect(url_of(server))
+        kv = connect(url := url_of(server))
         kv.set("flags/a", 1)
         kv.set("flags/short", 1, ttl=0.5)
         follower = kv.follow("flags/", cache_file=saved)
@@ -72,7 +73,7 @@ def test_a_follower_survives_an_outage_and_starts_from_a_snapshot(connect, tmp_p
     until(lambda: follower.get("short") is None, "it expires by the clock of this machine")
     follower.__exit__(None, None, None)
     assert saved.stat().st_mode & 0o777 == 0o600
-    with connect(UNREACHABLE_URL).follow("flags/", cache_file=saved) as flags:
+    with connect([UNREACHABLE_URL, url]).follow("flags/", cache_file=saved) as flags:
         assert values_of(flags) == {"a": 1}
         assert flags.age > 0
     with (
@@ -87,13 +88,13 @@ def test_a_snapshot_is_brought_up_to_date_by_another_node(connect, tmp_path, mon
     monkeypatch.setattr(cursor, "CATCH_UP_MS_MAX", 100)  # how long the node waits for those writes
     saved = tmp_path / "flags.json"
     with serving(memory_node()) as server:
-        kv = connect(url_of(server))
+        kv = connect(url := url_of(server))
         kv.set("flags/a", 1)
         kv.set("flags/b", 1)
         with kv.follow("flags/", cache_file=saved) as flags:
             assert values_of(flags) == {"a": 1, "b": 1}
     with serving(memory_node()) as server:
-        kv = connect(url_of(server))
+        kv = connect([url_of(server), url])
         kv.set("flags/b", 2)
         with kv.follow("flags/", cache_file=saved) as flags:
             until(lambda: values_of(flags) == {"b": 2}, "keys that were not resent are gone")
@@ -103,12 +104,12 @@ def test_an_empty_cluster_does_not_wipe_a_snapshot(connect, tmp_path, monkeypatc
     monkeypatch.setattr(cursor, "CATCH_UP_MS_MAX", 10)
     saved = tmp_path / "flags.json"
     with serving(memory_node()) as server:
-        kv = connect(url_of(server))
+        kv = connect(url := url_of(server))
         kv.set("flags/a", 1)
         with kv.follow("flags/", cache_file=saved):
             pass
     with serving(memory_node()) as server:
-        kv = connect(f"http://localhost:{server.port}")  # another URL, even if the port is reused
+        kv = connect([f"http://localhost:{server.port}", url])  # another URL, even if the port is reused
         with kv.follow("flags/", cache_file=saved) as flags:
             until(lambda: "another cluster" in caplog.text or not values_of(flags), "the node has responded")
             assert values_of(flags) == {"a": 1}
@@ -117,7 +118,41 @@ def test_an_empty_cluster_does_not_wipe_a_snapshot(connect, tmp_path, monkeypatc
             until(lambda: values_of(flags) == {"b": 2}, "a cluster with keys replaces the copy")
 
 
-@pytest.mark.parametrize("text", ["", "{}", "[1]", '{"format": 1}'])
+def test_a_snapshot_of_another_cluster_is_not_loaded(connect, kv, tmp_path, caplog):
+    saved = tmp_path / "flags.json"
+    with serving(memory_node()) as server:
+        staging = connect(url_of(server))
+        staging.set("staging/a", 1)
+        with staging.follow("staging/", cache_file=saved):
+            pass
+    with (
+        pytest.raises(UnreachableError),
+        connect(UNREACHABLE_URL).follow("staging/", cache_file=saved, wait=0.1),
+    ):
+        pass
+    assert "it may belong to another cluster" in caplog.text
+    with kv.follow("staging/", cache_file=saved) as flags:
+        assert values_of(flags) == {}
+
+
+@pytest.mark.parametrize("url", [None, UNREACHABLE_URL + "/", UNREACHABLE_URL.replace("//", "//***@")])
+def test_a_snapshot_of_an_earlier_release_is_loaded_without_a_node(connect, tmp_path, url):
+    source = {} if url is None else {"url": url, "cluster_id": "01"}
+    (tmp_path / "copy").write_text(json.dumps(json.loads(FIRST_RELEASE) | source))
+    with connect(UNREACHABLE_URL).follow(cache_file=tmp_path / "copy") as keys:
+        assert values_of(keys) == {"old": 1}
+
+
+def test_a_snapshot_that_names_no_node_yields_even_to_an_empty_cluster(connect, tmp_path):
+    (tmp_path / "copy").write_bytes(FIRST_RELEASE)
+    with (
+        serving(memory_node()) as server,
+        connect(url_of(server)).follow(cache_file=tmp_path / "copy") as keys,
+    ):
+        until(lambda: not values_of(keys))
+
+
+@pytest.mark.parametrize("text", ["", '{"format": 1, "prefix": "none/", "token": "t"}'])
 def test_an_invalid_snapshot_file_is_logged_and_ignored(kv, tmp_path, caplog, text):
     (tmp_path / "copy").write_text(text)
     with kv.follow("none/", cache_file=tmp_path / "copy") as keys:
@@ -208,12 +243,13 @@ def test_a_forked_process_starts_its_own_reader(server):
         os.waitpid(child, 0)
 
 
-def test_a_value_that_is_not_json_is_decoded_as_get_decodes_it_with_one_warning(kv, server, caplog):
+def test_a_value_that_is_not_json_is_falsy_and_logged_once(kv, server, caplog):
     server.put("/v1/kv/texts/form", b"true", Content_Type="application/x-www-form-urlencoded")
-    kv.set("texts/flag", "off")
+    kv.set("texts/flag", "of")
     with kv.follow("texts/", json=True) as flags:
-        kv.set("texts/flag", "on")
-        until(lambda: flags.get("flag") == kv.get("texts/flag") == "on", "the change arrives")
+        kv.set("texts/flag", "ture")
+        until(lambda: flags.get("flag") == kv.get("texts/flag") == "ture", "the change arrives")
+        assert not flags.get("flag", True)
         assert flags.get("form") is True
     assert caplog.text.count("is not JSON") == caplog.text.count("'texts/flag'") == 1
 

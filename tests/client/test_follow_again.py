@@ -6,6 +6,7 @@ import pytest
 
 from kvgossip import AsyncClient, Client, UnreachableError
 from tests.api.server import memory_node, serving, url_of
+from tests.api.stub_server import UNREACHABLE_URL
 from tests.waiting import until, until_async
 
 
@@ -66,6 +67,36 @@ def test_a_second_block_waits_for_the_keys_and_reports_them(server, writer):
     reported.clear()
     assert enter(web) == {"a": 1, "c": 3}
     assert reported == [("a", 1), ("c", 3), ("b", None)]
+
+
+def test_overlapping_blocks_share_one_task_until_the_last_ends(server, writer):
+    web = AsyncClient(url_of(server)).follow("web/")
+
+    async def read():
+        async with web:
+            return web.copy()
+
+    async def main():
+        assert await asyncio.gather(read(), read()) == [{"a": 1, "b": 2}] * 2
+        async with web:
+            await read()
+            with pytest.raises(RuntimeError, match="another event loop"):
+                await asyncio.to_thread(enter, web)
+            writer.set("web/c", 3)
+            await until_async(lambda: "c" in web)
+        await until_async(lambda: len(asyncio.all_tasks()) == 1)
+
+    asyncio.run(main())
+
+
+def test_a_block_that_is_canceled_while_it_waits_leaves_no_task():
+    async def main():
+        entering = asyncio.create_task(AsyncClient(UNREACHABLE_URL).follow(wait=None).__aenter__())
+        await until_async(lambda: len(asyncio.all_tasks()) > 2)
+        entering.cancel()
+        await until_async(lambda: len(asyncio.all_tasks()) == 1)
+
+    asyncio.run(main())
 
 
 def test_a_second_block_that_does_not_wait_starts_empty(server, writer):

@@ -5,8 +5,8 @@ import os
 
 import pytest
 
+from kvgossip import SettingError
 from kvgossip.client.following import snapshot_file
-from tests.client.blocking_adapter import values_of
 from tests.client.test_cache_file import PRESENT, feed, load, put
 
 FIRST_RELEASE = (
@@ -39,13 +39,11 @@ def save(mapping):
     ],
     ids=lambda content: repr(content[:30]),
 )
-def test_a_foreign_file_is_kept_with_one_warning(kv, file, content, caplog):
+def test_a_foreign_file_is_refused_and_kept(kv, file, content):
     file.write_bytes(content)
-    kv.set("foreign/a", 1)
-    with kv.follow("foreign/", cache_file=file) as keys:
-        assert values_of(keys) == {"a": 1}
+    with pytest.raises(SettingError, match="give cache_file another path"):
+        kv.follow("foreign/", cache_file=file)
     assert (file.read_bytes(), list(file.parent.iterdir())) == (content, [file])
-    assert caplog.text.count("Give cache_file another path") == len(caplog.records) == 1
 
 
 @pytest.mark.parametrize("has_saved", [False, True])
@@ -74,19 +72,22 @@ def test_a_file_that_appears_during_a_save_is_kept(file, monkeypatch):
 
 @pytest.mark.parametrize("create", [os.mkdir, os.mkfifo])
 def test_a_directory_or_a_pipe_is_kept(file, create, caplog):
+    mapping = load(file)
     create(file)
     mode = file.stat().st_mode
-    save(load(file))
+    save(mapping)
+    with pytest.raises(SettingError):
+        load(file)
     assert (file.stat().st_mode, len(caplog.records)) == (mode, 1)
 
 
 @pytest.mark.parametrize("content", [None, FIRST_RELEASE, DEFAULTS], ids=["missing", "ours", "foreign"])
 def test_a_symbolic_link_stays_and_its_target_decides(file, content):
-    target = file.with_name("target")
+    target, mapping = file.with_name("target"), load(file)
     if content is not None:
         target.write_bytes(content)
     file.symlink_to("target")
-    save(load(file))
+    save(mapping)
     assert file.is_symlink()
     assert (target.read_bytes() == DEFAULTS) if content == DEFAULTS else (list(load(target)) == ["new"])
 
@@ -123,11 +124,15 @@ def test_an_unreadable_file_is_replaced_only_if_it_has_a_snapshots_mode(file, mo
             raise PermissionError
         return open(name, *args, **kwargs)
 
-    file.write_bytes(FIRST_RELEASE)
-    file.chmod(mode)
-    with monkeypatch.context() as patch:
-        patch.setattr(snapshot_file, "open", open_as_another_user, raising=False)
-        save(load(file))
-    assert list(load(file)) == ["new" if is_replaced else "old"]
-    kept = file.with_name(f"{file.name}.unreadable")
-    assert (kept if is_replaced else file).read_bytes() == FIRST_RELEASE, "it may be a private key"
+    contents = [FIRST_RELEASE, FIRST_RELEASE + b"\n"]
+    for content in contents:
+        file.unlink(missing_ok=True)
+        file.write_bytes(content)
+        file.chmod(mode)
+        with monkeypatch.context() as patch:
+            patch.setattr(snapshot_file, "open", open_as_another_user, raising=False)
+            save(load(file))
+        assert list(load(file)) == ["new" if is_replaced else "old"]
+        assert is_replaced or file.read_bytes() == content
+    kept = sorted(path.read_bytes() for path in file.parent.glob("flags.json.*.unreadable"))
+    assert kept == (contents if is_replaced else []), "each may be a private key"

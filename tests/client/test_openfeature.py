@@ -92,6 +92,23 @@ def test_text_flags_stay_text_and_object_flags_are_copied(provider):
     assert (details.error_code, details.error_message) == (None, None)
 
 
+def test_words_are_booleans_and_other_invalid_json_is_a_mismatch(provider):
+    flags, words = api.get_client(), {"OFF": False, "no": False, "False": False, "on": True, "Yes": True}
+    for word in (*words, "ture", "NaN"):
+        provider._client.set(f"flags/{word}", word)
+    until(lambda: flags.get_string_value("NaN", "") == "NaN")
+    for word, value in words.items():
+        until(lambda word=word: flags.get_string_value(word, "") == word)
+        assert flags.get_boolean_value(word, not value) is value
+    until(lambda: flags.get_boolean_details("ture", False).error_code == ErrorCode.TYPE_MISMATCH)
+    assert flags.get_float_details("NaN", 0.0).error_code == ErrorCode.TYPE_MISMATCH
+
+
+def test_a_foreign_cache_file_is_refused_when_the_provider_is_created(tmp_path):
+    with pytest.raises(kvgossip.SettingError, match="give cache_file another path"):
+        Flags(Client(), cache_file=tmp_path)
+
+
 def test_shutdown_is_idempotent_and_returns_to_the_uninitialized_state(provider):
     provider.shutdown()
     provider.shutdown()

@@ -46,7 +46,12 @@ def test_a_value_is_decoded_by_its_content_type(body, content_type, value):
         (b"true", True),
         (b"0", 0),
         (DEEP, DEEP.decode()),
-        (b"on", "on"),
+        (b"on", True),
+        (b"Yes\n", True),
+        (b"OFF", False),
+        (b"no", False),
+        (b"False", False),
+        (b'"off"', "off"),
         (b'{"a": 1}', {"a": 1}),
         (b"\xff", b"\xff"),
     ],
@@ -54,3 +59,10 @@ def test_a_value_is_decoded_by_its_content_type(body, content_type, value):
 def test_flags_that_were_set_by_curl_are_json(body, value):
     flags = LiveMapping("", json=True, on_change=None, cache_file=None)
     assert flags._decode("a", Entry("a", body, "text/plain")) == value
+
+
+@pytest.mark.parametrize("content_type", ["text/plain", "application/json", "application/octet-stream"])
+@pytest.mark.parametrize("body", [b"ture", b"NaN", b"[Infinity]", b"\xff", b"disabled"])
+def test_a_flag_that_is_not_json_is_falsy(body, content_type):
+    flags = LiveMapping("", json=True, on_change=None, cache_file=None)
+    assert not flags._decode("a", Entry("a", body, content_type))

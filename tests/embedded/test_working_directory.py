@@ -1,6 +1,7 @@
 """Relative paths keep their meaning when the application changes its working directory."""
 
 import asyncio
+from math import inf
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ from kvgossip import AsyncClient, Node
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.runtime.settings import Settings
+from tests.waiting import until_async
 
 
 @pytest.fixture
@@ -71,3 +73,15 @@ def test_a_client_finds_its_ca_at_its_first_request(elsewhere: Path, monkeypatch
                 assert await client.get("a") is None
 
     asyncio.run(run())
+
+
+def test_a_cache_file_is_loaded_only_by_the_cluster_that_wrote_it(tmp_path: Path) -> None:
+    async def cached_keys(cluster: str) -> list[str]:
+        async with Node(cluster=cluster, data_dir=tmp_path / cluster, peer_listen="127.0.0.1:0") as node:
+            await node.set(cluster, "1")
+            async with node.follow(cache_file=tmp_path / "cache", wait=0) as keys:
+                cached = list(keys)
+                await until_async(lambda: keys.age < inf)
+            return cached
+
+    assert [asyncio.run(cached_keys(cluster)) for cluster in ("a", "a", "b")] == [[], ["a"], []]

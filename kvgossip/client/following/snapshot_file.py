@@ -5,6 +5,9 @@ if it starts as the snapshots of all releases do, or has all their fields. So is
 one: a part of that start, an empty file, or only zero bytes. A file that we may not read is probably
 ours if it has a snapshot's mode, as after a run as root, and is renamed to make room. Anything else is
 *foreign*, and is never changed. A symbolic link stays, and the same rules apply to its target.
+
+A snapshot names the node that supplied it, and is loaded only by a client that has this node's URL. The
+earliest releases did not record it, so their files count as coming from the client's first node.
 """
 
 import json
@@ -13,11 +16,13 @@ import re
 import stat
 import time
 from base64 import b64encode
-from collections.abc import Container, Mapping
+from collections.abc import Container, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 from kvgossip.client.entry import Entry
+from kvgossip.client.errors import SettingError
 from kvgossip.client.following.subscription import StreamSource
 from kvgossip.client.log import log
 
@@ -29,8 +34,11 @@ _START_BYTES_MAX = 16 << 10
 _UP_TO_PREFIX = re.compile(rb'\{"format": \d+, "prefix": "(?:[^"\\]|\\.)*(?:\\?\Z|")')
 
 
-class ForeignFileError(Exception):
+class ForeignFileError(OSError):
     """The path names something that no follower has written. It is unchanged."""
+
+    def __init__(self) -> None:
+        super().__init__("it was not written by follow(); give cache_file another path, or remove the file")
 
 
 class FollowerSnapshot(NamedTuple):
@@ -46,11 +54,18 @@ class FollowerSnapshot(NamedTuple):
     """The keys of the entries that were being kept alive."""
 
 
-def write_snapshot(path: str, prefix: str, snapshot: FollowerSnapshot) -> None:
-    """Atomically replace the snapshot file, which only its owner may read.
+def check_not_foreign(path: str | os.PathLike[str]) -> None:
+    """Raise ``SettingError`` if a snapshot could never be saved at ``path``, because the file is foreign."""
+    try:
+        _check_is_ours(os.fspath(path))
+    except ForeignFileError as error:
+        raise SettingError(f"cache_file {path}: {error}") from None
+    except OSError:
+        pass  # it is missing, or loading it will report the error
 
-    Raises ``OSError`` or ``ForeignFileError``.
-    """
+
+def write_snapshot(path: str, prefix: str, snapshot: FollowerSnapshot) -> None:
+    """Atomically replace the snapshot file, which only its owner may read. Raises ``OSError``."""
     document = {
         "format": FORMAT_VERSION,
         "prefix": prefix,
@@ -80,8 +95,8 @@ def write_snapshot(path: str, prefix: str, snapshot: FollowerSnapshot) -> None:
             os.link(temporary_path, target)  # unlike a rename, this spares a file that has just appeared
         except OSError:  # the target exists, or the file system has no hard links
             with suppress(FileNotFoundError):
-                if not _check_is_ours(target) and not os.path.lexists(kept := f"{target}.unreadable"):
-                    os.rename(target, kept)
+                if not _check_is_ours(target):
+                    os.rename(target, kept := f"{target}.{os.urandom(8).hex()}.unreadable")
                     log.warning("the cache file %s belongs to another user, and is now %s", target, kept)
             os.replace(temporary_path, target)
     finally:
@@ -89,10 +104,10 @@ def write_snapshot(path: str, prefix: str, snapshot: FollowerSnapshot) -> None:
             os.unlink(temporary_path)
 
 
-def read_snapshot(path: str, prefix: str) -> FollowerSnapshot | None:
+def read_snapshot(path: str, prefix: str, nodes: Sequence[StreamSource]) -> FollowerSnapshot | None:
     """Load a snapshot. Return None if the file is missing, or has another prefix or format version.
 
-    Raises ``OSError``, ``ForeignFileError``, or ``ValueError`` if the file is ours but damaged.
+    Raises ``OSError``, or ``ValueError`` if it is damaged or from other ``nodes``.
     """
     try:
         _check_is_ours(path)
@@ -107,9 +122,26 @@ def read_snapshot(path: str, prefix: str) -> FollowerSnapshot | None:
         age_s = max(time.time() - document["heard_ms"] / 1_000, 0.0)
         source = StreamSource(str(document.get("url", "")), str(document.get("cluster_id", "")))
         renewed = {name for name, item in document["items"].items() if item.get("renewed")}
-        return FollowerSnapshot(str(document["token"]), age_s, entries, source, renewed)
+        return FollowerSnapshot(str(document["token"]), age_s, entries, _find_source(source, nodes), renewed)
     except (KeyError, TypeError, AttributeError):
         raise ValueError("the file is damaged") from None
+
+
+def _find_source(saved: StreamSource, nodes: Sequence[StreamSource]) -> StreamSource:
+    """Return ``saved`` with its URL as ``nodes`` spell it. Raises ``ValueError`` if it is none of them."""
+    if not saved.url:
+        return nodes[0] if nodes else saved
+    for node in nodes:
+        is_other_cluster = node.cluster_id and saved.cluster_id and node.cluster_id != saved.cluster_id
+        if _address_of(node.url) == _address_of(saved.url) and not is_other_cluster:
+            return saved._replace(url=node.url)
+    raise ValueError(f"it may belong to another cluster, since its node ({saved.url}) is not this client's")
+
+
+def _address_of(url: str) -> tuple[str | None, int | None, str]:
+    """Leave out the scheme, the credentials and a trailing slash, which do not change the node."""
+    parts = urlsplit(url)
+    return parts.hostname, parts.port, parts.path.rstrip("/")
 
 
 def _check_is_ours(path: str) -> bool:
