@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, Generic, TypeVar
 
 from kvgossip.client import element_calls, listings, procedures
-from kvgossip.client.arguments import Duration, warn_if_split
+from kvgossip.client.arguments import Duration, check_not_text
 from kvgossip.client.async_handles import (
     AsyncCounterHandle,
     AsyncMapHandle,
@@ -101,7 +101,7 @@ class AsyncSet(AsyncSetHandle):
 
     async def issubset(self, other: Operand) -> bool:
         """Return whether every member is in ``other``."""
-        warn_if_split(other)
+        check_not_text(other)
         return (await self.copy()).issubset(await as_iterable(other))
 
 
@@ -109,7 +109,8 @@ class AsyncMap(AsyncMapHandle):
     """A handle to a replicated map from field names to strings, bytes or JSON values.
 
     A field that is not a string is named ``str(field)``. None is not a field: ``has``, ``get`` and ``pop``
-    find nothing for it, and everything else raises ``TypeError``.
+    find nothing for it, and everything else raises ``TypeError``. Bytes, an ``Enum`` whose text is not its
+    value, and objects that have only a ``repr`` always raise ``TypeError``.
     """
 
     def __aiter__(self) -> AsyncIterator[str]:

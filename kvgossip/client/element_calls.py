@@ -195,9 +195,11 @@ def change_members(name: Text, members: list[str], action: str, count_field: str
 def is_storable_field(name: str, field: object) -> bool:
     """Return False for an invalid field name, such as None, which cannot be present in any map."""
     key_text(name)
+    if field is None:
+        return False
     try:
         _validate_field(name, field)
-    except (TypeError, ValueError):
+    except ValueError:
         return False
     return True
 
@@ -236,10 +238,7 @@ def delete_field(name: str, field: str) -> Call[WriteResult]:
 
 def validate_fields(name: str, pairs: Iterable[tuple[object, object]]) -> dict[str, object]:
     """Return values by field name. Raises ``TypeError`` or ``InvalidArgument`` for a bad field."""
-    return {
-        _validate_field(name, key_text(field) if isinstance(field, str) else field): value
-        for field, value in pairs
-    }
+    return {_validate_field(name, field): value for field, value in pairs}
 
 
 def merge(name: str, fields: Mapping[str, object]) -> list[Call[Any]]:

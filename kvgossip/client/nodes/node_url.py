@@ -10,7 +10,7 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 
 from kvgossip.address import HOST_AND_PORT, decode_zone, hide_query, is_host_and_port
-from kvgossip.client.errors import SettingError, warn_caller
+from kvgossip.client.errors import SettingError
 
 _SECRET = re.compile(r"(?<=://)(?:(?!,\s*\w+://).)*@")
 """Matches from a scheme to the last @ before the next URL, since a password may have an unescaped @ or /."""
@@ -83,9 +83,9 @@ def _parse(url: str, scheme: str, setting: str) -> NodeUrl:
         credentials = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
     path = quote(parts.path.rstrip("/"), safe=_SAFE_PATH_CHARACTERS)
     if key_path := _KEY_PATH.search(path):
-        warn_caller(
-            f"{setting} {redacted}: the client appends the API path itself, so requests reach other keys"
-            f" than the ones you name; remove {key_path[0]} from the URL, unless a proxy requires it"
+        raise SettingError(
+            f"{setting} {redacted}: the client appends the API path itself, so requests would reach other"
+            f" keys than the ones you name; remove {key_path[0]} from the URL"
         )
     return NodeUrl(
         parts.scheme == "https",

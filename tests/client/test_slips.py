@@ -1,9 +1,9 @@
-"""A warning points at the caller's line. Ordinary use gets none."""
+"""A slip that would store or read something else than the program meant raises. Ordinary use works."""
 
 import asyncio
+import enum
 import operator
 import uuid
-from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -16,11 +16,8 @@ from tests.waiting import until
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
 
 
-@contextmanager
-def warns_here(text):
-    with pytest.warns(UserWarning, match=text) as caught:
-        yield
-    assert {warning.filename for warning in caught if warning.category is UserWarning} == {__file__}
+Color = enum.Enum("Color", {"RED": "red"})
+MixedColor = enum.Enum("MixedColor", {"RED": "red"}, type=str)
 
 
 @pytest.fixture
@@ -30,54 +27,79 @@ def client(server):
 
 
 @pytest.mark.parametrize("name", ["ior", "isub", "iand", "ixor", "or_", "sub", "and_", "xor"])
-def test_a_set_operator_warns_only_about_a_string(client, name):
+def test_a_set_operator_rejects_only_a_string(client, name):
     apply, members = getattr(operator, name), client.sets[uuid.uuid4().hex]
     members.update(["a", "ada"])
-    with warns_here("splits a string"):
-        assert set(apply(members, "ada")) == apply({"a", "ada"}, set("ada"))
-    members.clear()
-    members.update(["a", "ada"])
+    for operands in (members, "ada"), (members, b"ada"), ("ada", members):
+        with pytest.raises(TypeError, match="split into its characters"):
+            apply(*operands)
+    assert members == {"a", "ada"}
     assert set(apply(members, set("ada"))) == apply({"a", "ada"}, set("ada"))
     apply(members, ["ada"])
 
 
-def test_an_inherited_method_warns_at_the_callers_line(client):
-    fields = client.maps[uuid.uuid4().hex].keys()
-    with warns_here("decode it"):
-        assert b"user" not in fields
+@pytest.mark.parametrize(
+    "field", [b"user", Color.RED, MixedColor.RED, object(), ["a"]], ids=lambda field: type(field).__name__
+)
+def test_a_field_that_would_be_named_by_its_repr_is_rejected_by_reads_and_writes(client, field):
+    fields = client.maps[uuid.uuid4().hex]
+    fields[str(field)] = 1
+    reads = fields.get, fields.pop, fields.__contains__, fields.__getitem__
+    writes = (
+        fields.add,
+        fields.setdefault,
+        lambda _: fields.set(field, 2),
+        lambda _: fields.update([(field, 2)]),
+    )
+    for use in *reads, *writes:
+        with pytest.raises(TypeError, match=r"str\(field\)"):
+            use(field)
+    assert fields.copy() == {str(field): 1}
+
+
+def test_an_enum_whose_text_is_its_value_is_a_field(client):
+    fields = client.maps[uuid.uuid4().hex]
+    fields[enum.StrEnum("Size", {"BIG": "big"}).BIG] = fields[enum.IntEnum("Level", {"LOW": 1}).LOW] = 0
+    fields[1, 2] = 0
+    assert set(fields) == {"big", "1", "(1, 2)"}
+
+
+def test_a_plain_enum_is_no_prefix(client):
+    with pytest.raises(TypeError, match=r"prefix\.value"):
+        client.delete_prefix(Color.RED)
+    assert client.count(MixedColor.RED) == 0
 
 
 @pytest.mark.parametrize("is_embedded", [False, True])
-def test_asynchronous_collections_warn_and_keep_their_result(server, is_embedded):
+def test_asynchronous_collections_reject_slips_and_store_nothing(server, is_embedded):
     async def main():
         url = f"http://127.0.0.1:{server.port}"
         async with (
             kvgossip.Node(peer_listen="127.0.0.1:0") if is_embedded else kvgossip.AsyncClient(url) as kv
         ):
             fields = kv.maps[uuid.uuid4().hex]
-            await fields.update({"ttl": 1, 2: b"x"}, beta=True)
-            with warns_here("decode it"):
-                await fields.update({b"user": "ada"})
-            with warns_here("nothing expires"):
-                await fields.update({}, ttl=60)
-            assert await fields.copy() == {"ttl": 60, "2": b"x", "beta": True, "b'user'": "ada"}
-            quiet = kv.maps[uuid.uuid4().hex]
-            await quiet.update({"ttl": 60, 2: b"x", str(b"user"): "ada"}, beta=True)
-            assert await quiet.copy() == await fields.copy()
-            with warns_here("splits a string"):
-                assert await kv.sets[uuid.uuid4().hex].union("ada") == {"a", "d"}
+            for option in "ttl", "replicas", "if_absent", "if_match":
+                with pytest.raises(TypeError, match=f"has no option {option}"):
+                    await fields.update({"a": 1}, **{option: 1})
+            for source in {"a": 1, b"user": "ada"}, ("id", "ok"):
+                with pytest.raises(TypeError):
+                    await fields.update(source)
+            await fields.update({"ttl": 60, 2: b"x"}, beta=True)
+            assert await fields.copy() == {"ttl": 60, "2": b"x", "beta": True}
+            with pytest.raises(TypeError, match="split into its characters"):
+                await kv.sets[uuid.uuid4().hex].union("ada")
 
     asyncio.run(main())
 
 
 @pytest.mark.parametrize("path", ["/v1/kv", "/v1/kv/", "/proxy/v1/kv/app", "/v1/map"])
-def test_a_url_with_the_path_of_a_key_warns(path):
-    with warns_here("remove /v1/"):
+def test_a_url_with_the_path_of_a_key_is_rejected(path):
+    with pytest.raises(kvgossip.SettingError, match="remove /v1/"):
         kvgossip.Client(f"http://node.test{path}")
 
 
 @pytest.mark.parametrize("path", ["/", "/kv", "/api/v1", "/v1/kvgossip", "/v1/settings"])
-def test_the_path_of_a_proxy_does_not_warn(path):
+def test_the_path_of_a_proxy_is_accepted(path):
     kvgossip.Client(f"http://node.test{path}")
 
 
