@@ -1,4 +1,4 @@
-"""Every route rejects or points out input that it would ignore, and ordinary requests get no hint."""
+"""Every route rejects input that it would ignore, and accepts the placeholders of ordinary clients."""
 
 import json
 import re
@@ -24,26 +24,20 @@ def path_of(route: Route) -> str:
     return re.sub(r"{\w+}", "walk", route.path)
 
 
-def test_every_write_route_points_out_what_it_ignores(server, monkeypatch) -> None:
+def test_every_route_rejects_what_it_would_ignore(server, monkeypatch) -> None:
     async def succeed(*_: object) -> BufferedResponse:
         return BufferedResponse(204, {})
 
     for route in ROUTES:
-        if route.method in SAFE_METHODS:
-            continue
         method, path = route.method, path_of(route)
         stub = replace(route, adapter=replace(route.adapter, handler=succeed))
         monkeypatch.setitem(find_resource(path).routes, method, stub)
-        for body in (b"{}",) if route.body else (None, b"{}"):
-            assert "kv-hint" not in server.call(method, path, body).headers, route
-        for name in {"If-Match", "If-None-Match", "Kv-Context"}.difference(route.headers):
-            assert name in server.call(method, path, headers={name: "*"}).headers["kv-hint"], route
+        assert server.call(method, path, b"{}").status < 300, route
+        conditions = () if method in SAFE_METHODS else ("If-Match", "If-None-Match", "Kv-Context")
+        for name in {"Kv-TTL", "Kv-Copies", *conditions}.difference(route.headers):
+            assert server.call(method, path, headers={name: "*"}).status == 400, (route, name)
         if route.body is None and not route.checks_body:
-            assert "body was ignored" in server.call(method, path, b"copies=2").headers["kv-hint"], route
-        for name in {"member", "field"}.intersection(route.query):
-            assert "is empty" in server.call(method, f"{path}?{name}=").headers["kv-hint"], route
-        for name in route.limiting_fields:
-            assert server.call(method, path, f"{name}=1".encode()).problem == "bad-body", route
+            assert server.call(method, path, b"copies=2").status == 400, route
 
 
 def test_every_route_rejects_a_repeated_parameter_and_explains_a_stray_slash(server) -> None:
@@ -69,7 +63,9 @@ def test_delete_that_its_body_limits_changes_nothing(server, is_chunked: bool) -
         ("/v1/set/s", b"member="),
         ("/v1/set/s", b'["ada"]'),
         ("/v1/set/s", json.dumps({"remove": ["ada"] * 3_000}).encode()),
-        ("/v1/set/s", b'--b\r\nContent-Disposition: form-data; name="member"\r\n\r\nada\r\n--b--'),
+        ("/v1/set/s", b"[42]"),
+        ("/v1/set/s", b" " * 100 + b"member=ada"),
+        ("/v1/kv/p/bob", b"copies=3"),
         ("/v1/map/m", b'{"reason": "old", "field": "ada"}'),
         ("/v1/kv?prefix=p/", b"prefix=p/ada"),
         ("/v1/kv?prefix=p/", b'{"keys": ["p/ada"]}'),
@@ -78,68 +74,49 @@ def test_delete_that_its_body_limits_changes_nothing(server, is_chunked: bool) -
     assert [server.get(key).status for key in keys] == [204, 200, 200]
 
 
-@pytest.mark.parametrize(
-    ("target", "body"),
-    [
-        ("/v1/set/t", b"[42]"),
-        ("/v1/set/t", b'[{"member": "ada"}]'),
-        ("/v1/set/t", b'{"@type": "Removal", "member": "ada"}'),
-        ("/v1/set/t", b'{"Member": "ada"}'),
-        ("/v1/kv?prefix=t/", b'{"dryRun": true}'),
-        ("/v1/kv?prefix=t/", b"dry_run=1"),
-    ],
-)
-def test_a_limit_is_recognized_however_a_language_serializes_it(server, target: str, body: bytes) -> None:
-    keys = ("/v1/set/t?member=bob", "/v1/kv/t/bob")
-    for key in keys:
-        server.put(key, b"")
-    assert server.call("DELETE", target, body).problem == "bad-body"
-    assert [server.get(key).status for key in keys] == [204, 200]
-
-
-def test_harmless_body_keeps_its_result(server) -> None:
-    for key, target, body, has_hint in (
-        ("/v1/set/h?member=a", "/v1/set/h", b"{}\n", False),
-        ("/v1/set/h?member=a", "/v1/set/h", b'{"audit": {"member": "a"}}', True),
-        ("/v1/set/h?member=a", "/v1/set/h", b'{"member": null, "dry-run": false}', True),
-        ("/v1/set/h?member=a", "/v1/set/h", b'{"Member": null, "dryRun": false}', True),
-        ("/v1/set/h?member=a", "/v1/set/h", b"[ ]", True),
-        ("/v1/set/h?member=a", "/v1/set/h", b"[cron] nightly cleanup", True),
-        ("/v1/set/h?member=a", "/v1/set/h?member=a", b"member=a", True),
-        ("/v1/kv/h/a", "/v1/kv?prefix=h/", b"prefix=h%2F", True),
-    ):
-        server.put(key, b"")
-        assert ("kv-hint" in server.call("DELETE", target, body).headers) == has_hint
-        assert server.get(key).status == 404
+@pytest.mark.parametrize("body", [b"", b"{}\n", b"[ ]", b'""', b"null", b"\xef\xbb\xbf{}"])
+def test_a_placeholder_body_is_accepted(server, body: bytes) -> None:
+    for sent in (body, iter([body])):
+        server.put("/v1/kv/h", b"")
+        assert server.call("GET", "/v1/kv/h", body).status == 200
+        assert server.call("DELETE", "/v1/kv/h", sent).status == 204
+        assert server.get("/v1/kv/h").status == 404
 
 
 @pytest.mark.parametrize(
-    ("method", "target", "body", "mistake", "correction"),
-    [
-        ("POST", "/v1/map/e?add=1&field=@", "", "", "a"),
-        ("POST", "/v1/set/e", '{"add": ["@"]}', "", "a"),
-        ("PATCH", "/v1/map/f", '{"@": 1}', "", "a"),
-        ("GET", "/v1/kv", "@", "prefix=a", ""),
-        ("PUT", "/v1/history/kv?keep=off&prefix=@", "", "", "a"),
-        ("POST", "/v1/batch", '{"kind": "set", "key": "e", "member": "@"}', "", "a"),
-        ("POST", "/v1/batch", '{"key": "e", "value": "", "expires_ms": 1700000000@}', "", "000"),
-        ("POST", "/v1/faults", '{"block": ["@"]}', "localhost:1", "n1"),
-    ],
+    ("method", "target"),
+    [("POST", "/v1/revert/kv?to=0s&prefix="), ("PUT", "/v1/history/kv?keep=off&prefix=")],
 )
-def test_only_the_mistake_gets_a_hint(server, method, target, body, mistake, correction) -> None:
-    for text in (mistake, correction):
-        response = server.call(method, target.replace("@", text), body.replace("@", text).encode())
-        assert response.status < 300
-        assert ("kv-hint" in response.headers or b'"hint"' in response.body) == (text == mistake)
+def test_an_empty_prefix_must_be_confirmed(server, method: str, target: str) -> None:
+    server.put("/v1/history/kv?keep=1h&prefix=", b"")
+    curl = {"Accept": "*/*"}
+    assert "Kv-Delete: all" in server.call(method, target, headers=curl).json()["detail"]
+    assert server.get("/v1/history").json()["policies"][0]["keep_ms"]
+    assert server.call(method, f"{target}a", headers=curl).status == 200
+    for headers in ({**curl, "Kv-Delete": "all"}, {"Accept-Encoding": "identity"}):  # the second is 0.16.0
+        server.put("/v1/history/kv?keep=1h&prefix=", b"")
+        assert server.call(method, target, headers=headers).status == 200
 
 
-def test_batch_and_increment_point_out_ignored_headers(server) -> None:
-    for target, name, text in (
-        ("/v1/batch", "If-None-Match", "*"),
-        ("/v1/batch", "Idempotency-Key", ""),
-        ("/v1/kv/count?add=1", "Kv-Context", "x"),
+def test_an_element_may_have_an_empty_name(server) -> None:
+    assert server.put("/v1/set/e?member=", b"").status == 201
+    assert server.call("POST", "/v1/map/e?add=1&field=").body == b"1\n"
+    assert server.get("/v1/set/e").json()["members"] == [""]
+    assert server.get("/v1/map/e?field=").body == b"1"
+
+
+def test_a_batch_or_increment_that_cannot_be_honored_changes_nothing(server) -> None:
+    server.put("/v1/kv/count", b"1")
+    line = b'{"op": "add", "key": "count", "add": 1}'
+    for target, body, name, text in (
+        ("/v1/batch", line, "If-None-Match", "*"),
+        ("/v1/batch", line, "Idempotency-Key", ""),
+        ("/v1/kv/count?add=1", None, "Kv-Context", "x"),
     ):
-        assert name in server.call("POST", target, headers={name: text}).headers["kv-hint"]
+        assert name in server.call("POST", target, body, {name: text}).json()["detail"]
+    in_seconds = b'{"key": "count", "value": "2", "expires_ms": 1700000000}'
+    assert server.call("POST", "/v1/batch", in_seconds).json()["status"] == 400
+    assert server.get("/v1/kv/count").body == b"1"
 
 
 def test_errors_name_their_cause(server) -> None:

@@ -132,8 +132,7 @@ def test_replicas_means_copies(server: RunningServer) -> None:
 
 
 @pytest.mark.parametrize(("header", "hint"), [("Kv-TTL", "?ttl="), ("Kv-Copies", "?copies=")])
-def test_parameter_sent_as_a_header_gets_only_a_hint(server: RunningServer, header: str, hint: str) -> None:
+def test_parameter_sent_as_a_header_is_rejected(server: RunningServer, header: str, hint: str) -> None:
     response = server.call("PUT", f"/v1/kv/{header}", b"x", headers={header: "2"})
-    assert response.status == 201
-    assert hint in response.headers["kv-hint"]
-    assert "kv-expires" not in server.get(f"/v1/kv/{header}").headers
+    assert (response.status, server.get(f"/v1/kv/{header}").status) == (400, 404)
+    assert hint in response.json()["detail"]

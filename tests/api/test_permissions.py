@@ -73,7 +73,7 @@ def request_of(server: RunningServer, method: str, path: str) -> tuple[str, byte
         "/v1/cluster/tags": b'{"changed": "yes"}',
         "/v1/faults": json.dumps({"drop_to": [own_address]}).encode(),
     }
-    body = bodies.get(path, b"changed" if method in ("PUT", "POST", "PATCH") else None)
+    body = bodies.get(path, b"changed" if path in ("/v1/kv/{key}", "/v1/mv/{key}") else None)
     return target + query.get(path, ""), body if method in ("PUT", "POST", "PATCH") else None
 
 

@@ -41,6 +41,7 @@ class FakeRequest:
 
     method, version, content, remote = "GET", HttpVersion11, EMPTY_PAYLOAD, "127.0.0.1"
     permit, session, recorder, replicas = UNRESTRICTED, None, None, None
+    head = SimpleNamespace(fast_path_headers=(), content_length=None, is_chunked=False)
     connection = SimpleNamespace(
         restrictions=NO_RESTRICTIONS, origin=SimpleNamespace(record_wait=lambda duration_s: None)
     )

@@ -23,7 +23,7 @@ from msgspec import UNSET, Struct, UnsetType
 
 from kvgossip.api.collections.element import element_key
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.keys.items import ELEMENT_NOUNS, EMPTY_ELEMENT_HINT
+from kvgossip.api.keys.items import ELEMENT_NOUNS
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import ContextError
 from kvgossip.model.causality.version_vector import VersionVector
@@ -38,8 +38,8 @@ from kvgossip.service.errors import OperationError
 
 KindName = Literal["kv", "mv", "set", "map"]
 _KINDS: dict[str, Kind] = {"kv": Kind.KV, "mv": Kind.MV, "set": Kind.SET, "map": Kind.MAP}
-_PLAUSIBLE_EXPIRY_MS_MIN = 10**11
-"""A time in 1973. A smaller number is probably a time in seconds, or a duration."""
+_EXPIRY_MS_MIN = 10**11
+"""A time in 1973. A smaller number, such as a time in seconds or a duration, would delete the value."""
 
 
 class BatchOperation(Struct, tag_field="op", forbid_unknown_fields=True, gc=False):
@@ -124,17 +124,6 @@ def to_mutation(caller: Caller, operation: WriteOperation, key: Key) -> Change:
     return validation.touch(key, _expiry_of(operation, now_ms))
 
 
-def hint_for_write(operation: WriteOperation) -> str | None:
-    """Return a warning if a valid line probably does not do what was meant."""
-    expires_ms = UNSET if isinstance(operation, Delete) else operation.expires_ms
-    if expires_ms is not UNSET and expires_ms < _PLAUSIBLE_EXPIRY_MS_MIN:
-        return (
-            "expires_ms is a time before 1974, which is long past; give milliseconds since the Unix epoch,"
-            " or a duration in seconds as ttl"
-        )
-    return EMPTY_ELEMENT_HINT if operation.member == "" or operation.map_field == "" else None
-
-
 def _expiry_of(operation: Put | Add | Touch, now_ms: int) -> int:
     """Return the expiry time in Unix milliseconds, or 0 for none."""
     if operation.expires_ms is not UNSET:
@@ -195,9 +184,10 @@ def ttl_text(ttl: object) -> str:
 
 def checked_expiry(expires_ms: object) -> int:
     """Validate an absolute expiry time. Raises ``ProblemError`` (400)."""
-    if isinstance(expires_ms, int) and not isinstance(expires_ms, bool) and 0 < expires_ms <= STAMP_MS_MAX:
+    if isinstance(expires_ms, int) and _EXPIRY_MS_MIN <= expires_ms <= STAMP_MS_MAX:
         return expires_ms
     raise ProblemError(
         Problem.BAD_TTL,
-        "expires_ms must be a time before the year 3000, in milliseconds since the Unix epoch",
+        "expires_ms must be a time between the years 1973 and 3000, in milliseconds since the Unix epoch;"
+        " give a duration in seconds as ttl",
     )

@@ -3,6 +3,7 @@
 ``keep`` is how long a replaced version is retained, or ``off``, and ``versions`` limits their number per key.
 """
 
+from kvgossip.api.http.headers import DELETE_HEADER, means_everything
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
@@ -29,6 +30,8 @@ async def put(kind: Kind, caller: Caller, request: Request, _: Key, query: Query
             "prefix and keep are required, as in ?prefix=config/&keep=30d; an empty prefix covers all keys"
         )
         raise ProblemError(Problem.BAD_PARAMETER, detail)
+    if query["keep"] == policies.OFF:
+        check_empty_prefix(request, query)
     prefix = policies.prefix_key(kind, query["prefix"].encode())
     await policies.set_policy(caller, prefix, query["keep"], query.get("versions"))
     request.audit_details = query
@@ -50,3 +53,13 @@ async def list_purges(caller: Caller, request: Request, prefix: Key, query: Quer
     keys, cursor = policies.list_purged(caller, prefix, query.get("cursor"))
     purges: list[Json] = [{"key": key.name.decode(), "purged_until_ms": key.until_ms} for key in keys]
     return compact_json_response({"purges": purges, "cursor": cursor})
+
+
+def check_empty_prefix(request: Request, query: Query) -> None:
+    """Raise ``ProblemError`` if a destructive request selects all keys without confirming it."""
+    if not query["prefix"] and not means_everything(request.headers):
+        raise ProblemError(
+            Problem.BAD_PARAMETER,
+            "the prefix is empty, so nothing was changed; check the variable that holds it, or send the"
+            f" header {DELETE_HEADER}: all to apply this to all keys",
+        )

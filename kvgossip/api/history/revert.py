@@ -3,6 +3,7 @@
 ``RevertResult`` in ``service/history/revert_plan.py`` defines the fields of the response.
 """
 
+from kvgossip.api.history.policies import check_empty_prefix
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
@@ -29,5 +30,7 @@ async def post_many(caller: Caller, request: Request, prefix: Key, query: Query)
         detail = "the prefix is missing, so nothing was reverted; an empty prefix stands for all keys"
         raise ProblemError(Problem.BAD_PARAMETER, detail)
     to, cursor, is_dry_run = query.get("to", ""), query.get("cursor"), read_flag(query, "dry-run")
+    if not is_dry_run:
+        check_empty_prefix(request, query)
     result = await revert.revert_prefix(caller, prefix, to, cursor=cursor, is_dry_run=is_dry_run)
     return compact_json_response(result.to_json())

@@ -67,7 +67,6 @@ EXPOSED_HEADERS = (
     "Kv-Session",
     "Kv-Copies",
     "Kv-Missing",
-    "Kv-Hint",
     "Kv-Unrecorded",
     "Kv-Clock-Correction",
     "Kv-Cluster-Id",

@@ -4,8 +4,12 @@
 proxies and tracers may add what they like. To read another header, add it here; a test fails otherwise.
 """
 
+from collections.abc import Mapping
+
+DELETE_HEADER = "Kv-Delete"
+
 ROUTER_HEADERS = frozenset({"content-encoding", "content-range", "kv-copies", "kv-ttl", "x-riak-vclock"})
-"""These cause an error or a hint, which only the router produces."""
+"""These cause an error, which only the router produces."""
 
 STABLE_HEADERS = ROUTER_HEADERS | {
     *("host", "connection", "transfer-encoding", "expect", "content-type", "accept", "authorization"),
@@ -32,3 +36,14 @@ SINGLETON_HEADERS = frozenset(
     }
 )
 """A request that repeats one of these is rejected, whether or not the node reads its value."""
+
+
+def means_everything(headers: Mapping[str, str]) -> bool:
+    """Return False if a request may select everything by accident, through a dropped or empty parameter.
+
+    Our own commands and Python client never drop one, so they need no ``DELETE_HEADER``. Unlike HTTP
+    libraries, they send no ``Accept``, and decline compression.
+    """
+    if DELETE_HEADER in headers:
+        return headers[DELETE_HEADER] == "all"
+    return "Accept" not in headers and headers.get("Accept-Encoding") == "identity"

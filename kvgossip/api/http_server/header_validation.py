@@ -17,7 +17,6 @@ from collections.abc import Sequence
 
 from multidict import CIMultiDict, CIMultiDictProxy
 
-from kvgossip.api.http.body import is_form
 from kvgossip.api.http.cors import is_valid_host
 from kvgossip.api.http.headers import ROUTER_HEADERS, SINGLETON_HEADERS, STABLE_HEADERS, VARYING_HEADERS
 from kvgossip.api.http.problem import Problem, ProblemError
@@ -152,7 +151,7 @@ def _stable_head(fields: Sequence[tuple[str, str]], version: HttpVersion, method
 
 
 def _parse_fast_path_headers(headers: CIMultiDictProxy[str]) -> FastPathHeaders | None:
-    """Return the stable values for the fast path, or None if a header may cause an error or a hint."""
+    """Return the stable values for the fast path, or None if a header may cause an error."""
     names = {name.lower() for name in headers}
     if len(names) < len(headers) or not names.isdisjoint(ROUTER_HEADERS):
         return None
@@ -163,7 +162,7 @@ def _parse_fast_path_headers(headers: CIMultiDictProxy[str]) -> FastPathHeaders 
         content_type = checked_content_type(headers.get("Content-Type", ""))
     except OperationError:
         return None
-    if is_form(content_type) or headers.get("Transfer-Encoding", "chunked") != "chunked":
+    if headers.get("Transfer-Encoding", "chunked") != "chunked":
         return None
     is_from_browser = "Origin" in headers or "Sec-Fetch-Site" in headers
     return FastPathHeaders(

@@ -24,10 +24,6 @@ async def delete(caller: Caller, request: Request, prefix: Key, query: Query) ->
             f"the prefix is missing or empty, so nothing was deleted; DELETE {path}/KEY deletes one key, and"
             f" DELETE {path}?prefix=app/ deletes all keys that start with app/",
         )
-    for name in ("If-Match", "If-None-Match", "Kv-Context"):
-        if name in request.headers:
-            detail = f"{name} applies only to a single key, so nothing was deleted; remove the header"
-            raise ProblemError(Problem.BAD_PRECONDITION, detail)
     scan = ranges.scan_keys(caller, kind, name_of(prefix))
     result = await bulk_delete.delete_range(caller, scan, request.replicas)
     unrecorded = {"unrecorded": result.unrecorded} if result.unrecorded else {}

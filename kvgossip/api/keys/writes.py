@@ -24,7 +24,7 @@ from urllib.parse import quote
 
 from multidict import MultiMapping
 
-from kvgossip.api.http.body import add_form_hint, read_body
+from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import PROBLEM_TYPE, Problem, ProblemError, encode_problem, problem_document
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
@@ -48,15 +48,6 @@ from kvgossip.service.errors import OperationError
 from kvgossip.service.replica_wait import Confirmation
 from kvgossip.service.validation import parse_condition, parse_copies
 
-_SIBLING_HINT = (
-    "the value was added as a sibling, because If-Match does not prove that you have seen the other values;"
-    " to replace them, GET the key and send its Kv-Context header with the PUT"
-)
-_NO_CONTEXT_HINT = (
-    "the key has siblings, and Kv-Context was missing or empty; to replace them, send the Kv-Context of a GET"
-)
-"""curl omits a header whose value is empty, so an unset shell variable looks like a missing header."""
-
 
 async def put(
     caller: Caller,
@@ -76,7 +67,7 @@ async def put(
     )
     written = await operations.write(caller, write, request.replicas)
     assert written is not None  # a PUT always writes
-    return add_form_hint(request, build_put_response(caller, request, key, written))
+    return build_put_response(caller, key, written)
 
 
 async def delete(
@@ -90,12 +81,8 @@ def build_delete_response(caller: Caller, key: Key, written: Written | None) -> 
     return BufferedResponse(204, {}) if written is None else build_write_response(caller, key, written, 204)
 
 
-def build_put_response(caller: Caller, request: Request, key: Key, written: Written) -> BufferedResponse:
-    response = build_write_response(caller, key, written, 201 if written.created else 204)
-    if written.sibling_count > 1 and "Kv-Context" not in request.headers:
-        hint = _SIBLING_HINT if "If-Match" in request.headers else _NO_CONTEXT_HINT
-        response.add_lines(f"Kv-Hint: {hint}\r\n")
-    return response
+def build_put_response(caller: Caller, key: Key, written: Written) -> BufferedResponse:
+    return build_write_response(caller, key, written, 201 if written.created else 204)
 
 
 def build_write_response(

@@ -226,7 +226,7 @@ def test_batch_put_accepts_absolute_expiry(server: RunningServer) -> None:
     lines = [
         {"op": "put", "key": "expiry", "value": "x", "expires_ms": soon},
         {"op": "get", "key": "expiry"},
-        {"op": "put", "key": "expiry", "value": "x", "expires_ms": 1},
+        {"op": "put", "key": "expiry", "value": "x", "expires_ms": 10**12},
         {"op": "get", "key": "expiry"},
         {"op": "put", "key": "expiry", "value": "x", "expires_ms": 1, "ttl": 1},
         {"op": "put", "key": "expiry", "value": "x", "expires_ms": 0},

@@ -91,9 +91,6 @@ def test_any_nonempty_header_is_an_idempotency_key(server: RunningServer, key: s
     for name in names * 2:
         send(server, name, add(key), add(key))
     assert total(server, key) == 2 * len(names)
-    for _ in range(2):
-        send(server, "", add(f"{key}/unnamed"))
-    assert total(server, f"{key}/unnamed") == 2
 
 
 def test_increments_beyond_key_limit_are_rejected_individually(

@@ -116,18 +116,13 @@ def test_a_malformed_content_type_is_415(server: RunningServer, content_type: st
 
 
 @pytest.mark.parametrize("target", ["/v1/kv/form", "/v1/mv/form", "/v1/map/form?field=file"])
-def test_a_multipart_form_is_stored_with_a_hint_how_to_send_only_the_file(
-    server: RunningServer, target: str
-) -> None:
+def test_a_multipart_form_is_stored_whole(server: RunningServer, target: str) -> None:
     """As ``curl -X PUT -F file=@x`` sends it."""
     form = "multipart/form-data; boundary=x"
     response = server.put(target, b"--x\r\n", Content_Type=form)
     assert response.status == 201
-    assert "-T FILE" in response.headers["kv-hint"]
     stored = server.get(target)
     assert (stored.body, stored.headers["content-type"]) == (b"--x\r\n", form)
-    server.call("DELETE", target)  # a second sibling would get a hint of its own
-    assert "kv-hint" not in server.put(target, b"text", Content_Type="text/plain").headers
 
 
 def test_a_value_that_was_posted_is_405_and_says_how_to_send_it(server: RunningServer) -> None:

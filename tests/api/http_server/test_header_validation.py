@@ -46,7 +46,7 @@ def test_headers_of_proxies_and_browsers_are_eligible_for_fast_path(line: str) -
     "line",
     [
         *("Transfer-Encoding: gzip, chunked", "If-Match: a", "Cookie: kv-session=new", "Kv-TTL: 1"),
-        *("Content-Type: text", "Content-Type: multipart/form-data", "Content-Encoding: gzip"),
+        *("Content-Type: text", "Content-Encoding: gzip"),
         *("Authorization: ", "Kv-Context:", "Accept: \xff", "Content-Range: bytes 0-0/2"),
     ],
 )

@@ -63,7 +63,7 @@ def test_damaged_context_is_explained(server: RunningServer, tokens, template: s
         ("kv/cart", "Kv-Context", "{context}", 400),
         ("mv/cart", "If-Match", "{context}", 400),
         ("mv/cart", "If-Match", '"{context}"', 412),
-        ("mv/cart", "X-Riak-Vclock", "{context}", 204),
+        ("mv/cart", "X-Riak-Vclock", "{context}", 400),
     ],
 )
 def test_misplaced_context_names_the_header(
@@ -72,7 +72,7 @@ def test_misplaced_context_names_the_header(
     for method in ("PUT", "DELETE"):
         response = server.call(method, f"/v1/{target}", b"", {header: template.format(**tokens)})
         assert response.status == status
-        assert "Kv-Context" in response.headers.get("kv-hint", response.body.decode())
+        assert "Kv-Context" in response.body.decode()
 
 
 def test_context_of_several_lines_is_explained(server: RunningServer, tokens) -> None:
@@ -81,12 +81,6 @@ def test_context_of_several_lines_is_explained(server: RunningServer, tokens) ->
 
 def test_context_as_if_match_names_the_flag(server: RunningServer, tokens) -> None:
     assert "--context" in set_cart(server, "--if-match", tokens["context"]).stderr
-
-
-def test_only_a_put_that_adds_a_sibling_without_a_context_gets_a_hint(server: RunningServer, tokens) -> None:
-    assert "empty" in server.put("/v1/mv/cart", b"eggs").headers["kv-hint"]
-    assert "kv-hint" not in server.put("/v1/mv/cart", b"tea", Kv_Context=tokens["context"]).headers
-    assert "kv-hint" not in server.put("/v1/mv/new", b"tea").headers
 
 
 def test_stale_etag_and_padded_context_are_not_taken_for_mistakes(server: RunningServer, tokens) -> None:

@@ -160,7 +160,7 @@ def test_a_node_is_compared_with_its_export(
 
 
 def test_expired_value_in_an_export_counts_as_absent(server: RunningServer, tmp_path: Path) -> None:
-    (tmp_path / "x").write_text(json.dumps({"op": "put", "key": "a", "value": "1", "expires_ms": 1}))
+    (tmp_path / "x").write_text(json.dumps({"op": "put", "key": "a", "value": "1", "expires_ms": 10**12}))
     assert diff(server, tmp_path / "x") == ExitCode.OK
 
 

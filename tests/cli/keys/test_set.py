@@ -144,7 +144,7 @@ def test_from_json_rejects_other_json(run: Run, capfd: Captured, tmp_path: Path,
 
 
 def test_a_value_that_has_expired_on_the_way_is_not_written(run: Run, tmp_path: Path) -> None:
-    (tmp_path / "a").write_text(json.dumps({"value": "x", "type": "a/b", "expires_ms": 1}))
+    (tmp_path / "a").write_text(json.dumps({"value": "x", "type": "a/b", "expires_ms": 10**12}))
     assert run("put", "set/late", tmp_path / "a", "--from-json") == ExitCode.FAILURE
     assert run("get", "set/late") == ExitCode.NOT_FOUND
 
