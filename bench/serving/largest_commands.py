@@ -94,7 +94,7 @@ def _connection() -> Iterator[Case]:
     yield Case("1 MiB", ["auth", VALUE], fails=True)
     for line in ("quit", "info", "function flush", "command getkeys del"):
         yield Case("200,000 arguments", [*line.split(), *NAMES])
-    yield Case("100,000 settings", ["config", "set", *[word for n in HALF for word in (f"a-max-{n}", 1)]])
+    yield Case("100,000 settings", ["config", "set", *[word for _ in HALF for word in ("maxmemory", 0)]])
     yield Case("long patterns", ["config", "get", *[f"{SLOW_PATTERN * 4}{n}" for n in range(13)]])
     for name in ("discard", "reset"):
         yield Case("60,000 queued commands", [name], [["multi"], *[["ping"]] * QUEUED_ARGUMENTS_MAX])

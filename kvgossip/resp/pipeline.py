@@ -467,7 +467,7 @@ class Committer:
         waiting = self._pipeline.current
         if (
             is_stopping
-            and client.sentinel.follows_master
+            and client.server.failover.is_following(client)
             and waiting is not None
             and waiting.steps is None
             and step is None

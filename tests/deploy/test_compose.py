@@ -34,7 +34,7 @@ def test_sentinel_clients_get_the_published_port_or_the_name_of_the_container() 
         advertised = at(SERVICES[name], "environment", "KVGOSSIP_ADVERTISE_REDIS")
         assert advertised == f"${{REDIS_HOST:-127.0.0.1}}:{port},clients={name}:6379"
         assert at(SERVICES[name], "environment", "KVGOSSIP_REDIS_MASTER") == "${REDIS_MASTER:-shared}"
-    assert "KVGOSSIP_REDIS_MASTER" not in mapping(at(SERVICES["node"], "environment"))
+    assert at(SERVICES["node"], "environment", "KVGOSSIP_REDIS_MASTER") == "self"
 
 
 def test_every_tuning_variable_is_passed_on_to_every_node() -> None:

@@ -44,6 +44,13 @@ def keep_only_eval(unit: Path) -> None:
     unit.write_text(text)
 
 
+def skip_encoding_settings(helper: Path) -> None:
+    """Many tests begin by choosing one of Valkey's encodings with CONFIG SET, which kvgossip rejects."""
+    start = "proc r {args} {\n"
+    skip = "    if {[string match -nocase {config set *-max-*} $args]} {return OK}\n"
+    helper.write_text(helper.read_text().replace(start, start + skip))
+
+
 @pytest.mark.parametrize(
     "unit",
     [pytest.param(unit, marks=pytest.mark.extended) if unit == "scan" else unit for unit in PASSED_BY_UNIT],
@@ -54,6 +61,7 @@ def test_unit_passes(
     need("tclsh")
     monkeypatch.setenv("KVGOSSIP_TUNING_SCRIPT_TIMEOUT_MS", "120000")  # two tests compute for seconds
     shutil.copytree(valkey_tests(), tmp_path / "tests")  # the runner writes to tests/tmp, and empties it
+    skip_encoding_settings(tmp_path / "tests/test_helper.tcl")
     # The first block of this unit works on an external server. The second needs REPLICAOF.
     sharded = tmp_path / "tests/unit/pubsubshard.tcl"
     sharded.write_text(sharded.read_text().replace(" external:skip", "", 1))

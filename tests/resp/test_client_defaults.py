@@ -106,3 +106,20 @@ def test_concurrent_large_pops_share_no_member(port):
     for client in clients:
         client.sock.sendall(encode("spop", "s", 1_500))
     assert sorted(int(member) for client in clients for member in client.read()) == list(range(4_500))
+
+
+def test_a_setting_is_accepted_only_with_a_value_that_the_node_provides(port):
+    client = port.connect()
+    reported = client("config get *")
+    for name, value in zip(reported[::2], reported[1::2], strict=True):
+        assert client("config", "set", name, value) == "OK", name
+    assert client("config set MAXMEMORY 0MB maxmemory-policy NoEviction") == "OK"
+    assert client.pipeline("client no-evict off", "client no-touch on") == ["OK", "OK"]
+    other_appendonly = "no" if port.node.settings.data_dir else "yes"
+    for setting in (
+        *("maxmemory 1mb", "maxmemory-policy allkeys-lru", "maxmemory-samples 5", "save 60"),
+        *(f"appendonly {other_appendonly}", "hash-max-listpack-entries 9", "notify-keyspace-events KEn"),
+    ):
+        assert client(f"config set availability-zone x notify-keyspace-events Kg {setting}").startswith("ERR")
+    assert client("client no-evict on").startswith("ERR")
+    assert client("config get *") == reported

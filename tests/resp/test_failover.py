@@ -106,8 +106,8 @@ def next_switch(listener, service="mymaster"):
 
 
 @pytest.mark.long
-def test_shared_nodes_name_one_master_which_keeps_the_role(make_unfit):
-    with cluster(3, redis_master="shared") as ports:
+def test_by_default_nodes_name_one_master_which_keeps_the_role(make_unfit):
+    with cluster(3) as ports:
         wait_for_roles(ports)
         first, *others = ports
         assert {named_by(port) for port in ports} == {first.port}
@@ -176,7 +176,7 @@ def test_the_repeats_recognize_a_refused_connection():
 
 @pytest.mark.long
 def test_survivors_announce_one_successor_for_a_service_that_only_the_failed_node_was_asked_for():
-    with cluster(3) as ports:
+    with cluster(3, redis_master="self") as ports:
         wait_for_roles(ports)
         *survivors, stopping = ports
         assert [named_by(port) for port in ports] == [port.port for port in ports]
@@ -201,7 +201,7 @@ def test_survivors_announce_one_successor_for_a_service_that_only_the_failed_nod
 @pytest.mark.long
 def test_a_node_closes_the_clients_that_another_node_has_sent(make_unfit, monkeypatch):
     monkeypatch.setattr(discoveries, "DISCOVERY_WINDOW_S", 1e6)
-    with cluster(2) as (first, second):
+    with cluster(2, redis_master="self") as (first, second):
         wait_for_roles([first, second])
         early = connect_from(second, "127.0.0.3")
         assert int(early(ASK, "shop")[1]) == second.port
@@ -227,7 +227,7 @@ def test_a_node_closes_the_clients_that_another_node_has_sent(make_unfit, monkey
 
 @pytest.mark.long
 def test_each_zone_has_a_master_and_prefers_a_shared_node(capsys):
-    with redis_port("a", zone="eu") as first:
+    with redis_port("a", zone="eu", redis_master="self") as first:
         settings = {"seeds": (str(first.node.peer_bound),), "redis_master": "shared"}
         with redis_port("b", zone="eu", **settings) as b, redis_port("c", zone="us", **settings) as c:
             ports = [first, b, c]

@@ -19,9 +19,9 @@ WITH_SERVICE = ("get-master-addr-by-name", "master", "sentinels", "replicas", "s
 
 
 @pytest.fixture
-def port(monkeypatch):
+def port(monkeypatch, request):
     monkeypatch.setattr(discoveries, "DISCOVERY_WINDOW_S", 1e6)
-    with redis_port(tuning=NO_TIMEOUT) as port:
+    with redis_port(tuning=NO_TIMEOUT, redis_master=getattr(request, "param", "shared")) as port:
         yield port
 
 
@@ -85,6 +85,7 @@ def test_any_account_may_discover_and_subscribe(tmp_path):
         assert client("psubscribe [-+]sdown") == [b"psubscribe", b"[-+]sdown", 2]
 
 
+@pytest.mark.parametrize("port", ["self"], indirect=True)
 def test_a_stalled_node_closes_only_the_connections_of_sentinel_clients(port):
     earlier = port.connect()
     assert earlier("set k v") == "OK"
@@ -106,6 +107,14 @@ def test_a_stalled_node_closes_only_the_connections_of_sentinel_clients(port):
     assert discover(port)("set k w") == "OK"
 
 
+def test_a_master_without_sentinel_clients_keeps_its_connections(port):
+    client = port.connect()
+    assert client("ping") == "PONG"
+    port.run(port.node.drain())
+    assert client("get k").startswith("LOADING")
+
+
+@pytest.mark.parametrize("port", ["self"], indirect=True)
 def test_a_stopping_node_closes_the_connection_instead_of_failing_a_command(port):
     client = discover(port)
     end_window(port)

@@ -133,8 +133,10 @@ def client_(client: RedisClient, subcommand: bytes, *arguments: bytes) -> Reply:
         case b"reply", b"skip":
             # Skip the reply to this command and to the next one.
             client.skipped_replies = 2
+        case b"no-evict", b"on":
+            raise CommandError("ERR any client can be disconnected at the memory limit; remove NO-EVICT ON")
         case b"no-evict" | b"no-touch", b"on" | b"off":
-            pass  # nothing is evicted
+            pass  # keys have no access times
         case _:
             raise unknown_subcommand(client, "client", subcommand)
     return OK

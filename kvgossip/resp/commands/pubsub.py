@@ -220,10 +220,10 @@ def set_event_flags(client: RedisClient, text: bytes) -> Steps[None]:
 def _parse_event_flags(text: bytes) -> bytes:
     """Return a value of ``notify-keyspace-events`` in the form in which Redis reports it."""
     flags = set(text.replace(b"A", _ALL_CLASSES))
-    if not flags <= set(_ALL_CLASSES + b"KEmn"):
-        raise CommandError("ERR Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
+    if not flags <= set(_ALL_CLASSES + b"KE"):  # there are no events for misses (m) or new keys (n)
+        raise CommandError("ERR Invalid event class character. Use 'Ag$lshzxeKEtd'.")
     classes = b"A" if flags >= set(_ALL_CLASSES) else bytes(flag for flag in _ALL_CLASSES if flag in flags)
-    return classes + bytes(flag for flag in b"nKEm" if flag in flags)
+    return classes + bytes(flag for flag in b"KE" if flag in flags)
 
 
 def _flags_for(client: RedisClient, pattern: bytes) -> bytes:

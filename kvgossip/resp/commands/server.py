@@ -22,7 +22,7 @@ from kvgossip.service.keyspace.keyspace import Steps
 COMMANDS = CommandTable()
 _EVENTS = b"notify-keyspace-events"
 _ZONE = b"availability-zone"
-_SIZE = re.compile(rb"[0-9]{1,20}(?:[kmg]b?|b)?", re.IGNORECASE)
+_ZERO_SIZE = re.compile(rb"0(?:[kmg]b?|b)?")
 _FIXED_SETTINGS = {
     b"databases": b"%d" % DATABASE_COUNT,
     b"save": b"",
@@ -37,8 +37,6 @@ _FIXED_SETTINGS = {
     },
     b"set-max-intset-entries": b"0",
 }
-_IGNORED_SETTINGS = [compile_glob(pattern) for pattern in (b"save", b"appendonly", b"maxmemory*", b"*-max-*")]
-"""Settings that CONFIG SET accepts without any effect."""
 
 
 @COMMANDS.add("time", 1, CommandMode.NO_DATA)
@@ -59,10 +57,8 @@ def function(client: RedisClient, subcommand: bytes, *_: bytes) -> Reply:
 def config(client: RedisClient, subcommand: bytes, *arguments: bytes) -> Steps[Reply]:
     match subcommand.lower():
         case b"get" if 0 < len(arguments) <= len(_FIXED_SETTINGS):
-            appendonly = b"no" if client.node.settings.data_dir is None else b"yes"
             settings = {
-                **_FIXED_SETTINGS,
-                b"appendonly": appendonly,
+                **_fixed_settings(client),
                 _EVENTS: client.server.notification_flags,
                 _ZONE: client.server.zone,
             }
@@ -110,22 +106,30 @@ def command_(client: RedisClient, subcommand: bytes = b"info", *arguments: bytes
     raise unknown_subcommand(client, "command", subcommand)
 
 
+def _fixed_settings(client: RedisClient) -> dict[bytes, bytes]:
+    return {**_FIXED_SETTINGS, b"appendonly": b"no" if client.node.settings.data_dir is None else b"yes"}
+
+
 def _configure(client: RedisClient, settings: dict[bytes, bytes]) -> Steps[None]:
-    for name in settings:
-        client.keyspace.cost += len(name) // 256  # matching a name of 1 MiB takes a whole run
-        yield
-        if name not in (_EVENTS, _ZONE) and not any(is_ignored(name) for is_ignored in _IGNORED_SETTINGS):
+    """Apply all settings or none. A fixed setting can be set only to the value that it has."""
+    fixed = _fixed_settings(client)
+    for name, value in settings.items():
+        if name in (_EVENTS, _ZONE):
+            continue
+        if name not in fixed:
             raise CommandError(
                 f"ERR Unknown option or number of arguments for CONFIG SET - '{format_argument(name)}'"
             )
-    if not _SIZE.fullmatch(settings.get(b"maxmemory", b"0")):
-        raise CommandError("ERR CONFIG SET failed: maxmemory must be a size such as 100mb, and has no effect")
-    if _ZONE in settings:
-        if not client.keyspace.caller.permit.permissions.may_operate:
-            raise CommandError("NOPERM this account lacks the permission: operate")
-        client.server.zone = settings[_ZONE]
+        if fixed[name] != (b"0" if _ZERO_SIZE.fullmatch(value.lower()) else value.lower()):
+            raise CommandError(
+                f"ERR CONFIG SET failed: {name.decode()} is always '{fixed[name].decode()}' on this kvgossip"
+                " node; remove the setting"
+            )
+    if _ZONE in settings and not client.keyspace.caller.permit.permissions.may_operate:
+        raise CommandError("NOPERM this account lacks the permission: operate")
     if _EVENTS in settings:
         yield from set_event_flags(client, settings[_EVENTS])
+    client.server.zone = settings.get(_ZONE, client.server.zone)
 
 
 def _describe(command: RedisCommand | None) -> Reply:

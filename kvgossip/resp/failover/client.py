@@ -26,7 +26,7 @@ class SentinelUse:
 
     @property
     def follows_master(self) -> bool:
-        """True if the connection is closed when the node no longer names itself."""
+        """True if the connection may be a Sentinel client's, which belongs at the master."""
         return self.follows_discovery or self.came_to_master
 
     def become_sentinel_connection(self) -> None:

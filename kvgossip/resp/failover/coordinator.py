@@ -191,6 +191,10 @@ class FailoverCoordinator:
             if found is not None and found[1] != old:
                 announce(client, {service: (old, found[1])})
 
+    def is_following(self, client: Client) -> bool:
+        """Return True if a failover closes the connection. None does in a zone without Sentinel clients."""
+        return client.sentinel.follows_master and bool(self.discoveries.hosts.times_s)
+
     def is_misplaced(self, client: Client) -> bool:
         """Return True if the connection may be a Sentinel client's, and this node does not name itself."""
         if not (client.sentinel.has_sentinel_host or client.sentinel.follows_discovery):
@@ -244,7 +248,7 @@ class FailoverCoordinator:
         recent_s = monotonic() - HANDSHAKE_S
         for client in list(self._clients):
             may_ask = client.sentinel.is_undecided and client.connected_s > recent_s
-            if client.sentinel.follows_master and not may_ask:
+            if self.is_following(client) and not may_ask:
                 client.divert()
 
     # -- the election
@@ -408,9 +412,8 @@ class FailoverCoordinator:
         """A pattern such as ``*`` may be Lettuce's, or that of an application which expects only its own."""
         if client.sentinel.is_sentinel_connection:
             return client.subscription_count > 0
-        return bool(client.patterns) and (
-            self.is_shared or _host_of(client) in self.discoveries.hosts.times_s
-        )
+        hosts = self.discoveries.hosts.times_s
+        return bool(client.patterns and hosts) and (self.is_shared or _host_of(client) in hosts)
 
     # -- referrals
 

@@ -72,6 +72,7 @@ def three_nodes(local: LocalCluster) -> Iterator[Cluster]:
         nodes = [node for node in local.nodes if isinstance(node, ForkedNode)]
         for node in nodes:
             node.command += ["--redis-listen", f"{host(node)}:{REDIS_PORT}"]
+            node.command += ["--redis-master", "self"]  # so that Sentinel clients begin at the subject
             # On a busy host, a node must not give up catching up before all observers have seen it.
             node.tuning = {"catch_up_ms_max": _LONG_MS}
             node.constants["kvgossip.node.lifecycle.catch_up.CONTACT_MS"] = _LONG_MS

@@ -87,7 +87,6 @@ def secret_flags(request: pytest.FixtureRequest, tmp_path: Path) -> list[str]:
 
 def test_ports_on_an_interface_move_to_its_new_address(tmp_path: Path, secret_flags: list[str]) -> None:
     flags = ["--listen", "eth0:7700", "--peer-listen", "eth0:7701", "--redis-listen", "eth0:6379"]
-    flags += ["--redis-master", "shared"]  # the nodes then list each other as sentinels
     flags += ["--seeds", "198.18.0.1", *secret_flags]
     with machines(tmp_path, ("vm1", "vm2")) as (first, second):
         for machine in first, second:

@@ -22,8 +22,8 @@ def named_by(node):
 def test_nodes_share_a_master_and_channels_with_the_last_release(shared, tmp_path):
     (tmp_path / "secret").write_text("a secret for this test")
     with MixedCluster("sentinel", tmp_path, tmp_path / "secret") as cluster:
-        for name, code in (("old", LAST.build(shared)), ("new", CURRENT)):
-            cluster.add(name, code, flags=[*redis_flags(), "--redis-master", "shared"])
+        cluster.add("old", LAST.build(shared), flags=[*redis_flags(), "--redis-master", "shared"])
+        cluster.add("new", CURRENT, flags=redis_flags())
         cluster.wait_converged()
         old, new = cluster.nodes
         until(lambda: named_by(old) == named_by(new), "both releases agree", ignoring=ERRORS)
@@ -34,3 +34,14 @@ def test_nodes_share_a_master_and_channels_with_the_last_release(shared, tmp_pat
                     assert listener.get_message(timeout=DEADLINE_S)["type"] == "subscribe"
                     publisher.publish(channel, "hello")
                     assert listener.get_message(timeout=DEADLINE_S)["data"] == b"hello"
+
+
+def test_upgraded_nodes_share_a_master_beside_a_node_that_names_itself(shared, tmp_path):
+    (tmp_path / "secret").write_text("a secret for this test")
+    with MixedCluster("sentinel", tmp_path, tmp_path / "secret") as cluster:
+        cluster.add("old", LAST.build(shared), flags=[*redis_flags(), "--redis-master", "self"])
+        for name in ("first", "second"):
+            cluster.add(name, CURRENT, flags=redis_flags())
+        cluster.wait_converged()
+        old, first, second = cluster.nodes
+        until(lambda: named_by(first) == named_by(second) != named_by(old), "two agree", ignoring=ERRORS)
