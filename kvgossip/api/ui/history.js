@@ -4,6 +4,8 @@
 const PAGE_VERSIONS = 100;
 /** A revert first synchronizes with the other nodes, which takes up to 8 seconds if one of them is slow. */
 const REVERT_MS = 30_000;
+const RESTORE_CHANGED = "The key has changed since you opened its history, so nothing was written. Restoring it again also replaces any further changes.";
+const RESTORE_UNCHECKED = `${UNCHECKED} Nothing was written. Restoring it again skips the check.`;
 /** The class, the label and the explanation of each state of a version. */
 const VERSION_STATES = {
   current: ["ok", "current", "The key holds this version now."],
@@ -17,13 +19,13 @@ const historyButton = (kind, name) => el("button", { type: "button", onclick: ()
 const hasExpired = (version) => version.expires_ms <= nodeNow();
 /** True if a read of the key returns this version. */
 const isLive = (version) => version.state === "current" && !version.deleted && !hasExpired(version);
-const readHistory = ({ kind, name }) => requestDataJson(`/v1/history/${kind}/${encodeURIComponent(name)}`, { timeoutMs: 20_000 });
+const readHistory = ({ kind, name }, copies) => requestDataJson(`/v1/history/${kind}/${encodeURIComponent(name)}`, { timeoutMs: 20_000, copies });
 const shortVersion = (version) => version.replace(/^(.{4}).+-/, "$1…-");
 
 /** Show the history of a key in `pane`, with the version `requested` selected. `onChange` is called after a restore. */
 async function showHistory(pane, kind, name, requested, onChange, outcome = null) {
   const isCurrent = beginRender(pane);
-  const key = { kind, name, refusedVersion: outcome?.classList.contains("bad") ? requested : null };
+  const key = { kind, name, warned: { version: requested, text: outcome?.textContent } };
   const { versions, policy } = await readHistory(key);
   if (!isCurrent() || (!outcome && !mayDiscard(pane))) return;
   const [unusedTtl] = unsavedFields(pane); // a refused restore passes it on to the new form
@@ -165,22 +167,30 @@ async function compareVersions(key, before, after) {
 }
 
 /** Create the button that restores a version after confirmation. `onRestored` receives a description of the result. */
-function restoreForm({ kind, name, refusedVersion }, version, versions, onRestored) {
+function restoreForm({ kind, name, warned }, version, versions, onRestored) {
   const ttl = version.expires_ms && guarded(el("input", { id: "ttl", placeholder: hasExpired(version) ? "required" : "unchanged" }));
   const restore = async () => {
     const newTtl = ttl ? ttl.value.trim() : "";
     // A revert has no precondition, so compare the current versions first. Do it only once, since a key may keep changing.
     const liveOf = (all) => JSON.stringify(all.filter(isLive).map((live) => [live.version, live.value]));
-    if (version.version !== refusedVersion && liveOf((await readHistory({ kind, name })).versions) !== liveOf(versions)) {
-      await onRestored("The key has changed since you opened its history, so nothing was written. Restoring it again also replaces any further changes.", "bad");
-      return;
+    const shownWarning = warned.version === version.version && warned.text;
+    const isUnchecked = shownWarning === RESTORE_UNCHECKED;
+    try {
+      const current = isUnchecked ? null : await readHistory({ kind, name }, "majority");
+      if (current && shownWarning !== RESTORE_CHANGED && liveOf(current.versions) !== liveOf(versions)) return await onRestored(RESTORE_CHANGED, "bad");
+    } catch (error) {
+      if (!lacksMajority(error)) throw error;
+      return onRestored(RESTORE_UNCHECKED, "bad");
     }
+    const value = version.deleted ? null : await readVersion({ kind, name }, version);
     const result = await requestDataJson(`/v1/revert/${kind}/${encodeURIComponent(name)}?to=${version.version}${newTtl && `&ttl=${encodeURIComponent(newTtl)}`}`, { method: "POST", timeoutMs: REVERT_MS });
     const [{ action, unrecorded }] = result.keys;
     const done = { restore: `Restored version ${shortVersion(version.version)}.`, delete: "Deleted the key.", unchanged: "The key already matches this version, so nothing was written." }[action];
     if (!done) throw new Error("The key changed in the meantime, so nothing was written.");
     if (ttl) guarded(ttl);
-    await onRestored([
+    const warning = !isUnchecked && OUTCOMES[await outcomeOf((kind === "mv" ? mvTarget : keyTarget)(name), value)];
+    if (warning) return onRestored(warning, "bad");
+    return onRestored([
       done,
       unrecorded && "This write could not be recorded in the history.",
       result.unsynchronized.length > 0 && `This node may lack the latest writes of ${result.unsynchronized.map(escapeInvisible).join(", ")}.`,

@@ -46,6 +46,7 @@ class HttpError extends Error {
     this.status = status;
     this.lacksPermission = /missing-right/.test(problem.type);
     this.headers = headers;
+    this.problem = problem;
   }
 }
 

@@ -5,12 +5,18 @@
 // `read()` returns a *state*: the `values` (none, one, or the siblings of an `mv` key) and their `etag`.
 // `write(state, value)` replaces that state, or deletes it if `value` is null. It fails with 412 if the state is outdated,
 // unless the state has `isForced`: a user who was told of a change must be able to replace a value that keeps changing.
-/* exported keyTarget, fieldTarget, mvTarget, remainingTtl, isSameBytes, isSameState, isRefusal */
+//
+// A write has `copies=majority`, so its condition covers every save that another node has confirmed, unless the state has
+// `isUnchecked`. Two simultaneous writes can still both pass, so `outcomeOf` then looks for a rival on the other nodes.
+/* exported keyTarget, fieldTarget, mvTarget, remainingTtl, isSameState, isRefusal, lacksMajority, writeAndCheck */
 
 const UTF8_DECODER = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const NO_VALUE = { values: [] };
 const TTL_UNITS_S = { ms: 0.001, s: 1, m: 60, h: 3600, d: 86_400 };
 const TTL_MS_MAX = 315_360_000_000;
+/** A read with `all` fails whenever a node is down, so it gets only the default wait. */
+const COPIES = { majority: "copies=majority&max-wait=3", all: "copies=all" };
+const COPIES_TIMEOUT_MS = 10_000;
 let clockOffsetMs = 0;
 
 /** The time on the node, which decides when values expire. The browser's clock may be wrong. */
@@ -21,6 +27,8 @@ const isSameBytes = (left, right) => left.length === right.length && left.every(
 const isSameState = (left, right) => left.etag === right.etag && (!left.etag || left.context === right.context);
 /** True if a failed write certainly had no effect. After a timeout or a proxy's 502, it may have been applied. */
 const isRefusal = (error) => error.status < 500 || error.status === 507;
+/** True if a request had no effect, because the node could not catch up with enough others. */
+const lacksMajority = (error) => /(too-few|behind)-replicas$/.test(error.problem?.type);
 
 /** True if a proxy that merges slashes and resolves `..` would leave the endpoint's path. nginx does so in any spelling. */
 function climbsOutOfPath(name) {
@@ -28,14 +36,16 @@ function climbsOutOfPath(name) {
   return name.split("/").some((segment) => (depth += segment === ".." ? -1 : Number(segment !== "" && segment !== ".")) < 0);
 }
 
-/** Like `request`, but note the node's time, and have the node refuse a key that a proxy has rewritten. */
-async function requestData(path, options = {}) {
+/** Like `request`, but note the node's time, and have the node refuse a key that a proxy has rewritten. `copies` is a key of `COPIES`. */
+async function requestData(path, { copies, ...options } = {}) {
   if (climbsOutOfPath(path.split("?")[0].split("/").pop().replaceAll("%2F", "/"))) {
     throw new HttpError(400, { detail: "This name is not sent in a URL, because a proxy could follow its “..” to another application. Use kvgossip export and kvgossip batch." });
   }
   const fragile = path.split("?")[0].replaceAll("%2F", "/").match(/\/(?=\/|\.\.?(?:\/|$))/g);
   const startMs = performance.now();
-  const response = await request(path, { ...options, headers: { ...options.headers, ...(fragile && { "Kv-Fragile-Segments": fragile.length }) } });
+  const headers = { ...options.headers, ...(fragile && { "Kv-Fragile-Segments": fragile.length }) };
+  const url = copies ? `${path}${path.includes("?") ? "&" : "?"}${COPIES[copies]}` : path;
+  const response = await request(url, { ...(copies && { timeoutMs: COPIES_TIMEOUT_MS }), ...options, headers });
   // `Date` has whole seconds, so the browser's clock is more precise as long as the two agree.
   const aheadMs = Date.now() - Date.parse(response.headers.get("Date"));
   clockOffsetMs = aheadMs < 0 || aheadMs > 1000 + performance.now() - startMs ? -aheadMs : 0;
@@ -45,8 +55,8 @@ async function requestData(path, options = {}) {
 const requestDataJson = async (path, options) => (await requestData(path, options)).json();
 
 /** Return one result for each operation. Throws `HttpError` if one fails for another reason than a missing value. */
-async function runBatch(operations) {
-  const response = await requestData("/v1/batch", { method: "POST", body: operations.map((operation) => `${JSON.stringify(operation)}\n`).join("") });
+async function runBatch(operations, copies) {
+  const response = await requestData("/v1/batch", { method: "POST", copies, body: operations.map((operation) => `${JSON.stringify(operation)}\n`).join("") });
   const lines = (await response.text()).trim().split("\n").slice(0, operations.length).map((line) => JSON.parse(line));
   const failed = lines.find((line) => line.status >= 400 && line.status !== 404);
   if (failed) throw new HttpError(failed.status, failed.problem || {});
@@ -85,10 +95,50 @@ async function readWithGet({ url }) {
 
 const withParameter = (url, name, text) => (text ? `${url}${url.includes("?") ? "&" : "?"}${name}=${encodeURIComponent(text)}` : url);
 
-function writeIfUnchanged(url, { etag, context, isForced }, value) {
+const copiesFor = (state) => (state.isUnchecked ? null : "majority");
+
+/** A value with `isTouch` has the stored bytes, so only its TTL is sent. */
+function writeIfUnchanged(url, state, value) {
+  const { etag, context, isForced } = state;
   const headers = { ...(!isForced && (etag ? { "If-Match": etag } : { "If-None-Match": "*" })), ...(context && { "Kv-Context": context }) };
-  if (!value) return requestData(url, { method: "DELETE", headers });
-  return requestData(withParameter(url, "ttl", value.ttl), { method: "PUT", body: value.body, headers: { ...headers, "Content-Type": value.type } });
+  const copies = copiesFor(state);
+  if (!value) return requestData(url, { method: "DELETE", headers, copies });
+  if (value.isTouch) return requestData(withParameter(url, "ttl", value.ttl || "never"), { method: "POST", headers, copies });
+  return requestData(withParameter(url, "ttl", value.ttl), { method: "PUT", body: value.body, headers: { ...headers, "Content-Type": value.type }, copies });
+}
+
+/** Have this node fetch a target from a majority or from all nodes, without sending the value to the browser. */
+async function catchUp({ url, address }, copies) {
+  try {
+    await (url ? requestData(url, { headers: { "If-None-Match": "*" }, copies }) : runBatch([{ op: "get", ...address }], copies));
+  } catch (error) {
+    if (![304, 404].includes(error.status)) throw error;
+  }
+}
+
+/** Tell what has become of a stored write: "saved", "replaced" by a simultaneous one, or "unconfirmed". A rival may so far be
+ *  only on the node that accepted it, so all nodes are asked. `expiresMs` is the expiry time that a touch has set. */
+async function outcomeOf(target, value, expiresMs = null) {
+  try {
+    await catchUp(target, "all").catch(() => catchUp(target, "majority"));
+    const { values } = await target.read();
+    const isOwn = (current) => isSameBytes(current.body, value.body) && (expiresMs === null || current.expiresMs === expiresMs);
+    return (value ? values.some(isOwn) : !values.length) ? "saved" : "replaced";
+  } catch {
+    return "unconfirmed";
+  }
+}
+
+/** Like `target.write`, but return the write's outcome. Whoever asks for an unchecked write has already been warned. */
+async function writeAndCheck(target, state, value) {
+  try {
+    const { headers } = await target.write(state, value);
+    if (state.isUnchecked || headers?.get("Kv-Copies") === "1/1") return "saved";
+    return await outcomeOf(target, value, value?.isTouch && headers ? Number(headers.get("Kv-Expires")) : null);
+  } catch (error) {
+    if (error.problem?.stored) return "unconfirmed";
+    throw error;
+  }
 }
 
 /** The methods of `kv` keys and fields. Their `address` names them in a batch, and `edit` and `put` are CLI commands. */
@@ -103,9 +153,11 @@ const DOT_SEGMENT = {
   url: null,
   increment: null,
   async write(state, value) {
+    if (!state.isUnchecked) await catchUp(this, "majority");
     if (!state.isForced && (await this.read()).etag !== state.etag) throw new HttpError(412, {});
-    const put = value && { op: "put", value: UTF8_DECODER.decode(value.body), type: value.type, ...(value.ttl && { ttl: secondsOf(value.ttl) }) };
-    return runBatch([{ ...(put || { op: "delete" }), ...this.address }]);
+    const operation = !value ? { op: "delete" } : value.isTouch ? { op: "touch", ttl: secondsOf(value.ttl || "never") }
+      : { op: "put", value: UTF8_DECODER.decode(value.body), type: value.type, ...(value.ttl && { ttl: secondsOf(value.ttl) }) };
+    return runBatch([{ ...operation, ...this.address }], copiesFor(state));
   },
 };
 

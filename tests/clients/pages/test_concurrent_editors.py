@@ -1,0 +1,205 @@
+"""The web UI of one node never reports a save that a write on another node silently replaces."""
+
+import json
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import count
+
+import pytest
+
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from tests.clients.pages.test_editor import CHANGED, INSTRUMENTS
+from tests.clients.pages.test_pages import key_screen
+from tests.clients.tab import Tab, open_tab
+from tests.faults.calls import call
+from tests.faults.conftest import need
+from tests.faults.forked_nodes import ForkedNode
+from tests.waiting import DEADLINE_S, until
+
+pytestmark = pytest.mark.clients
+
+NAMES = count()
+UNCHECKED = "could not check for changes on other nodes"
+REPLACED = "has replaced your change"
+RESPONSE_HELD = """async (send) => {
+  const response = await send();
+  await new Promise((done) => { release = done; });
+  return response;
+}"""
+WITHOUT_COPIES = """async (send, url) => {
+  await send(url.replace(/copies=.*/, ''));
+  return Response.json({type: '/problems/outcome-unknown', stored: true}, {status: 503});
+}"""
+
+
+@dataclass
+class Editors:
+    """A user in ``tab`` at the node ``here``, and a colleague at the node ``there``."""
+
+    tab: Tab
+    here: NodeProcess
+    there: NodeProcess
+    kind: str = "kv"
+    name: str = ""
+
+    def url(self, query: str = "") -> str:
+        parameters = filter(None, ("field=f" if self.kind == "map" else "", query))
+        return f"/v1/{self.kind}/{self.name}?{'&'.join(parameters)}"
+
+    def put(self, text: str, copies: str = "all") -> None:
+        url = self.url(f"copies={copies}&max-wait=10")
+        until(lambda: call(self.there, "PUT", url, text.encode()).status < 300, "the write has its copies")
+
+    def stored(self) -> bytes:
+        return call(self.here, "GET", self.url()).body
+
+    def cut_off(self, *peers: str) -> None:
+        """Block the links of ``here``, and shorten the wait for a majority that cannot respond."""
+        block = json.dumps({"block": peers or ["n2", "n3"]}).encode()
+        assert call(self.here, "POST", "/v1/faults", block).status == 200
+        if not peers:
+            self.tab.run("COPIES.majority = 'copies=majority&max-wait=0.1'")
+
+    def heal(self) -> None:
+        call(self.here, "DELETE", "/v1/faults")
+        self.tab.run("COPIES.majority = 'copies=majority&max-wait=9'")
+
+    def open(self) -> None:
+        self.tab.run(f"location.hash = '{key_screen(self.name, self.kind)}'")
+        self.tab.until(f"document.querySelector('.pane h1')?.textContent === '{self.name}'")
+        if self.kind == "map":
+            self.tab.click("f")
+
+    def edit(self, text: str) -> None:
+        self.open()
+        if self.kind != "mv":
+            self.tab.click("Edit")
+        self.tab.type("Value to write" if self.kind == "mv" else "Value", text)
+
+    def save(self, label: str) -> None:
+        self.tab.run("var editor = document.querySelector('textarea')")
+        self.tab.click(label)
+        self.tab.until("!editor.isConnected")
+
+    def confirm(self, label: str) -> None:
+        within = "[...document.querySelectorAll('.pane .card')].at(-1)"
+        self.tab.click(f"{label}…", within)
+        self.tab.click(label, within)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Editors]:
+    need("chromium")
+    with (
+        LocalCluster(3, flags=("--allow-faults",)) as cluster,
+        open_tab(tmp_path_factory.mktemp("browser")) as tab,
+    ):
+        cluster.nodes = [ForkedNode.like(node) for node in cluster.nodes]
+        cluster.start()
+        cluster.wait_ready(DEADLINE_S)
+        here, there, _ = cluster.nodes
+        assert call(there, "PUT", "/v1/history/kv?prefix=&keep=1h").status == 200
+        until(lambda: call(here, "GET", "/v1/history?copies=3").status == 200, "all nodes are members")
+        tab.open(f"{here.url}/ui#/keys")
+        tab.shows("No key selected")
+        yield Editors(tab, here, there)
+        cluster.kill()
+
+
+@pytest.fixture
+def key(request: pytest.FixtureRequest, cluster: Editors) -> Iterator[Editors]:
+    cluster.kind, cluster.name = getattr(request, "param", "kv"), f"key{next(NAMES)}"
+    cluster.tab.run(INSTRUMENTS)
+    cluster.heal()
+    if cluster.kind != "set":
+        cluster.put("first")
+    yield cluster
+    cluster.tab.run("agrees = true; navigate('#/keys/all/none')")
+    cluster.tab.shows("No key selected")
+    assert not [error for error in cluster.tab.errors if "exceptionDetails" in error]
+
+
+def kinds(*names: str) -> pytest.MarkDecorator:
+    return pytest.mark.parametrize("key", names, indirect=True)
+
+
+@kinds("kv", "mv", "map")
+def test_a_node_that_is_cut_off_says_that_it_could_not_check_and_saves_on_request(key: Editors) -> None:
+    key.edit("mine")
+    key.cut_off()
+    key.tab.click("Save")
+    key.tab.shows(UNCHECKED)
+    assert key.stored() == b"first"
+    key.save("Save anyway")
+    assert key.stored() == b"mine"
+    key.confirm("Delete")
+    key.tab.shows(UNCHECKED)
+    assert key.stored() == b"mine"
+    key.confirm("Delete")
+    key.tab.shows("does not exist")
+
+
+@kinds("kv", "map")
+def test_a_save_that_this_node_has_missed_is_a_conflict(key: Editors) -> None:
+    key.edit("mine")
+    key.cut_off()
+    key.put("theirs", "majority")
+    key.heal()
+    key.tab.click("Save")
+    key.tab.shows(CHANGED)
+    assert key.stored() == b"theirs"
+    key.save("Overwrite")
+    assert key.stored() == b"mine"
+
+
+@kinds("kv", "map")
+def test_the_loser_of_two_simultaneous_saves_is_told_and_keeps_the_text(key: Editors) -> None:
+    key.edit("mine")
+    key.tab.run(f"nextWrite = {RESPONSE_HELD}")
+    key.tab.click("Save")
+    key.tab.until("!!release")
+    key.put("theirs", "majority")
+    key.tab.run("release()")
+    key.tab.shows(REPLACED)
+    key.tab.shows("theirs")
+    key.save("Overwrite")
+    assert key.stored() == b"mine"
+
+
+def test_a_save_that_lacks_its_copies_is_not_reported_as_saved(key: Editors) -> None:
+    key.edit("mine")
+    key.tab.run(f"nextWrite = {WITHOUT_COPIES}")
+    key.tab.click("Save")
+    key.tab.shows("too few other nodes have confirmed it")
+    key.save("Save")
+    assert key.stored() == b"mine"
+
+
+def test_one_unreachable_node_does_not_hinder_a_save(key: Editors) -> None:
+    key.edit("mine")
+    key.cut_off("n3")
+    key.save("Save")
+    assert call(key.there, "GET", key.url()).body == b"mine"
+
+
+def test_a_restore_is_checked_like_a_save(key: Editors) -> None:
+    key.put("second")
+    key.open()
+    key.tab.click("History")
+    key.tab.shows("History: 2 versions")
+    key.cut_off()
+    key.confirm("Restore")
+    key.tab.shows(UNCHECKED)
+    key.tab.click("Refresh")
+    key.tab.until(f"!document.body.innerText.includes('{UNCHECKED}') && document.querySelector('.diff')")
+    key.put("theirs", "majority")
+    key.heal()
+    key.confirm("Restore")
+    key.tab.shows(CHANGED)
+    key.tab.run(f"nextWrite = {RESPONSE_HELD}")
+    key.confirm("Restore")
+    key.tab.until("!!release")
+    assert call(key.there, "GET", key.url("copies=all&max-wait=10")).body == b"first"
+    key.put("theirs again", "majority")
+    key.tab.run("release()")
+    key.tab.shows(REPLACED)
