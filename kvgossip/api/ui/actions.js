@@ -4,11 +4,11 @@
 // A gesture is a click or a key press together with its repetitions: the rest of a double click, a held Enter, or the same key
 // again within `REPEAT_MS`. Any other click, key or edit starts a new gesture. Gestures are tracked for the whole window, because
 // the first click may put another control under the pointer or the focus. A repetition never writes, and after a write it does
-// not reach any control.
+// not reach any control. The exception is a control that counts its clicks, for which only a held key is a repetition.
 //
 // Source: W3C, "UI Events" (the click count in `detail`, and `repeat`).
 
-/* exported writeAction */
+/* exported writeAction, countedAction */
 
 /** The usual double-click time. For the mouse, the browser applies the user's own setting. */
 const REPEAT_MS = 500;
@@ -44,7 +44,18 @@ function writeAction(action) {
   };
 }
 
+/** Wrap `action()` as the `onsubmit` handler of a form that acts on every click, however fast. */
+function countedAction(action) {
+  return (event) => {
+    event.preventDefault();
+    if (gesture.isRepeated) return;
+    Object.assign(gesture, { hasWritten: true, countingForm: event.currentTarget });
+    action();
+  };
+}
+
 function repeatGesture(event) {
+  if (!event.repeat && gesture.countingForm?.contains(event.target)) return;
   gesture.isRepeated = true;
   if (!gesture.hasWritten) return;
   event.preventDefault();

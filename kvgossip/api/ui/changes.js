@@ -13,29 +13,37 @@ function changesScreen(main) {
     setText(pause, isPaused ? "Resume" : "Pause");
   } }, "Pause");
   const note = el("p", { class: "foot soft", role: "status" });
+  const refusal = el("span", { class: "bad", role: "alert" });
   const body = el("tbody");
   let isPaused = false;
-  /** The current watch. Each change of the filter creates a new object, so that stale responses can be recognized. */
+  /** The current watch, or null after a refusal. Each change of the filter creates a new object, so that stale responses can be recognized. */
   let activeWatch = null;
 
   const follow = () => {
     activeWatch = { kind: kind.value, prefix: prefix.value, token: "", omittedCount: 0 };
+    setText(refusal, "");
     setText(note, `Watching ${activeWatch.kind} keys${activeWatch.prefix && ` that start with ${escapeInvisible(activeWatch.prefix)}`}. Changes appear as they reach this node.`);
     fill(body);
   };
   const titles = ["Time", "Event", "Key", "Value"].map((title) => el("th", { scope: "col" }, title));
   main.append(
-    el("form", { class: "toolbar", onsubmit: (event) => { event.preventDefault(); follow(); } }, prefix, kind, el("button", { class: "main" }, "Watch")),
+    el("form", { class: "toolbar", onsubmit: (event) => { event.preventDefault(); follow(); } }, prefix, kind, el("button", { class: "main" }, "Watch"), refusal),
     el("section", { class: "panel card" },
       el("div", { class: "head" }, el("h1", { class: "grow" }, "Live changes"), pause),
       el("div", { class: "scroll", tabindex: 0, role: "region", "aria-label": "Changes" }, el("table", { class: "feed" }, el("thead", {}, el("tr", {}, titles)), body)),
       note));
   follow();
   pollEvery(1000, async () => {
-    while (!isPaused) {
+    while (!isPaused && activeWatch) {
       const watch = activeWatch;
       const from = watch.token ? `&token=${encodeURIComponent(watch.token)}` : "&only-new";
-      const page = await requestJson(`/v1/${watch.kind}?watch&wait=0&prefix=${encodeURIComponent(watch.prefix)}${from}`);
+      const page = await requestJson(`/v1/${watch.kind}?watch&wait=0&prefix=${encodeURIComponent(watch.prefix)}${from}`).catch((error) => {
+        if (!error.lacksPermission && error.status !== 400) throw error;
+        if (watch !== activeWatch) return;
+        activeWatch = null;
+        setText(refusal, error.message);
+        setText(note, "No keys are being watched.");
+      });
       if (watch !== activeWatch) continue;
       watch.token = page.token;
       const changes = page.events.filter((event) => event.key !== undefined);

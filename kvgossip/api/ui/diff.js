@@ -12,11 +12,21 @@ const DIFF_CONTEXT_LINES = 3;
 const DIFF_ROWS_MAX = 500;
 /** A longer run of added or removed lines is truncated. */
 const DIFF_RUN_LINES_MAX = 200;
+/** A longer line is cut to its changed part, with some context. */
 const DIFF_LINE_CHARS_MAX = 400;
+const DIFF_CONTEXT_CHARS = 40;
+const DIFF_CHANGED_CHARS_MAX = 4000;
 
 function commonStart(a, b) {
   let count = 0;
   while (count < a.length && count < b.length && a[count] === b[count]) count += 1;
+  return count;
+}
+
+/** The length of the common end of `a` and `b`, apart from their first `head` items. */
+function commonEnd(a, b, head) {
+  let count = 0;
+  while (head + count < Math.min(a.length, b.length) && a.at(-1 - count) === b.at(-1 - count)) count += 1;
   return count;
 }
 
@@ -56,8 +66,7 @@ function shortestEdit(a, b) {
 /** Runs of unchanged, removed and added lines. Unless `isExact`, all from the first to the last change is one replacement. */
 function diffLines(a, b) {
   const head = commonStart(a, b);
-  let tail = 0;
-  while (head + tail < Math.min(a.length, b.length) && a.at(-1 - tail) === b.at(-1 - tail)) tail += 1;
+  const tail = commonEnd(a, b, head);
   const [removed, added] = [a, b].map((lines) => lines.slice(head, lines.length - tail));
   const replacement = [{ sign: "-", lines: removed }, { sign: "+", lines: added }];
   const middle = removed.length && added.length ? shortestEdit(removed, added) : replacement;
@@ -69,10 +78,18 @@ function diffLines(a, b) {
   return { runs, isExact: middle !== null };
 }
 
-/** One line of a diff. A long one is cut to the part in which it begins to differ from its `counterpart`. */
+/** The part of a long line from its first to its last difference from `counterpart`. */
+function changedPart(line, counterpart) {
+  const head = commonStart(line, counterpart);
+  const [from, to] = [Math.max(0, head - DIFF_CONTEXT_CHARS), line.length - commonEnd(line, counterpart, head) + DIFF_CONTEXT_CHARS];
+  const part = line.slice(from, to);
+  const [omittedCount, half] = [part.length - DIFF_CHANGED_CHARS_MAX, DIFF_CHANGED_CHARS_MAX / 2];
+  const shown = omittedCount > 0 ? `${part.slice(0, half)} ⋯ ${plural(omittedCount, "more character")}, which may differ ⋯ ${part.slice(-half)}` : part;
+  return `${from ? "…" : ""}${shown}${to < line.length ? "…" : ""}`;
+}
+
 function diffRow(sign, line, counterpart = "") {
-  const from = line.length > DIFF_LINE_CHARS_MAX ? Math.max(0, commonStart(line, counterpart) - DIFF_LINE_CHARS_MAX / 10) : 0;
-  const text = `${from ? "…" : ""}${line.slice(from, from + DIFF_LINE_CHARS_MAX)}${line.length > from + DIFF_LINE_CHARS_MAX ? "…" : ""}`;
+  const text = line.length <= DIFF_LINE_CHARS_MAX ? line : sign === " " ? `${line.slice(0, DIFF_LINE_CHARS_MAX)}…` : changedPart(line, counterpart);
   return el({ "+": "ins", "-": "del" }[sign] ?? "span", { class: "line" }, `${sign} ${text.split("\t").map(escapeInvisible).join("\t")}`);
 }
 

@@ -20,7 +20,8 @@ const hasExpired = (version) => version.expires_ms <= nodeNow();
 /** True if a read of the key returns this version. */
 const isLive = (version) => version.state === "current" && !version.deleted && !hasExpired(version);
 const readHistory = ({ kind, name }, copies) => requestDataJson(`/v1/history/${kind}/${encodeURIComponent(name)}`, { timeoutMs: 20_000, copies });
-const shortVersion = (version) => version.replace(/^(.{4}).+-/, "$1…-");
+/** An abbreviation that `kvgossip revert --to` accepts. */
+const shortVersion = (version) => version.replace(/^(.{4}).+-/, "$1…-").replace(/-\d{2,}(\d{5})$/, "-…$1");
 
 /** Show the history of a key in `pane`, with the version `requested` selected. `onChange` is called after a restore. */
 async function showHistory(pane, kind, name, requested, onChange, outcome = null) {
@@ -54,7 +55,7 @@ async function showHistory(pane, kind, name, requested, onChange, outcome = null
   const linked = versions.find((version) => version.version === requested);
   const first = linked ?? versions.find((version) => !isLive(version) && !version.deleted) ?? versions[0];
   const titles = ["Version", "Time", "Account", "Node", "Value", "State"].map((title) => el("th", { scope: "col", class: title === "Value" && "wide" }, title));
-  const switchOn = `kvgossip history --keep 30d ${kind === "mv" ? "--mv " : ""}--prefix${name.startsWith("-") ? "=" : " "}${shellQuote(folderOf(name) || name)}`;
+  const switchOn = `history --keep 30d ${kind === "mv" ? "--mv " : ""}--prefix${name.startsWith("-") ? "=" : " "}${shellQuote(folderOf(name) || name)}`;
   fill(pane, detailCard({
     type: kind,
     name,
@@ -62,7 +63,7 @@ async function showHistory(pane, kind, name, requested, onChange, outcome = null
     body: [
       outcome,
       requested && !linked && el("p", { class: "notice", role: "status" }, "The version in this link is not in the history on this node."),
-      !policy && el("p", { class: "notice" }, "History is off for this key. To switch it on, run ", el("code", {}, switchOn)),
+      !policy && [el("p", { class: "notice" }, "History is off for this key. To switch it on, run:"), nodeCommandBox(switchOn)],
       first ? [
         el("div", { class: "caption" }, el("h2", {}, `History: ${plural(versions.length, "version")}`), more),
         el("div", { class: "versions scroll" }, el("table", {}, el("thead", {}, el("tr", {}, titles)), body)),

@@ -71,7 +71,10 @@ function keyList(view, onDeleted) {
       more.hidden = !found.cursor;
       more.disabled = false;
       choose(selectedLink);
-    }, (error) => fill(state, el("span", { class: "bad" }, error.message)));
+    }, (error) => {
+      if (error.status === 403) fill(body);
+      fill(state, el("span", { class: "bad" }, error.message));
+    });
   }
 
   const root = el("section", { class: "panel card keys", "aria-label": "Keys" },
@@ -156,10 +159,10 @@ function moveInList(event) {
 function folderActions({ filter, prefix }, report, onChange) {
   const { stores } = FILTERS[filter];
   const deletable = stores.filter((kind) => !(kind in ELEMENTS));
+  const totalOf = async (kinds) => (await Promise.all(kinds.map((kind) => countKeys(kind, prefix)))).reduce((sum, item) => sum + item);
   const count = async () => {
     report("Counting…");
-    const counts = await Promise.all(stores.map((kind) => countKeys(kind, prefix)));
-    report(`${plural(counts.reduce((sum, item) => sum + item), "key")} in total, including subfolders.`);
+    report(`${plural(await totalOf(stores), "key")} in total, including subfolders.`);
   };
   const exclusionNote = deletable.length < stores.length ? " Sets and maps are not deleted." : "";
   const removeAll = async () => {
@@ -174,7 +177,7 @@ function folderActions({ filter, prefix }, report, onChange) {
     }
     report(`Deleted ${plural(deleted, "key")}.${kept ? ` Kept ${plural(kept, "key")} that changed in the meantime.` : ""}`);
   };
-  const question = `Type ${escapeInvisible(prefix)} to delete every ${deletable.join(" and ")} key with this prefix${deletable.includes("kv") ? ", including counters" : ""}.${exclusionNote}`;
+  const question = async () => `Type ${escapeInvisible(prefix)} to delete ${plural(await totalOf(deletable), "key")}: every ${deletable.join(" and ")} key with this prefix${deletable.includes("kv") ? ", including counters" : ""}.${exclusionNote}`;
   return [
     stores.length > 0 && el("button", { type: "button", onclick: () => count().catch((error) => report(error.message)) }, "Count"),
     deletable.length > 0 && prefix && confirmButton("Delete all…", question, "Delete all", removeAll, "write", prefix, prefix),

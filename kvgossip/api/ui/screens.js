@@ -67,8 +67,9 @@ function retryUntilResponse(action, onHttpError) {
 
 /** Show the screen that the URL fragment names, for example `#/key/kv/app%2Fcolor`. */
 function route() {
-  const [, id = "cluster", ...rest] = location.hash.split("/");
-  const [title, screen] = SCREENS[Object.hasOwn(SCREENS, id) ? id : "cluster"];
+  const [, requested, ...rest] = location.hash.split("/");
+  const id = Object.hasOwn(SCREENS, requested) ? requested : hasPermission("observe") ? "cluster" : "keys";
+  const [title, screen] = SCREENS[id];
   let names = [];
   try { names = rest.map(decodeURIComponent); } catch { /* the fragment has invalid percent-encoding */ }
   const main = $("main");
@@ -98,5 +99,6 @@ addEventListener("keydown", (event) => {
     if (hasPermission("observe")) rememberMembers((await requestJson("/v1/cluster/members")).members);
   } catch { /* the screen's own requests will report the error */ }
   addEventListener("hashchange", routeUnlessDeclined); // not earlier, or the next line could replace a form that is in use
+  addEventListener("permissionschange", () => (browser?.root.isConnected ? browser.redraw() : route()));
   route();
 })();

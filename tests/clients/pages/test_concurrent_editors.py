@@ -62,6 +62,7 @@ class Editors:
 
     def heal(self) -> None:
         call(self.here, "DELETE", "/v1/faults")
+        until(lambda: call(self.here, "GET", "/v1/kv/absent?copies=all").status == 404, "all nodes respond")
         self.tab.run("COPIES.majority = 'copies=majority&max-wait=9'")
 
     def open(self) -> None:
@@ -180,6 +181,43 @@ def test_one_unreachable_node_does_not_hinder_a_save(key: Editors) -> None:
     key.cut_off("n3")
     key.save("Save")
     assert call(key.there, "GET", key.url()).body == b"mine"
+
+
+def test_a_save_that_changes_nothing_or_only_the_ttl_keeps_the_version(key: Editors) -> None:
+    version = call(key.here, "GET", key.url()).headers["etag"]
+    for ttl in ("", "1h", ""):
+        key.edit("first")
+        key.tab.type("TTL", ttl)
+        key.save("Save")
+        key.tab.shows("expires" if ttl else "None")
+        assert call(key.here, "GET", key.url()).headers["etag"] == version
+        assert key.tab.run(
+            f"keyTarget('{key.name}').read().then(({{values}}) => values[0].expiresMs > 0)"
+        ) == bool(ttl)
+
+
+def test_a_ttl_does_not_replace_a_colleagues_ttl_unasked(key: Editors) -> None:
+    key.edit("first")
+    key.tab.type("TTL", "1h")
+    assert call(key.there, "POST", key.url("ttl=5d&copies=majority&max-wait=10")).status == 204
+    key.tab.click("Save")
+    key.tab.shows("It is now: 5 days")
+    key.save("Overwrite")
+    key.tab.shows(" min (expires")
+
+
+@kinds("set")
+def test_adding_a_member_wins_over_a_concurrent_removal(key: Editors) -> None:
+    member = key.url("member=ada&max-wait=10&copies=all")
+    until(lambda: call(key.there, "PUT", member).status < 300, "all nodes have the member")
+    key.open()
+    key.cut_off()
+    assert call(key.there, "DELETE", key.url("member=ada")).status == 204
+    key.tab.type("New member", "ada")
+    key.tab.click("Add")
+    key.tab.until("!unsavedFields(document).length")
+    key.heal()
+    assert until(lambda: {call(key.there, "GET", member).status} - {503}, "all nodes respond") == {204}
 
 
 def test_a_restore_is_checked_like_a_save(key: Editors) -> None:

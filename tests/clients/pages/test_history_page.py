@@ -143,7 +143,8 @@ def test_binary_and_purged_values_are_described(tab: Tab, server: RunningServer)
 
 def test_a_key_without_history_says_how_to_switch_it_on(tab: Tab, server: RunningServer) -> None:
     open_history(tab, server, "other/key", b"x")
-    tab.shows("History is off for this key. To switch it on, run kvgossip history --keep 30d --prefix other/")
+    tab.shows("History is off for this key. To switch it on, run:")
+    tab.shows(f"kvgossip history --keep 30d --prefix other/ --url http://127.0.0.1:{server.port}")
     assert "Restore" not in tab.text()
 
 

@@ -407,6 +407,7 @@ def test_deleting_a_folder_requires_typing_its_name(tab: Tab, server: RunningSer
         server.put(f"/v1/kv/{name}", b"x")
     tab.open(page(server, "#/keys/kv/old%2F"))
     tab.click("Delete all…")
+    tab.shows("to delete 2 keys")
     assert tab.run(
         "[...document.querySelectorAll('button:disabled')].some((b) => b.textContent === 'Delete all')"
     )
@@ -683,7 +684,7 @@ def test_the_ui_reflects_the_permissions_of_the_signed_in_account(
 ) -> None:
     tab.open(page(server_with_accounts))
     tab.run("sessionStorage.clear()")
-    tab.open(page(server_with_accounts))
+    tab.open(page(server_with_accounts, "#/cluster"))
     sign_in(tab, "bob", "wrong")
     tab.until("document.querySelector('dialog [role=alert]').className === 'bad'")
     sign_in(tab, "bob", "bob")
