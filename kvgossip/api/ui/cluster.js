@@ -3,10 +3,13 @@
 
 const POLL_MS = 2000;
 const PROBLEMS_SHOWN = 10;
+/** The result of a convergence check is outdated after this time, or as soon as the health of a node changes. */
+const CHECK_CURRENT_MS = 15_000;
 
 function clusterScreen(main) {
   const [health, lag, table, facts] = [healthBanner(), lagPanel(), membersTable(), el("dl", { class: "body" })];
   const charts = CHARTS.map(chartOf);
+  const markCatchingUp = catchUpTracker();
   const card = (title, body) => el("section", { class: "panel card" }, el("div", { class: "head" }, el("h2", {}, title)), body);
   main.append(el("div", { class: "cluster" },
     health.root, lag.root, el("div", { class: "charts" }, charts.map(({ root }) => root)), table.parts,
@@ -15,6 +18,7 @@ function clusterScreen(main) {
   pollEvery(POLL_MS, async () => {
     const { members } = await requestJson("/v1/cluster/members");
     const status = await requestJson("/v1/status");
+    await markCatchingUp(members);
     if (!facts.isConnected) return;
     for (const member of members) member.warnings = member.is_self ? warningsOf(status) : [];
     for (const member of members) member.isNameReused = (member.is_stopped || member.state === "down") && status.members.reused_names.includes(member.name);
@@ -34,9 +38,24 @@ function healthBanner() {
   const sign = el("span", { class: "sign", "aria-hidden": "true" });
   const headline = el("h1", { "aria-live": "polite" }, "…");
   const [viewpoint, problems, checked] = [el("p", { class: "soft" }), el("ul"), el("output")];
+  /** A fingerprint of the nodes' health, and the last check's result with the fingerprint from when it began. */
+  let [situation, result] = ["", null];
+  const showResult = (text, isOutdated = false) => {
+    setText(checked, isOutdated ? `Outdated result: ${text}` : text);
+    checked.classList.toggle("outdated", isOutdated);
+  };
+  const ageResult = () => {
+    result.isOutdated ||= result.situation !== situation || Date.now() - result.atMs > CHECK_CURRENT_MS;
+    showResult(result.text, result.isOutdated);
+  };
   const check = async () => {
-    setText(checked, "Comparing the data of all nodes…");
-    setText(checked, await checkConvergence().catch((error) => error.message));
+    const [isLatest, before] = [beginRender(checked), situation];
+    result = null;
+    showResult("Comparing the data of all nodes…");
+    const text = await checkConvergence().catch((error) => error.message);
+    if (!isLatest()) return;
+    result = { text, situation: before || situation, atMs: Date.now() };
+    ageResult();
   };
   const root = el("section", { class: "panel health" },
     sign, el("div", {}, headline, viewpoint), el("button", { type: "button", onclick: check }, "Check convergence"), problems, checked);
@@ -45,14 +64,15 @@ function healthBanner() {
     const unhealthy = members.filter(isUnhealthy);
     const has = (name) => status.health.some(({ problem }) => problem === name);
     const count = members.filter((member) => member.state !== "left" || member.is_stopped).length;
-    const condition = unhealthy.every((member) => member.is_stopped) ? "stopped" : "unhealthy";
+    const areAll = (health) => unhealthy.every((member) => healthOf(member) === health);
+    const condition = areAll(HEALTH.stopped) ? "stopped" : areAll(HEALTH.behind) ? "catching up" : "unhealthy";
     const localProblems = problemsOf(status);
     let words = count === 1 ? "The node is healthy" : `All ${formatNumber(count)} nodes are healthy`;
     const warnings = accountWarnings(status.accounts);
     if (warnings.length) words = "The accounts need attention";
     if (localProblems.length) words = "This node has a problem";
     if (unhealthy.length) words = `${formatNumber(unhealthy.length)} of ${plural(count, "node")} ${unhealthy.length === 1 ? "is" : "are"} ${condition}`;
-    if (!unhealthy.length && (has("catching-up") || has("paused"))) words = "This node is catching up";
+    if (!unhealthy.length && CATCH_UP_PROBLEMS.some(has)) words = "This node is catching up";
     if (has("fault-rules")) words = "This node's fault rules block other nodes";
     if (!status.has_joined) words = "This node has not joined its cluster";
     const isBad = !status.has_joined || status.accounts.warnings.some(({ kind }) => kind === "open") || unhealthy.some((member) => member.state === "down");
@@ -64,6 +84,8 @@ function healthBanner() {
     const lines = [...localProblems, ...warnings, ...unhealthy.slice(0, PROBLEMS_SHOWN).map(describeMember)];
     while (problems.childElementCount > lines.length) problems.lastChild.remove();
     lines.forEach((line, index) => setText(problems.children[index] || problems.appendChild(el("li")), line));
+    situation = members.map((member) => `${member.replica} ${member.generation} ${healthOf(member).label}`).sort().join();
+    if (result) ageResult();
   }
   return { root, show };
 }

@@ -18,10 +18,12 @@ const HEALTH = {
   degraded: { rank: 1, label: "Degraded", tone: "warn" },
   suspect: { rank: 2, label: "Suspect", tone: "warn" },
   stopped: { rank: 2, label: "Stopped", tone: "warn" },
+  behind: { rank: 2, label: "Catching up", tone: "warn" },
   warned: { rank: 3, label: "Warning", tone: "warn" },
   alive: { rank: 3, label: "Healthy", tone: "ok" },
   left: { rank: 4, label: "Left", tone: "" },
 };
+const CATCH_UP_PROBLEMS = ["catching-up", "paused"];
 const MEMBERS_SHOWN = 300;
 
 function roundTripOf(member) {
@@ -50,7 +52,7 @@ const COLUMNS = [
 
 /** Only this node has `warnings`, because they are not gossiped. They do not count as unhealthy. */
 const healthOf = (member) => HEALTH[member.is_stopped ? "stopped" : member.state !== "alive" ? member.state
-  : !member.is_fit ? "degraded" : member.warnings?.length ? "warned" : "alive"];
+  : !member.is_fit ? "degraded" : member.catchUp ? "behind" : member.warnings?.length ? "warned" : "alive"];
 const hasFaultRule = (member) => member.link_trouble.startsWith("blocked by this node's fault rules");
 const isUnhealthy = (member) => healthOf(member).rank < HEALTH.alive.rank;
 
@@ -64,9 +66,40 @@ function describeMember(member) {
   if (member.is_stopped) return `${name} is stopped, and still counts toward a majority. Start it, or forget it if it will never return.`;
   if (member.state === "left") return `${name} has left the cluster.`;
   if (hasFaultRule(member)) return `${name} is blocked by this node's fault rules${member.state === "down" ? ", and so is considered down" : ""}.${seen}`;
+  if (healthOf(member) === HEALTH.behind) return `${name} ${member.catchUp.detail}.`;
   if (healthOf(member) === HEALTH.warned) return `${name} ${member.warnings.map(({ detail }) => detail).join(". It ")}.`;
   if (member.state === "alive") return `${name} is ${member.is_fit ? "healthy" : `degraded: ${problems}`}.${link}`;
   return `${name} does not answer and ${member.state === "down" ? "is considered" : "may be"} down.${seen}${link}`;
+}
+
+/** Track which peers are catching up after a restart or a pause. That is not gossiped, so the peers are asked whenever one of
+ *  them is new or has returned, until each has answered that it is up to date. */
+function catchUpTracker() {
+  const runOf = (member) => `${member.replica} ${member.generation} ${member.incarnation}`;
+  /** The last answer of each run: its warning, or null if it has caught up. */
+  let answers = new Map();
+  let asking = null;
+
+  async function ask(peers) {
+    const report = await requestJson("/v1/cluster/check?roots-only").catch(() => ({ members: [] }));
+    const hasStarted = ({ root, warnings }) => root && !warnings.some(({ problem }) => problem === "not-serving");
+    const responders = new Map(report.members.filter(hasStarted).map(({ replica, warnings }) => [replica, warnings]));
+    const answerOf = (peer) => (responders.has(peer.replica)
+      ? responders.get(peer.replica).find(({ problem }) => CATCH_UP_PROBLEMS.includes(problem)) ?? null : answers.get(runOf(peer)));
+    answers = new Map(peers.map((peer) => [runOf(peer), answerOf(peer)]));
+    asking = null;
+  }
+
+  /** Set each member's `catchUp` to its warning, if it has one. */
+  return async (members) => {
+    const peers = members.filter((member) => !member.is_self && member.state === "alive" && member.is_fit);
+    // A node that is copying its data ingests no snapshot while a check runs.
+    const isCopying = members.some((member) => member.is_self && member.troubles.includes("data-incomplete"));
+    if (!isCopying && peers.some((peer) => answers.get(runOf(peer)) !== null)) asking ||= ask(peers);
+    // A check waits for members that are down, so the page waits for it only before it would call all of them healthy.
+    if (!members.some(isUnhealthy)) await asking;
+    for (const peer of peers) peer.catchUp = answers.get(runOf(peer));
+  };
 }
 
 /** Create the node table and its detail panel. `show` takes the members and updates only the cells that changed. */

@@ -24,3 +24,13 @@ def test_check_tells_newer_writes_from_missing_ones(monkeypatch: pytest.MonkeyPa
             body = server.get("/v1/cluster/check").json()
             behind = [member["is_behind"] for member in body["members"]]
             assert (body["converged"], body["roots_equal"], behind) == expected
+
+
+def test_roots_only_asks_for_a_single_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    with serving(memory_node()) as server:
+        check = AsyncMock(wraps=server.node.check)
+        monkeypatch.setattr(server.node, "check", check)
+        for query, is_single_round in (("", False), ("?roots-only", True), ("?roots-only=false", False)):
+            assert server.get(f"/v1/cluster/check{query}").json()["converged"] is True
+            check.assert_awaited_with(roots_only=is_single_round)
+        assert server.get("/v1/cluster/check?roots-only=maybe").problem == "bad-parameter"
