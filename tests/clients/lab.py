@@ -13,5 +13,9 @@ def press(tab: Tab, label: str, within: str = CONTROLS) -> None:
     wait_until_idle(tab)
 
 
+def predict(tab: Tab, kind: str, value: str) -> None:
+    tab.click(value, f"document.querySelector('#act [aria-label=\"{kind} will hold\"]')")
+
+
 def wait_until_idle(tab: Tab) -> None:
     tab.until("document.querySelector('#place').textContent && pendingActionCount === 0")

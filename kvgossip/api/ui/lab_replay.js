@@ -16,7 +16,7 @@ const dataOf = ({ root, kv, mv }) => ({ root, kv, mv });
 function follow(key, writers, updateCount) {
   traces = writers.map((writer) => ({
     key, writer, updateCount, reachable: reachableFrom(writer), wasPartitioned: isPartitioned,
-    arrivals: new Map(), missed: new Set(), hops: [], sentCount: 0,
+    arrivals: new Map(), missed: new Set(), hops: [], sentCount: 0, hasSpread: false, isCounting: true,
     after: new Map(nodes.map((node) => [node, node.after])),
     sent: new Map(nodes.map((node) => [node, node.sent])),
     before: new Map(nodes.map((node) => [node, dataOf(node)])),
@@ -29,6 +29,7 @@ function updateTraces() {
   let endMs = 0;
   for (const trace of traces) {
     for (const node of nodes) recordArrival(trace, node);
+    countTraffic(trace);
     trace.hops = scheduleHops(hopsOf(trace, openings), endMs);
     endMs = Math.max(endMs, trace.hops.at(-1)?.playMs ?? 0);
   }
@@ -36,10 +37,29 @@ function updateTraces() {
   if (replay.mode === "live" && prefersReducedMotion.matches) replay.atMs = endMs;
 }
 
+/** Add the rumors that were sent since the last poll. The nodes count those of all keys together, so the first other write ends
+ *  the count, which is then valid only if the traced write `hasSpread` before. */
+function countTraffic(trace) {
+  trace.isCounting &&= !hasOtherWrites(trace);
+  if (!trace.isCounting) return;
+  const countBefore = trace.sentCount;
+  for (const node of nodes) {
+    const sentBefore = trace.sent.get(node);
+    trace.sentCount += node.sent < sentBefore ? node.sent : node.sent - sentBefore; // a restarted node counts from 0
+    trace.sent.set(node, node.sent);
+  }
+  const hasDiedOut = countBefore > 0 && trace.sentCount === countBefore;
+  trace.hasSpread ||= hasDiedOut || responding(trace.reachable).every((node) => trace.arrivals.has(node));
+}
+
+/** Whether another key has been written since this trace began, or the same key again. */
+function hasOtherWrites(trace) {
+  const arrivals = nodes.flatMap((node) => node.arrivals.filter((arrival) => arrival.number > trace.after.get(node)));
+  const writeCount = (kind) => arrivals.filter((arrival) => arrival.by === "client" && arrival.kind === kind).length;
+  return arrivals.some((arrival) => arrival.key !== trace.key) || Math.max(writeCount("kv"), writeCount("mv")) > traces.length;
+}
+
 function recordArrival(trace, node) {
-  const sentBefore = trace.sent.get(node) ?? node.sent ?? 0;
-  trace.sentCount += node.sent < sentBefore ? node.sent : (node.sent ?? 0) - sentBefore; // a restarted node counts from 0
-  trace.sent.set(node, node.sent);
   if (trace.arrivals.has(node)) return;
   // Of two conflicting writes the earlier one loses, so it is only ever seen on its own side.
   const isLast = trace === traces.at(-1);
