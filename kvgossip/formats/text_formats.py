@@ -59,6 +59,9 @@ _SHELL_ASSIGNMENT = re.compile(r"(?:export )?[\w.-]+=")
 _LIST_OF_OBJECTS = re.compile(r"\s*+\[\s*+[{\]]")
 _WATCH_TABLE = re.compile(r"\d\d:\d\d:\d\d  (?:put|delete|expire|conflict|present|reset)\b")
 """Matches a row of ``kvgossip watch``, whose time would pass for the assignment ``HOUR: REST``."""
+_CSV_NAME = re.compile(r"\.[ct]sv(?:\.gz)?\Z", re.IGNORECASE)
+_CSV_ROW = re.compile(r"""(?![^=:\s]*+(?:\s*+=|:(?!\S)))(?:"[^"]*+"|\w[\w./-]*+)[,;]""")
+"""Matches a line that starts with a field and a comma or semicolon, unless it is an assignment."""
 _ETCD_FIELDS_PREFIX = '"ClusterID" :'
 
 _SUPPORTED_FORMATS = (
@@ -73,6 +76,10 @@ def read_text_format(text: str, name: str, options: ReadOptions) -> ParsedFile:
     file_format = options.explicit_format or extension_format
     match = _FIRST_LINE.search(text)
     first_line = match[1].rstrip() if match else ""
+    if _CSV_NAME.search(name) or _CSV_ROW.match(first_line):
+        raise ImportFormatError(
+            "looks like CSV, which kvgossip does not read: convert it to a JSON object of keys and values"
+        )
     if first_line.startswith("```"):
         raise ImportFormatError("starts with a Markdown code fence: remove the lines with ```")
     if first_line.startswith(_ETCD_FIELDS_PREFIX):

@@ -83,7 +83,7 @@ def test_a_rewind_of_several_batches_is_one_line(
         assert main(["backup", file]) == ExitCode.OK
         for name in ("app/a", "app/b", "app/new"):
             request_as(server, "write", "PUT", f"/v1/kv/{name}", b"2")
-        command = ["restore", file, "--rollback", "--prefix", "app/"]
+        command = ["restore", file, "--rollback", "--yes", "--prefix", "app/"]
         main([*command, "--dry-run"])
         assert main(command) == (ExitCode.INTERRUPTED if is_interrupted else ExitCode.OK)
     put, deleted, outcome = (1, 0, "incomplete") if is_interrupted else (2, 1, "complete")

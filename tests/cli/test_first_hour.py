@@ -153,7 +153,8 @@ def test_cluster_name_mismatch_is_logged_by_both_nodes(cluster: LocalCluster) ->
 
 def test_confusing_client_and_peer_ports_is_explained(cluster: LocalCluster, capfd: Captured) -> None:
     first, second = cluster.nodes
-    second.command += ["--seeds", first.api, "--wait-for-seeds", "0"]
+    second.command[second.command.index("--seeds") + 1] = first.api
+    second.command += ["--wait-for-seeds", "0"]
     start(first, second)
     for subcommand in (["get", "x"], ["status"], ["list"], ["events"], ["forget", "n9"]):
         code, text = run_command(capfd, *subcommand, "--url", f"http://{first.peer}")

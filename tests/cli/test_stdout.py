@@ -17,7 +17,7 @@ DISK_FULL = (1, "kvgossip: stdout: No space left on device\n")
 @pytest.fixture(scope="module")
 def url(server: RunningServer) -> str:
     url = f"http://127.0.0.1:{server.port}"
-    for key, value in (("small", "1"), ("large", "x" * 200_000)):
+    for key, value in (("small", "1"), ("dir/key", "1"), ("large", "x" * 200_000)):
         assert main(["set", key, value, "--url", url]) == 0
     return url
 
@@ -47,7 +47,16 @@ def test_a_full_disk_is_reported_when_the_buffer_is_flushed(url: str, argv: str)
 @pytest.mark.parametrize(
     "argv",
     [
-        *("get large", "get small absent", "list", "status", "check", "members", "watch small", "backup -"),
+        *(
+            "get large",
+            "get small absent",
+            "list",
+            "status",
+            "check",
+            "members",
+            "watch --key small",
+            "backup -",
+        ),
         *("--version", "completion bash", "serve --print-config"),
     ],
 )
@@ -96,4 +105,4 @@ def test_a_pipe_without_a_reader_ends_the_command_silently(url: str) -> None:
 
 
 def test_stdout_and_stderr_keep_their_order_in_a_shared_file(url: str) -> None:
-    assert shell("kvgossip delete --prefix small --dry-run >&2", url) == (0, "small\nwould delete 1 key\n")
+    assert shell("kvgossip delete --prefix dir/ --dry-run >&2", url) == (0, "dir/key\nwould delete 1 key\n")

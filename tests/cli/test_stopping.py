@@ -169,13 +169,13 @@ def test_load_names_a_linked_directory_and_succeeds(url: str, tmp_path: Path) ->
 
 
 @pytest.mark.filterwarnings("always")
-def test_hints_and_warnings_become_one_note_each(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_repeated_warning_becomes_one_note(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def respond(*_: object) -> Iterator[bytes]:
         yield b'{"status": 404}\n'
         for _attempt in range(2):
             warnings.warn("check the URL", stacklevel=1)
-            yield json.dumps({"status": 201, "hint": "check the TTL"}).encode()
+            yield json.dumps({"status": 201}).encode()
 
     monkeypatch.setattr(Client, "post_stream", respond)
     notes = run_in_process("batch", os.devnull, "--url", url).stderr
-    assert notes == "kvgossip: check the URL\nkvgossip: operation 2: check the TTL\n"
+    assert notes == "kvgossip: check the URL\n"

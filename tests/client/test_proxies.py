@@ -201,7 +201,7 @@ def test_a_compressed_body_is_an_error_for_values_streams_and_commands(connect, 
         for call in (lambda: kv.get("a"), lambda: kv.mv.get("a"), lambda: next(kv.watch("a"))):
             with pytest.raises(UnreachableError, match="Content-Encoding 'gzip'"):
                 call()
-        for command in (["get", "a"], ["watch", "a"], ["export"]):
+        for command in (["get", "a"], ["watch", "a/"], ["export"]):
             assert main([*command, "--url", proxy.url]) == ExitCode.UNREACHABLE
             printed = capsys.readouterr()
             assert not printed.out

@@ -5,9 +5,10 @@ from io import BytesIO
 import pytest
 
 from kvgossip.api.batches.shorthand_line import ShorthandLine
+from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.formats.detect import parse_foreign_format
 from kvgossip.formats.json_file import EXPORT_FIELDS, READ_AS_ONE_KEY
-from kvgossip.formats.parsed import NativeFile, ReadOptions
+from kvgossip.formats.parsed import FORMATS, NativeFile, ReadOptions
 from tests.formats.reading import read
 
 AMBIGUOUS = b'{"key": "a", "value": "b"}'
@@ -22,3 +23,23 @@ def test_notice_is_returned_and_only_the_cli_prints_it(capsys: pytest.CaptureFix
     assert capsys.readouterr() == ("", "")
     assert read("a.json", AMBIGUOUS) is None
     assert capsys.readouterr() == ("", f"kvgossip: a.json: {READ_AS_ONE_KEY}\n")
+
+
+@pytest.mark.parametrize("file_format", [None, *FORMATS])
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("keys.CSV", "key name,value\n"),
+        ("stdin", "key,value\nhost,db1\n"),
+        ("stdin", '"key";"value"\n'),
+        ("keys.txt", "url,http://db1?a=1\n"),
+    ],
+)
+def test_csv_is_refused_with_any_format(name: str, text: str, file_format: str | None) -> None:
+    with pytest.raises(CommandError, match="CSV, which kvgossip does not read"):
+        read(name, text, explicit_format=file_format)
+
+
+@pytest.mark.parametrize("text", ["hosts=a,b", "hosts a,b", "hosts:a,b", "a,b = 1", "a,b: 1"])
+def test_a_setting_with_a_comma_is_not_csv(text: str) -> None:
+    assert len(read("app.properties", text).keys) == 1

@@ -80,7 +80,7 @@ def test_nothing_that_undoes_or_deletes_keys_touches_the_rows(cluster: AccountCl
 
     for undo in (
         lambda: call(port, "POST", f"/v1/revert/kv?prefix=&to={before}"),
-        lambda: command(port, cluster, "restore", backup, "--rollback"),
+        lambda: command(port, cluster, "restore", backup, "--rollback", "--yes"),
         lambda: redis_as(port, "admin")("FLUSHALL"),
         lambda: [call(port, "DELETE", f"/v1/kv?prefix={start}") for start in ("%05", "%1f", "a", "n")],
     ):

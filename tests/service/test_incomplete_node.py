@@ -294,7 +294,7 @@ def test_clients_fail_over_to_a_complete_node(port, tmp_path):
 
 
 @pytest.mark.parametrize(
-    "command", ["get x", "get --prefix k", "list", "history k", "delete --prefix k --yes"]
+    "command", ["get x", "get --prefix k", "list", "history k", "delete --prefix k/ --yes"]
 )
 def test_commands_name_the_remedy(port, command, capsys):
     assert main([*command.split(), "--url", url_of(port)]) == ExitCode.UNHEALTHY
@@ -326,7 +326,7 @@ def test_saving_needs_allow_partial_and_comparing_fails(port, tmp_path):
         assert (run(*command), run(*command, "--allow-partial")) == (ExitCode.UNHEALTHY, ExitCode.OK)
     assert {json.loads(line)["key"] for line in export.read_text().splitlines()} >= {"k", "h", "s"}
     with nothing_written(port):
-        assert run("restore", backup, "--rollback", "--allow-partial") == ExitCode.UNHEALTHY
+        assert run("restore", backup, "--rollback", "--yes", "--allow-partial") == ExitCode.UNHEALTHY
         assert run("diff", export) == ExitCode.UNHEALTHY
 
 

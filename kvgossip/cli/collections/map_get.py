@@ -47,15 +47,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if arguments.sum:
         totals = client.request_json("GET", f"{key_target('map', name)}?sum")
         print(totals["sum"])
-        is_empty = not totals["count"]
     else:
         fields = dict(client.iterate(listings.elements("map", raw(name))))
         _print_fields(fields, arguments.format or "json")
-        is_empty = not fields
-    if is_empty:
-        from kvgossip.cli.keys.hints import print_wrong_type_hint
-
-        print_wrong_type_hint(arguments.url, name, "map", "read")
     return ExitCode.OK
 
 

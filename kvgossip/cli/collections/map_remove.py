@@ -34,11 +34,6 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         count = client.call(clear("map", raw(arguments.name)))
         print(f"removed {count:,}")
     else:
-        targets = (key_target("map", arguments.name, field=field) for field in arguments.fields)
-        # The response carries a dot only if there was a field to remove.
-        count = sum("Kv-Dot" in client.request("DELETE", target).check(204).headers for target in targets)
-    if not count:
-        from kvgossip.cli.keys.hints import print_wrong_type_hint
-
-        print_wrong_type_hint(arguments.url, arguments.name, "map", "delete" if arguments.all else "remove")
+        for field in arguments.fields:
+            client.request("DELETE", key_target("map", arguments.name, field=field)).check(204)
     return report_replication(arguments)

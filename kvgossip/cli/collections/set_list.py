@@ -39,9 +39,5 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         count = client.request_json("GET", f"{key_target('set', arguments.name)}?count")["count"]
         print(count)
     else:
-        count = print_names(client.iterate(listings.elements("set", raw(arguments.name))), arguments.format)
-    if not count:
-        from kvgossip.cli.keys.hints import print_wrong_type_hint
-
-        print_wrong_type_hint(arguments.url, arguments.name, "set", "read")
+        print_names(client.iterate(listings.elements("set", raw(arguments.name))), arguments.format)
     return ExitCode.OK

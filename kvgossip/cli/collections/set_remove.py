@@ -33,8 +33,4 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     calls = [clear("set", name)] if arguments.all else change_members(name, members, "remove", "removed")
     count = sum(map(client.call, calls))
     print(f"removed {count:,}")
-    if not count:
-        from kvgossip.cli.keys.hints import print_wrong_type_hint
-
-        print_wrong_type_hint(arguments.url, arguments.name, "set", "delete" if arguments.all else "remove")
     return report_replication(arguments)

@@ -4,6 +4,7 @@ import argparse
 from pathlib import Path
 
 from kvgossip.cli.flags.arguments import KINDS, Commands, add_format, add_url
+from kvgossip.cli.flags.key_selection import check_prefix
 from kvgossip.cli.flags.read_options import add_read_options, read_options
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
@@ -48,6 +49,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             raise CommandError(f"{text} is a directory: compare it with kvgossip apply --check")
         return text
 
+    check_prefix(arguments.prefix)
     a, b = parse_source(arguments.a), parse_source(arguments.b)
     if isinstance(a, str) and isinstance(b, str):
         arguments.parser.error("one of A and B must be a node: write http://host:port")

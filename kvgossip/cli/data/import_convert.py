@@ -14,7 +14,6 @@ from tempfile import TemporaryFile
 from typing import IO, NamedTuple
 
 from kvgossip.cli.data.export_format import REPORTED_ERRORS_MAX, InvalidLineError, read_line, text_lines
-from kvgossip.cli.flags.key_selection import warn_of_missing_separator
 from kvgossip.cli.remote.batches import encode_operation
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.terminal.output import print_note
@@ -126,7 +125,7 @@ def _parse_foreign(file: IO[bytes], name: str, options: ReadOptions) -> ParsedFi
 def _write(parsed: ParsedFile, name: str, prefix: str, lines: IO[bytes], *, sort: bool) -> None:
     """Write a line for each key, and print the format and the notices. Raises ``CommandError``."""
     print_note(f"{name} is {parsed.format_name}")
-    keys = _validated_keys(parsed._replace(keys=_checking_separator(parsed.keys, prefix)), name, prefix)
+    keys = _validated_keys(parsed, name, prefix)
     if sort:
         keys = sorted(keys, key=lambda encoded: encoded.file_key.key)
     lines.writelines(encoded.line for encoded in keys)
@@ -134,14 +133,6 @@ def _write(parsed: ParsedFile, name: str, prefix: str, lines: IO[bytes], *, sort
         lines.write(b"\n")  # as in an export without keys
     for notice in parsed.notices:
         print_note(notice)
-
-
-def _checking_separator(keys: Iterable[ParsedKey], prefix: str) -> Iterator[ParsedKey]:
-    """Yield ``keys``, and warn of the first that follows ``prefix`` without a separator."""
-    has_warned = False
-    for key in keys:
-        has_warned = has_warned or warn_of_missing_separator(prefix, key.fields.get("key", ""))
-        yield key
 
 
 class _EncodedKey(NamedTuple):
@@ -181,7 +172,7 @@ def _encode(key: ParsedKey, prefix: str, now_ms: int) -> _EncodedKey:
 
 def _add_prefix(file: IO[bytes], name: str, prefix: str, lines: IO[bytes]) -> None:
     """Copy native lines with prefixed keys, preserving line numbers for the later validation."""
-    previous_number, has_warned = 0, False
+    previous_number = 0
     for line in text_lines(file, name):
         lines.write(b"\n" * (line.number - previous_number - 1))
         previous_number = line.number
@@ -194,7 +185,6 @@ def _add_prefix(file: IO[bytes], name: str, prefix: str, lines: IO[bytes]) -> No
                 if "key" in fields
                 else line.text
             )
-            has_warned = has_warned or warn_of_missing_separator(prefix, fields.get("key", ""))
         except (ValueError, TypeError, AttributeError, RecursionError):
             text = line.text
         lines.write(text + b"\n" * line.has_newline)

@@ -5,7 +5,7 @@ import os
 from importlib.util import find_spec
 
 from kvgossip.cli.flags.arguments import Commands, add_format, add_url
-from kvgossip.cli.flags.key_selection import warn_of_missing_separator
+from kvgossip.cli.flags.key_selection import check_prefix
 from kvgossip.cli.flags.read_options import add_read_options, read_options
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.extras import install_advice
@@ -61,6 +61,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
     if arguments.format is not None and not arguments.dry_run:
         arguments.parser.error("-o requires --dry-run")
+    check_prefix(arguments.prefix)
     preview = Listing(arguments.format) if arguments.dry_run else None
     if is_redis_url(arguments.file):
         return _run_for_redis(arguments, preview)
@@ -99,10 +100,6 @@ def _run_for_redis(arguments: argparse.Namespace, preview: Listing | None) -> Ex
     for flag, value in file_only_flags.items():
         if value:
             arguments.parser.error(f"{flag} applies only to files, not to an import from Redis")
-    try:
-        prefix = arguments.prefix.encode()
-    except UnicodeEncodeError:
-        arguments.parser.error("--prefix must be valid UTF-8")
     url = parse_redis_url(arguments.file, os.environ)
     if arguments.target_db is not None:
         if not 0 <= arguments.target_db < DATABASE_COUNT:
@@ -113,7 +110,10 @@ def _run_for_redis(arguments: argparse.Namespace, preview: Listing | None) -> Ex
         raise CommandError(f"importing from Redis requires redis-py; {install_advice('redis')}")
     from kvgossip.cli.data.redis_import.importer import import_redis
 
-    warn_of_missing_separator(arguments.prefix, "KEY")
     return import_redis(
-        url, arguments.url, prefix=prefix, target_database=arguments.target_db, preview=preview
+        url,
+        arguments.url,
+        prefix=arguments.prefix.encode(),
+        target_database=arguments.target_db,
+        preview=preview,
     )

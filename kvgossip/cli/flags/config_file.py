@@ -5,6 +5,7 @@ parser. ``configuration.py`` decides which keys are valid.
 """
 
 import json
+import re
 import tomllib
 from collections.abc import Iterator, Mapping
 from enum import Enum
@@ -45,17 +46,27 @@ def read_config_file(file: Path) -> dict[tuple[str, ...], object]:
 
 
 def format_toml_value(value: object) -> str:
+    """Format a value in ASCII. Raises ``CommandError`` for text that is not Unicode."""
     match value:
         case Enum():
-            return json.dumps(value.value)
-        case tuple():
-            return json.dumps(list(value))
-        case [item]:  # other commands share the setting, and take no array
+            return format_toml_value(value.value)
+        case list([item]):  # other commands share the setting, and take no array
             return format_toml_value(item)
-        case Path():
-            return json.dumps(str(value))
+        case tuple() | list():
+            return f"[{', '.join(map(format_toml_value, value))}]"
+        case str() | Path():
+            return re.sub("[^ -~]", _toml_escape, json.dumps(str(value), ensure_ascii=False))
+        case float():
+            return repr(value)  # JSON spells inf and nan differently
         case _:
             return json.dumps(value)
+
+
+def _toml_escape(match: re.Match[str]) -> str:
+    code = ord(match[0])
+    if 0xD800 <= code <= 0xDFFF:
+        raise usage_error("a setting is not valid UTF-8, so no settings file can hold it")
+    return f"\\u{code:04x}" if code <= 0xFFFF else f"\\U{code:08x}"
 
 
 def _typographic_hint(text: str) -> str:

@@ -5,13 +5,22 @@ for ``config/``.
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import asdict
 from shlex import quote
 
 from kvgossip.cli.history.times import format_time
 from kvgossip.cli.remote.client import Client, raw
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.output import escape, print_array, print_json, print_note, print_rows
+from kvgossip.cli.terminal.output import (
+    escape,
+    print_array,
+    print_json,
+    print_note,
+    print_rows,
+    require_confirmation,
+)
+from kvgossip.client import listings
 from kvgossip.client.history import calls
 from kvgossip.client.history.results import HistoryPolicy
 from kvgossip.duration import format_exact_duration
@@ -29,7 +38,16 @@ def show(client: Client, output: str, *, only_mv: bool) -> None:
         print_note(f"history is off for {describe_keys(kind, '')}; {how_to_switch_on(kind, 'PREFIX')}")
 
 
-def change(client: Client, kind: str, prefix: str, keep: str | None, limit: int | None, output: str) -> None:
+def change(
+    client: Client,
+    kind: str,
+    prefix: str,
+    keep: str | None,
+    limit: int | None,
+    output: str,
+    *,
+    is_confirmed: bool,
+) -> None:
     """Set the policy of a prefix: its retention period (``keep``) and versions per key (``limit``).
 
     Without ``keep``, the prefix must already have a policy, whose retention period is preserved.
@@ -40,6 +58,9 @@ def change(client: Client, kind: str, prefix: str, keep: str | None, limit: int 
         keep = next((_keep_text(policy) for policy in policies if policy.prefix == prefix), None)
     if keep is None:
         raise CommandError("this prefix has no policy yet, so --versions needs --keep too", ExitCode.USAGE)
+    old = _covering(before, kind, prefix)
+    if old is not None and limit is not None and limit < old.versions and not is_confirmed:
+        _confirm_lower_limit(client, kind, prefix, old.versions, limit)
     # ``keep`` may be ``off``. The result is the policy now in effect, or None if history is off.
     policy = client.call(calls.set_policy(kind, raw(prefix), keep, limit))
     keys = escape(describe_keys(kind, prefix))
@@ -54,9 +75,11 @@ def change(client: Client, kind: str, prefix: str, keep: str | None, limit: int 
         print(f"history is off for {keys}; existing versions expire as scheduled")
     else:
         print(f"there was no policy for {keys}, so nothing was changed")
-    old = _covering(before, kind, prefix)
-    if old is not None:
-        _warn_of_loss(old, policy)
+    if old is not None and policy is None:
+        print_note(
+            "this prefix can no longer be reverted to a time before now, even if history is switched on"
+            " again; the remaining versions can be restored one by one"
+        )
     longer = [
         quote(candidate.prefix)
         for candidate in policies
@@ -97,9 +120,8 @@ def describe_keys(kind: str, prefix: str) -> str:
 
 
 def how_to_switch_on(kind: str, prefix: str) -> str:
-    if kind == "mv":
-        return f"to switch it on, run `kvgossip history --mv --keep 30d --prefix {quote(prefix)}`"
-    return f"to switch it on, run `kvgossip history --keep 30d --prefix {quote(prefix)}`"
+    keys = f"--prefix {quote(prefix)}" if prefix else "--all"
+    return f"to switch it on, run `kvgossip history {'--mv ' if kind == 'mv' else ''}--keep 30d {keys}`"
 
 
 def is_recorded(policies: Sequence[HistoryPolicy], kind: str, name: str, *, is_prefix: bool) -> bool:
@@ -123,27 +145,13 @@ def other_kind_hint(client: Client, kind: str, name: str, *, is_prefix: bool) ->
     return f"; only {keys} keys have a history policy there, so {remedy} --mv if you mean those"
 
 
-def _warn_of_loss(old: HistoryPolicy, new: HistoryPolicy | None) -> None:
-    """Warn about each way in which the new policy keeps less than the one that covered its keys before.
-
-    ``new`` is None if history was switched off. That leaves a gap, and a revert of a prefix needs an
-    unbroken history since its target time.
-    """
-    if new is None:
-        print_note(
-            "this prefix can no longer be reverted to a time before now, even if history is switched on"
-            " again; the remaining versions can be restored one by one"
-        )
-        return
-    if new.keep_ms < old.keep_ms:
-        print_note(
-            f"the retention period of these keys was shortened from {_keep_text(old)} to {_keep_text(new)}"
-        )
-    if new.versions < old.versions:
-        print_note(
-            f"the limit of versions per key was lowered from {old.versions:,} to {new.versions:,}; every node"
-            " now erases the older versions, and raising the limit does not bring them back"
-        )
+def _confirm_lower_limit(client: Client, kind: str, prefix: str, old_limit: int, limit: int) -> None:
+    keys = describe_keys(kind, prefix)
+    with suppress(CommandError):  # an operator need not have the permission to read the keys
+        keys += f" ({client.call(listings.count(kind, raw(prefix))):,} at present)"
+    require_confirmation(
+        f"lower the limit from {old_limit:,} to {limit:,}, and erase older versions of {keys}"
+    )
 
 
 def _covering(policies: Sequence[HistoryPolicy], kind: str, name: str) -> HistoryPolicy | None:

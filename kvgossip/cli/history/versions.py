@@ -11,7 +11,6 @@ from difflib import unified_diff
 from shlex import quote
 from typing import NamedTuple
 
-from kvgossip.cli.flags.key_selection import explain_pattern
 from kvgossip.cli.history.policies import describe_keys, how_to_switch_on, is_recorded, other_kind_hint
 from kvgossip.cli.history.table import (
     ShortIds,
@@ -25,7 +24,7 @@ from kvgossip.cli.history.table import (
 from kvgossip.cli.history.times import format_time
 from kvgossip.cli.remote.client import Client, raw
 from kvgossip.cli.remote.expiry import node_time_ms
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.cli.terminal.exit_code import ExitCode, usage_error
 from kvgossip.cli.terminal.output import escape, print_array, print_note
 from kvgossip.client.history import calls
 from kvgossip.client.history.results import Version
@@ -95,13 +94,13 @@ def _read(client: Client, query: Query) -> tuple[list[Version], bool]:
 
 
 def _report_since(client: Client, since: str) -> None:
-    """Print the instant that the node understood, and warn if it lies in the future."""
+    """Print the instant that the node understood, or raise ``CommandError`` if it lies in the future."""
     since_ms = round(datetime.fromisoformat(since).timestamp() * 1_000)
     now_ms = node_time_ms(client)
     if since_ms < now_ms + SECOND.ms:  # the node's time is known only to the second
         print_note(f"listing the versions since {format_time(since_ms)} UTC")
     else:
-        print_note(
+        raise usage_error(
             f"--since {format_time(since_ms)} UTC is in the future; the node's time is {format_time(now_ms)}"
             " UTC. A time without a zone is in UTC, so add the offset to a local time, as in '14:30 +0100'"
         )
@@ -165,9 +164,6 @@ def _explain_missing(client: Client, query: Query, *, is_on: bool) -> None:
 def _explain(client: Client, query: Query, *, is_on: bool, is_empty: bool) -> None:
     """Say why a listing is empty, or that it will not grow because history is off."""
     kind, key, prefix = query.kind, query.key, query.prefix
-    # A wildcard in the prefix is taken literally, and that warning is explanation enough.
-    if key is None and is_empty and explain_pattern(prefix):
-        return
     subject, name = (describe_keys(kind, prefix), prefix) if key is None else (quote(key), key)
     # No policy covers the whole prefix, but one for a longer prefix may cover some of its keys.
     if not is_on and key is None:

@@ -1,12 +1,8 @@
-"""Hints on stderr about data that a command does not see.
+"""Explains a name that was not found, if it exists as another data type.
 
-Each kind has its own namespace, so ``delete online`` leaves the set ``online`` alone. These functions look up
-whether a name exists as another data type, and name the command to use instead.
-
-A lookup costs requests. So it is made only if a command did not find the name that it was given, or if it
-runs on a terminal. Lookups are best effort: after an error, such as a missing permission, there is no hint.
-They never change an exit code or stdout. Commands import this module only when they need a lookup, which
-keeps their start-up short.
+Each kind has its own namespace, so ``get online`` does not find the set ``online``. Lookups are best effort:
+after an error, such as a missing permission, there is no hint. Commands import this module only when they
+need a lookup, which keeps their start-up short.
 """
 
 from collections.abc import Iterator
@@ -17,30 +13,14 @@ from kvgossip.cli.flags.arguments import KINDS
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.remote.client import Client, key_target, raw
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.output import print_note
 from kvgossip.client import listings
-from kvgossip.model.database_names import with_binary_prefix
 
 TIMEOUT_S = 2.0
 
 _TYPES = {"kv": "a key", "mv": "a multi-value key", "set": "a set", "map": "a map"}
 _READ = {"kv": "get {}", "mv": "get --mv {}", "set": "set-list {}", "map": "map-get {}"}
-_DELETE = {
-    "kv": "delete {}",
-    "mv": "delete --mv {}",
-    "set": "set-remove --all {}",
-    "map": "map-remove --all {}",
-}
 COMMANDS_BY_ACTION = {
     "read": _READ,
-    "delete": _DELETE,
-    "remove": _DELETE | {"set": "set-remove {} MEMBER", "map": "map-remove {} FIELD"},
-    "edit": {
-        "kv": "edit {}",
-        "mv": "edit --mv {}",
-        "set": "set-add {} MEMBER",
-        "map": "map-set {} FIELD TEXT",
-    },
     "trace": _READ | {"kv": "trace {}", "mv": "trace --mv {}"},
     "touch": {
         "kv": "touch --ttl DURATION {}",
@@ -50,12 +30,6 @@ COMMANDS_BY_ACTION = {
     },
 }
 """The command that performs an action on each type, or comes closest to it."""
-_LISTS = {
-    "kv": ("plain keys", "list"),
-    "mv": ("multi-value keys", "list --mv"),
-    "set": ("sets", "set-list"),
-    "map": ("maps", "map-get"),
-}
 
 
 def wrong_type_hint(nodes: Nodes, name: str, kind: str, action: str) -> str | None:
@@ -76,59 +50,26 @@ def wrong_type_hint(nodes: Nodes, name: str, kind: str, action: str) -> str | No
     return f"{quote(name)} is {actual}, not {expected}: use {_commands(action, found, name)}"
 
 
-def print_wrong_type_hint(nodes: Nodes, name: str, kind: str, action: str) -> None:
-    """Print ``wrong_type_hint``, for a command that succeeds although it found nothing."""
-    if hint := wrong_type_hint(nodes, name, kind, action):
-        print_note(hint)
-
-
 def explain_missing(error: CommandError, nodes: Nodes, name: str, kind: str, action: str) -> CommandError:
     """Replace a not-found error with a hint about ``name``, if there is one. The exit code is preserved."""
     if error.code is not ExitCode.NOT_FOUND:
         return error
     hint = wrong_type_hint(nodes, name, kind, action)
     if hint is None and kind in ("kv", "mv") and action == "read":
-        hint = prefix_hint(name, kind, "get")
+        hint = _prefix_hint(name, kind)
     # The node's own hint about ``/v1/mv`` is for HTTP clients, and the lookup above has superseded it.
     message = hint or str(error).partition("; if it is a multi-value key")[0]
     return CommandError(message, error.code, status=error.status)
 
 
-def prefix_hint(key: str, kind: str, command: str) -> str | None:
+def _prefix_hint(key: str, kind: str) -> str | None:
     """Suggest ``--prefix`` for a missing key that looks like a directory or pattern. Sends no request."""
     prefix = key.partition("*")[0]
     if not prefix or (prefix == key and not key.endswith("/")):
         return None
     flags = f"{'--mv ' if kind == 'mv' else ''}--prefix{'=' if prefix.startswith('-') else ' '}"
-    advice = f"for all keys under a prefix, use `kvgossip {command} {flags}{quote(prefix)}`"
+    advice = f"for all keys under a prefix, use `kvgossip get {flags}{quote(prefix)}`"
     return f"there is no key {quote(key)}; {advice}"
-
-
-def print_same_name_hint(nodes: Nodes, name: str, kind: str, outcome: str = "is unchanged") -> None:
-    for other in _existing_kinds(nodes, name, [other_kind for other_kind in KINDS if other_kind != kind]):
-        separate, command = _TYPES[other].removeprefix("a "), _commands("read", [other], name)
-        print_note(f"a separate {separate} named {quote(name)} exists and {outcome}; see {command}")
-
-
-def print_other_types_hint(nodes: Nodes, prefix: str, kind: str, verb: str) -> None:
-    """Report other data types under ``prefix``. ``verb`` completes "are not ...", as in "listed"."""
-    found = []
-    with suppress(CommandError, ValueError), closing(_client(nodes)) as client:
-        for other in (other_kind for other_kind in KINDS if other_kind != kind):
-            if client.call(next(listings.keys(other, raw(prefix), limit=1))):
-                found.append(other)
-    if found:
-        types = _join_with_and([_LISTS[other_kind][0] for other_kind in found])
-        commands = _join_with_and([f"`kvgossip {_LISTS[other_kind][1]}`" for other_kind in found])
-        print_note(f"{types}{' under this prefix' if prefix else ''} are not {verb}; see {commands}")
-
-
-def print_binary_keys_hint(nodes: Nodes, prefix: str, kind: str, verb: str) -> None:
-    """Report the binary Redis keys with ``prefix``, whose stored names start differently."""
-    with suppress(CommandError, ValueError), closing(_client(nodes)) as client:
-        for stored in map(bytes.decode, with_binary_prefix(prefix.encode())):
-            if stored != prefix and client.call(next(listings.keys(kind, raw(stored), limit=1))):
-                print_note(f"binary Redis keys are not {verb}; they have the prefix {quote(stored)}")
 
 
 def _existing_kinds(nodes: Nodes, name: str, kinds: list[str]) -> Iterator[str]:
@@ -144,10 +85,6 @@ def _existing_kinds(nodes: Nodes, name: str, kinds: list[str]) -> Iterator[str]:
                 exists = bool(client.call(next(listings.elements(kind, raw(name), limit=1))))
             if exists:
                 yield kind
-
-
-def _join_with_and(words: list[str]) -> str:
-    return " and ".join(filter(None, (", ".join(words[:-1]), words[-1])))
 
 
 def _client(nodes: Nodes) -> Client:

@@ -1,12 +1,10 @@
 """``kvgossip set``: write one value that is given as text."""
 
 import argparse
-import sys
 
 from kvgossip.cli.flags.arguments import Commands, add_key
 from kvgossip.cli.keys.write_options import add_write_flags, run_write
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.output import escape, is_interactive, print_note
 
 
 def add_command(commands: Commands) -> None:
@@ -33,19 +31,11 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.keys.values import from_text, is_input_reference
+    from kvgossip.cli.keys.values import from_text
 
     text = arguments.text
     if arguments.keep_alive:
         from kvgossip.cli.keys.keep_alive import run_keep_alive
 
         return run_keep_alive(arguments, from_text(text))
-    code = run_write(arguments, from_text(text))
-    if is_input_reference(text):
-        source = "stdin" if text == "-" else f"the file {escape(text[1:])}"
-        print(
-            f"stored the literal text {escape(text)}; to read {source}, use `kvgossip put`", file=sys.stderr
-        )
-    elif arguments.key in ("add", "list", "remove") and is_interactive():
-        print_note(f"this wrote a key named {arguments.key}; the command for sets is `set-{arguments.key}`")
-    return code
+    return run_write(arguments, from_text(text))

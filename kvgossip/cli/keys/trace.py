@@ -48,7 +48,7 @@ def _last_writes(client: "Client", arguments: argparse.Namespace) -> list[str]:
     """Return the dots of a key's latest writes. Raises ``CommandError`` if the node has none."""
     from json import loads
 
-    from kvgossip.cli.keys.hints import explain_missing, print_wrong_type_hint
+    from kvgossip.cli.keys.hints import explain_missing
     from kvgossip.cli.remote.client import key_target
 
     reply = client.request("GET", key_target(key_kind(arguments), arguments.key))
@@ -59,6 +59,4 @@ def _last_writes(client: "Client", arguments: argparse.Namespace) -> list[str]:
         raise explain_missing(
             reply.to_command_error(), arguments.url, arguments.key, key_kind(arguments), "trace"
         )
-    if reply.status == 404:  # the last write is a delete
-        print_wrong_type_hint(arguments.url, arguments.key, key_kind(arguments), "trace")
     return [dot]

@@ -58,10 +58,8 @@ REPLACED_MAX = 16
 
 class Override(Enum):
     NONE = auto()
-    SOURCE = auto()
-    """``--accept-source``: overwrite the destination's keys, and replace another source."""
     ALL = auto()
-    """``--once --accept-source``: also reverse a direction, or bring back a source that was replaced."""
+    """``--accept-source``: overwrite the destination's keys, replace a source, or reverse a direction."""
 
 
 class RivalMirrorError(CommandError):
@@ -183,13 +181,11 @@ class Acceptance:
                 " bring it back, stop that mirror and run with --once --accept-source"
             )
         for rival in self._other_markers(prefix):
-            was_replaced = any(link.source == self._source.cluster_id for link in rival.replaced)
-            if override is Override.NONE or was_replaced:
-                raise RivalMirrorError(
-                    f"{destination_url} receives {rival.link.prefix} from a different cluster"
-                    f" ({rival.link.source}, at {rival.source_url}). Correct --from, --to or --prefix. To"
-                    " replace that source, stop its mirror and run with --once --accept-source"
-                )
+            raise RivalMirrorError(
+                f"{destination_url} receives {rival.link.prefix} from a different cluster"
+                f" ({rival.link.source}, at {rival.source_url}). Correct --from, --to or --prefix. To replace"
+                " that source, stop its mirror and run with --once --accept-source"
+            )
 
     def _loop_links(self, prefix: str) -> list[Link]:
         """Return the mirrors that carry keys under ``prefix`` from the destination toward the source."""

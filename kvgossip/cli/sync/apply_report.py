@@ -128,7 +128,13 @@ def undo_command(arguments: argparse.Namespace, prefix: str, results: Results) -
     if not written:
         return None
     before_ms = min(result.written_ms for result in written.values()) - 1
-    words = ["kvgossip", "revert", "--prefix", prefix, "--to", format_time(before_ms)]
+    words = [
+        "kvgossip",
+        "revert",
+        *(("--prefix", prefix) if prefix else ("--all",)),
+        "--to",
+        format_time(before_ms),
+    ]
     command = shlex.join(words + _connection_flags(arguments))
     try:
         policies = Client(arguments.url).call(calls.policies())

@@ -1,18 +1,16 @@
-"""The checks that ``apply`` and ``mirror`` make before they trust a prefix, an account or a node.
+"""The checks that ``apply`` and ``mirror`` make before they trust an account or a node.
 
 Both commands conclude from a listing that a key is absent or unchanged. That conclusion is wrong if the
-prefix covers other keys than the user meant, if the account sees only a part of it, if the node is
-incomplete, or if the node is cut off.
+account sees only a part of the prefix, if the node is incomplete, or if the node is cut off.
 """
 
-import os
 import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from kvgossip.cli.cluster.readiness import read_warnings
 from kvgossip.cli.remote.client import Client, key_target
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode, usage_error
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX
 from kvgossip.model.permissions import Action, Permission, Permissions
 
@@ -26,24 +24,6 @@ class CutOff(NamedTuple):
     """A sentence that starts with the node's URL."""
     duration_s: float | None
     """The time since the node last synchronized, or None if that is unknown."""
-
-
-def check_prefix(prefix: str) -> None:
-    """Raise a usage error if the prefix is empty, as an unset shell variable is, or is not UTF-8."""
-    if not prefix:
-        raise usage_error("--prefix is empty, so it would cover every key; give a prefix such as app/")
-    if os.fsencode(prefix).decode(errors="replace") != prefix:
-        raise usage_error(f"--prefix {prefix!r} is not valid UTF-8, as every key must be")
-
-
-def separator_warning(prefix: str) -> str | None:
-    """Return a warning if the prefix also matches its siblings, as ``shops/1`` matches ``shops/10/``."""
-    if not prefix[-1:].isalnum():
-        return None
-    return (
-        f"--prefix {prefix} also matches keys such as {prefix}2/host; to avoid that, end it with a separator,"
-        f" as in {prefix}/ or {prefix}:"
-    )
 
 
 def check_usable(client: Client, action: Action, prefixes: Sequence[str]) -> Permissions:

@@ -8,6 +8,8 @@ import json
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 
+from kvgossip.cli.terminal.exit_code import CommandError, usage_error
+
 LAST_WIDTH_MIN = 8
 """The last column of a table is wrapped only if at least this width remains for it."""
 
@@ -109,6 +111,14 @@ def confirm(question: str) -> bool:
     """Ask a yes-or-no question on the terminal. The default is no."""
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
+def require_confirmation(action: str) -> None:
+    """Raise ``CommandError`` unless the user agrees on a terminal to ``action``, such as "delete 3 keys"."""
+    if not sys.stdin.isatty():
+        raise usage_error(f"this would {action}; nothing was changed. Add --yes to confirm")
+    if not confirm(f"{escape(action)}?"):
+        raise CommandError("nothing was changed")
 
 
 def write_value(body: bytes) -> None:

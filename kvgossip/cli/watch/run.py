@@ -5,6 +5,7 @@ import os
 from typing import NoReturn
 
 from kvgossip.cli.flags.arguments import Commands, Extend, add_url, comma_separated
+from kvgossip.cli.flags.key_selection import check_prefix
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 
@@ -67,6 +68,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             f"{missing} is required, as in `kvgossip run --prefix app/ -- env`; to run a node, use"
             " `kvgossip serve`"
         )
+    for prefix in prefixes:
+        check_prefix(prefix)
     executable = _find_executable(arguments.words[0])
     builder = EnvironmentBuilder(upcase=arguments.upcase, allowed=arguments.allow_env)
     if arguments.once:

@@ -167,17 +167,17 @@ def test_partial_backup_is_marked_and_rewind_requires_allow_partial(
         assert run(alone, *command) == ExitCode.OK
         assert "any of its seeds" in capsys.readouterr().err
     alone.put("/v1/kv/lacking", b"2")
-    assert run(alone, "restore", file, "--rollback") == ExitCode.FAILURE
+    assert run(alone, "restore", file, "--rollback", "--yes") == ExitCode.FAILURE
     assert "--allow-partial" in capsys.readouterr().err
     assert alone.get("/v1/kv/lacking").status == 200
-    assert run(alone, "restore", file, "--rollback", "--allow-partial") == ExitCode.OK
+    assert run(alone, "restore", file, "--rollback", "--yes", "--allow-partial") == ExitCode.OK
     assert (alone.get("/v1/kv/k").body, alone.get("/v1/kv/lacking").status) == (b"1", 404)
 
 
 def test_allow_partial_does_not_mark_backup_of_complete_node(capsys: Captured, tmp_path: Path) -> None:
     with serving(memory_node()) as server:
         assert run(server, "backup", "--allow-partial", tmp_path / "whole") == ExitCode.OK
-        assert run(server, "restore", tmp_path / "whole", "--rollback") == ExitCode.OK
+        assert run(server, "restore", tmp_path / "whole", "--rollback", "--yes") == ExitCode.OK
     assert not capsys.readouterr().err
 
 

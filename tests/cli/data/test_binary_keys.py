@@ -63,13 +63,12 @@ def test_delete(client, run, capsys):
 def test_deleting_a_database_reports_the_hashes_that_remain(client, run, capsys):
     client.pipeline("select 1", "hset h f v")
     assert run(ROOT, "delete", "--prefix", "@kvgossip-db/1/", "--yes") == ExitCode.OK
-    assert "maps under this prefix are not deleted" in capsys.readouterr().err
 
 
 def test_rollback(client, run, tmp_path):
     assert run(ROOT, "backup", tmp_path / "backup") == ExitCode.OK
     client.pipeline(("del", *APP_KEYS, b"other\xff"), ("set", b"app:\xfe", "later"))
-    assert run(ROOT, "restore", tmp_path / "backup", "--rollback", "--prefix", "app:") == ExitCode.OK
+    assert run(ROOT, "restore", tmp_path / "backup", "--rollback", "--yes", "--prefix", "app:") == ExitCode.OK
     assert set(client("keys *")) == APP_KEYS
 
 
@@ -80,12 +79,6 @@ def test_import_adds_its_prefix_within_each_database(client, run, tmp_path):
     assert client.pipeline("select 1", "keys new:*")[1] == [b"new:app:one"]
     assert run(ROOT, "import", file, "--prefix", "@kvgossip-db/2/") == ExitCode.OK
     assert set(client.pipeline("select 2", "keys app:*")[1]) == APP_KEYS
-
-
-def test_a_listing_on_a_terminal_points_to_them(run, capsys, monkeypatch):
-    monkeypatch.setattr("kvgossip.cli.keys.list_keys.is_interactive", lambda: True)
-    assert run(APP, "list", "app:") == ExitCode.OK
-    assert "they have the prefix @kvgossip-db/0/app:" in capsys.readouterr().err
 
 
 def test_an_implied_prefix_keeps_watch_tokens_valid():

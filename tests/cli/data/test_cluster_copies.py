@@ -181,7 +181,7 @@ def test_a_backup_of_a_renamed_copy_does_not_empty_production(
     file = tmp_path / "staging.kvgossip"
     assert run("backup", file, "--url", copy) == ExitCode.OK
     capfd.readouterr()
-    assert run("restore", file, "--rollback", "--url", urls[0]) == ExitCode.FAILURE
+    assert run("restore", file, "--rollback", "--yes", "--url", urls[0]) == ExitCode.FAILURE
     assert "a different cluster than the backup: kvgossip, not staging" in capfd.readouterr().err
     assert keys(urls[0]) == set("abc")
 

@@ -65,7 +65,7 @@ def test_rewind_restores_sets_maps_and_counters(server, tmp_path, capsys) -> Non
     server.call("POST", "/v1/set/admins", b'{"add": ["eve"], "remove": ["ada"]}')
     server.call("DELETE", "/v1/map/site")
     assert state(server) != before
-    assert main(["restore", file, "--rollback", "--url", url_of(server)]) == ExitCode.OK
+    assert main(["restore", file, "--rollback", "--yes", "--url", url_of(server)]) == ExitCode.OK
     assert state(server) == before
 
 
@@ -75,7 +75,10 @@ def test_rewind_does_not_restore_members_of_an_expired_set(server, tmp_path) -> 
     assert main(["backup", file, "--url", url_of(server)]) == ExitCode.OK
     until(lambda: not server.get("/v1/set/admins").json()["members"], "the members have expired")
     server.call("PUT", "/v1/set/admins?member=eve")
-    assert main(["restore", file, "--rollback", "--kind", "set", "--url", url_of(server)]) == ExitCode.OK
+    assert (
+        main(["restore", file, "--rollback", "--yes", "--kind", "set", "--url", url_of(server)])
+        == ExitCode.OK
+    )
     assert server.get("/v1/set/admins").json()["members"] == []
 
 
@@ -117,7 +120,6 @@ def test_commands_for_sets_and_maps(server, capfd, argv, printed) -> None:
             "map-get site raw",
             {"key": "site", "field": "raw", "value_base64": "/w==", "type": "application/octet-stream"},
         ),
-        ("delete --prefix vis --dry-run", ["visits"]),
     ],
 )
 def test_listings_can_be_printed_as_json(server, capfd, argv, document) -> None:
@@ -141,7 +143,7 @@ def test_differences_and_dry_runs_can_be_printed_as_json(server, tmp_path, capfd
     assert printed(ExitCode.CONFLICT, "diff", export) == [
         {"difference": "only-A", **item} for item in missing
     ]
-    for argv in (["import", export], ["restore", backup, "--rollback"]):
+    for argv in (["import", export], ["restore", backup, "--rollback", "--yes"]):
         assert printed(ExitCode.OK, *argv, "--dry-run") == [{"op": "put", **item} for item in missing]
         with pytest.raises(SystemExit):
             main([*argv, "-o", "json"])

@@ -184,7 +184,7 @@ def test_json_output_of_kvgossip_round_trips(
     url = f"http://127.0.0.1:{server.port}"
     printed = []
     for kind in ([], ["--mv"]):
-        assert main(["get", "--prefix", "", "-o", "json", "--url", url, *kind]) == ExitCode.OK
+        assert main(["get", "--all", "-o", "json", "--url", url, *kind]) == ExitCode.OK
         printed.append(capfd.readouterr().out)
     pages = [server.get(f"/v1/{kind}?values").body for kind in ("kv", "mv")]
     assert main(["get", "--mv", "cart", "-o", "json", "--url", url]) == ExitCode.CONFLICT

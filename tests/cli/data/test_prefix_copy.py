@@ -1,7 +1,5 @@
 """Selecting, stripping and adding a prefix, and the warnings about input that may be misread."""
 
-import json
-
 import pytest
 
 from kvgossip.cli.watch.runner import EnvironmentBuilder
@@ -63,18 +61,12 @@ def test_the_prefix_flag_equals_the_argument_and_reads_no_variable(run):
     run("set p/1 v")
     run("set q/1 v")
     assert run("list --prefix p/").stdout == run("list p/ --prefix").stdout == "p/1\n"
-    assert run("list", KVGOSSIP_PREFIX="p/").stdout == run("list --prefix=").stdout == run("list").stdout
+    assert run("list", KVGOSSIP_PREFIX="p/").stdout == run("list").stdout
     for command in ("list", "export", "watch"):
         assert "one prefix" in run(f"{command} p/ --prefix q/", code=2).stderr
         run(f"{command} --prefix", code=2)
-
-
-@pytest.mark.parametrize("command", ["list", "export"])
-def test_an_empty_prefix_may_precede_the_flag(run, server, command):
-    run("set p/1 v")
-    done = run_in_process(command, "", "--prefix", "--url", f"http://127.0.0.1:{server.port}")
-    everything = run(command)
-    assert (done.returncode, done.stdout, done.stderr) == (0, everything.stdout, everything.stderr)
+        assert "is empty" in run(f"{command} --prefix=", code=2).stderr
+    assert "needs a PREFIX" in run("export --strip-prefix", code=2).stderr
 
 
 def test_ttl_never_overrides_the_expiry_of_a_copied_key(run, server, tmp_path):
@@ -86,33 +78,10 @@ def test_ttl_never_overrides_the_expiry_of_a_copied_key(run, server, tmp_path):
     run("set never v --ttl never --keep-alive", code=2)
 
 
-@pytest.mark.parametrize(
-    ("document", "flags", "warning", "count"),
-    [
-        ({"host": "a", "port": "b"}, "--prefix app", "--prefix app/", 1),
-        ({"op": "put", "key": "host", "value": "a"}, "--prefix app", "--prefix app/", 1),
-        ({"/host": "a"}, "--prefix app", "separator", 0),
-        ({"host": "a"}, "--prefix app:", "separator", 0),
-        ([{"key": "k", "value": "NTQzMg=="}], "", "Base64", 1),
-        ([{"key": "k", "value": "test"}, {"key": "l", "value": "postgres"}], "", "Base64", 0),
-    ],
-)
-def test_import_warns_only_of_likely_mistakes(run, tmp_path, document, flags, warning, count):
-    (tmp_path / "in").write_text(json.dumps(document))
-    assert run(f"import in --dry-run {flags}").stderr.count(warning) == count
-
-
 def test_an_etcd_v2_dump_is_read_as_settings_only_on_request(run, tmp_path):
     (tmp_path / "in").write_text('{"action": "get", "node": {"dir": true, "nodes": []}}')
     assert "etcd" in run("import in", code=1).stderr
     run("import in --input-format json --dry-run")
-
-
-def test_export_points_out_a_file_name_that_matches_no_key(run):
-    assert "--to" in run("export keys.jsonl").stderr
-    assert "--to" not in run("export example.com").stderr
-    run("set keys.jsonl v")
-    assert "--to" not in run("export keys.jsonl").stderr
 
 
 def test_run_warns_once_of_a_prefix_without_keys(capsys):

@@ -100,7 +100,7 @@ def test_a_mistyped_scheme_does_not_reveal_the_password(run: Run) -> None:
     assert "reddis://***@host: No such file" in run(f"reddis://:{SECRET}@host")[1]
 
 
-@pytest.mark.parametrize("flag", ["--siblings=keep", "--qualify", "--last-wins", "--prefix=\udcff"])
+@pytest.mark.parametrize("flag", ["--siblings=keep", "--qualify", "--last-wins"])
 def test_flags_that_cannot_apply_are_usage_errors(run: Run, closed_port: int, flag: str) -> None:
     code, output = run(f"redis://:{SECRET}@127.0.0.1:{closed_port}", flag)
     assert (code, f"error: {flag.partition('=')[0]} " in output) == (ExitCode.USAGE, True)

@@ -10,29 +10,24 @@ Captured = pytest.CaptureFixture[str]
 
 
 @pytest.mark.parametrize(
-    ("argv", "flag", "setting"),
+    ("argv", "setting"),
     [
-        ("--url http://ada:secret@a get k --url=b --url c", "--url", 'url = "c"'),
-        ("list -o json --output plain", "--output", 'output = "plain"'),
-        ("get --prefix a/ --prefix b/", "--prefix", 'prefix = "b/"'),
-        ("import --prefix a/ --prefix b/", "--prefix", 'prefix = "b/"'),
-        ("serve --seeds a --seeds b --open-peers", "--seeds", 'seeds = ["b"]'),
-        ("sim check --seeds 1 --seeds 2", "--seeds", "seeds = 2"),
+        ("--url http://ada:secret@a get k --url=b --url c", 'url = "c"'),
+        ("list -o json --output plain", 'output = "plain"'),
     ],
 )
-def test_the_last_value_wins_with_one_warning(capsys: Captured, argv: str, flag: str, setting: str) -> None:
+def test_the_last_value_wins(capsys: Captured, argv: str, setting: str) -> None:
     assert main([*argv.split(), "--print-config"]) == 0
     out, err = capsys.readouterr()
     assert setting in out
-    assert err.startswith(f"kvgossip: {flag} is given more than once")
-    assert (err.count("\n"), "secret" in err) == (1, False)
+    assert err == ""
 
 
 @pytest.mark.parametrize(
     "argv",
     ["serve --tag a=1 --tag b=2", "run --prefix a/ --prefix b/", "list --mv --mv", "list -o json -o json"],
 )
-def test_there_is_no_warning_if_nothing_is_lost(capsys: Captured, argv: str) -> None:
+def test_a_flag_may_be_repeated_if_nothing_is_lost(capsys: Captured, argv: str) -> None:
     assert main([*argv.split(), "--print-config"]) == 0
     assert capsys.readouterr().err == ""
 

@@ -150,9 +150,11 @@ def test_a_diff_is_against_the_parent_even_if_that_is_filtered_out(kv: Client, r
 def test_policies_are_set_and_listed(kv: Client, run: Run) -> None:
     assert (
         "kept for 90m, at most 5 per key"
-        in run("history", "--keep=1h30m", "--versions=5", "--prefix=", "--mv")[1]
+        in run("history", "--keep=1h30m", "--versions=5", "--all", "--mv")[1]
     )
-    assert "kept for 30d, at most 7 per key" in run("history", "--versions", "7", "--prefix", "c/")[1]
+    assert (
+        "kept for 30d, at most 7 per key" in run("history", "--versions", "7", "--prefix", "c/", "--yes")[1]
+    )
     assert "expire as scheduled" in run("history", "--keep", "off", "--prefix", "c/x/")[1]
     assert "nothing was changed" in run("history", "--keep", "off", "--prefix", "d/")[1]
     assert [row[:4] for row in cells(run("history")[1])[1:]] == [
@@ -180,7 +182,7 @@ def test_an_empty_listing_says_why(kv: Client, run: Run, argv: list[str], reason
 
 def test_a_key_without_versions_is_not_found_but_an_empty_selection_is_no_error(kv: Client, run: Run) -> None:
     kv.set("c/a", 1)
-    for flags in ([], ["--conflicts"], ["--since", "2999-01-01T00:00Z"]):
+    for flags in ([], ["--conflicts"], ["--since", moment().isoformat()]):
         assert run("history", "c/a", *flags)[0] == ExitCode.OK
         code, out, err = run("history", "c/", *flags)
         assert (code, out, "use --prefix" in err) == (ExitCode.NOT_FOUND, "", True)
@@ -204,12 +206,6 @@ def test_a_policy_for_the_other_type_of_key_is_mentioned(kv: Client, run: Run, a
     assert "add --mv" in run(*argv.format("m/").split())[2]
     assert "leave out --mv" in run(*argv.format("c/").split(), "--mv")[2]
     assert "--mv" not in run(*argv.format("other/").split())[2]
-
-
-def test_a_shortened_retention_period_is_reported_with_the_old_one(kv: Client, run: Run) -> None:
-    assert "from 30d to 1h" in run("history", "--keep", "1h", "--prefix", "c/")[2]
-    assert run("history", "--keep", "2h", "--prefix", "c/")[2] == ""
-    assert "from 2h to 1m" in run("history", "--keep", "1m", "--prefix", "c/longer/")[2]
 
 
 @pytest.mark.long
@@ -239,7 +235,7 @@ def test_an_unrecorded_delete_is_reported(kv: Client, run: Run, monkeypatch: pyt
     assert run("delete", "c/a") == (ExitCode.OK, "", "")
     monkeypatch.setattr(HistoryRecorder, "_record_write", fail)
     assert "could not record the delete of c/b" in run("delete", "c/b")[2]
-    assert "could not record the delete of 2 keys" in run("delete", "--prefix", "c/")[2]
+    assert "could not record the delete of 2 keys" in run("delete", "--prefix", "c/", "--yes")[2]
 
 
 @pytest.mark.sampled(3)
@@ -270,8 +266,8 @@ def test_an_unrecorded_delete_is_reported(kv: Client, run: Run, monkeypatch: pyt
         ("revert a", "--to"),
         ("revert a --to soon", "is not a version or a time"),
         ("revert --to 10m", "specify a KEY"),
-        ("revert --prefix a --to 10m --ttl 1h", "single key"),
-        ("revert --prefix a --to 2026-12-26 10:04:11", "in quotes"),
+        ("revert --prefix a/ --to 10m --ttl 1h", "single key"),
+        ("revert --prefix a/ --to 2026-12-26 10:04:11", "in quotes"),
     ],
 )
 def test_contradictory_flags_are_a_usage_error(kv: Client, run: Run, argv: str, message: str) -> None:

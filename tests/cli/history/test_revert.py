@@ -6,7 +6,6 @@ import sys
 import pytest
 
 from kvgossip import Client
-from kvgossip.cli.history import revert as command
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason
@@ -72,7 +71,7 @@ def test_keys_that_were_not_in_the_preview_are_named(
     to = moment().isoformat()
     kv.set("c/a", 2)
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
-    monkeypatch.setattr(command, "confirm", confirm)
+    monkeypatch.setattr("kvgossip.cli.terminal.output.confirm", confirm)
     err = run("revert", "--prefix", "c/", "--to", to)[2]
     assert [line for line in err.splitlines() if "also" in line] == [
         "kvgossip: also restored c/b, which was not in the preview",
@@ -92,10 +91,10 @@ def test_skipped_and_failed_keys_are_listed(kv: Client, run: Run, monkeypatch: p
     async def synchronize(_: object) -> list[str]:
         return unreachable
 
-    kv.batch().set("c/counter", 1).set("c/deleted", 1).set("c/expired", 1, ttl=3_600).run()
+    kv.batch().set("c/counter", 1).set("c/deleted", 1).set("c/e/expired", 1, ttl=3_600).run()
     kv.sets["c/set"].add("x")
     to = moment().isoformat()
-    kv.batch().delete("c/deleted").delete("c/expired").set("c/new", 1).run()
+    kv.batch().delete("c/deleted").delete("c/e/expired").set("c/new", 1).run()
     kv.counter("c/counter").add()
     monkeypatch.setattr(revert, "synchronize", synchronize)
     monkeypatch.setattr(Caller, "wall_ms", lambda _: int(moment().timestamp() * 1_000) + 7_200_000)
@@ -103,33 +102,37 @@ def test_skipped_and_failed_keys_are_listed(kv: Client, run: Run, monkeypatch: p
     actions = [item["action"] for item in json.loads(out)["keys"]]
     assert actions == ["incremented", "restore", "expired", "delete"]
     assert (code, kv.get("c/new")) == (ExitCode.FAILURE, 1)
-    code, out, err = run("revert", "--prefix", "c/", "--to", to)
+    code, out, err = run("revert", "--prefix", "c/", "--yes", "--to", to)
     assert code == ExitCode.FAILURE
-    assert [row[:2] for row in cells(out)[1:-1]] == [["failed", "c/counter"], ["skipped", "c/expired"]]
+    assert [row[:2] for row in cells(out)[1:-1]] == [["failed", "c/counter"], ["skipped", "c/e/expired"]]
     assert out.endswith(
         "restored 1 key and deleted 1 key; skipped 1 expired key; could not revert 1 key;"
         " may lack the writes of 2 members\n"
     )
     assert "could not synchronize with n2, n3" in err
     assert "not covered: set c/set" in err
-    assert run("revert", "--prefix", "c/e", "--to", to)[0] == ExitCode.FAILURE, "members are unreachable"
+    assert run("revert", "--prefix", "c/e/", "--yes", "--to", to)[0] == ExitCode.FAILURE, (
+        "members are unreachable"
+    )
     unreachable.clear()
-    assert run("revert", "--prefix", "c/e", "--to", to)[0] == ExitCode.OK, "a skipped key is no failure"
+    assert run("revert", "--prefix", "c/e/", "--yes", "--to", to)[0] == ExitCode.OK, (
+        "a skipped key is no failure"
+    )
 
 
 def test_deleted_data_of_other_types_is_named_and_fails_the_revert(kv: Client, run: Run) -> None:
     kv.mv.history.enable("c/", keep="1d")
-    kv.mv.set("c/doc", 1)
+    kv.mv.set("c/d/doc", 1)
     kv.sets["c/admins"].add("ada")
     to = moment().isoformat()
-    kv.mv.delete("c/doc")
+    kv.mv.delete("c/d/doc")
     kv.sets["c/admins"].clear()
-    code, out, err = run("revert", "--prefix", "c/", "--to", to)
+    code, out, err = run("revert", "--prefix", "c/", "--yes", "--to", to)
     assert (code, out.endswith("did not revert 2 changed keys of another type\n")) == (ExitCode.FAILURE, True)
-    assert "mv c/doc was changed or deleted, and is not reverted; repeat the command with --mv" in err
+    assert "mv c/d/doc was changed or deleted, and is not reverted; repeat the command with --mv" in err
     assert "set c/admins was changed or deleted" in err
-    assert run("revert", "--prefix", "c/d", "--to", to, "--mv")[0] == ExitCode.OK
-    assert run("revert", "--prefix", "c/d", "--to", to)[0] == ExitCode.OK
+    assert run("revert", "--prefix", "c/d/", "--yes", "--to", to, "--mv")[0] == ExitCode.OK
+    assert run("revert", "--prefix", "c/d/", "--yes", "--to", to)[0] == ExitCode.OK
 
 
 def test_a_time_beyond_the_retention_period_fails(
@@ -137,7 +140,7 @@ def test_a_time_beyond_the_retention_period_fails(
 ) -> None:
     to = moment()
     monkeypatch.setattr(Caller, "wall_ms", lambda _: int(to.timestamp() * 1_000) + 31 * 86_400_000)
-    code, _, err = run("revert", "--prefix", "c/", "--to", to.isoformat())
+    code, _, err = run("revert", "--prefix", "c/", "--yes", "--to", to.isoformat())
     assert (code, "is beyond" in err) == (ExitCode.FAILURE, True)
 
 
@@ -155,7 +158,7 @@ def test_a_confirmed_revert_goes_to_the_time_of_its_preview(
 
     monkeypatch.setattr(Caller, "wall_ms", lambda _: clock_ms[0])
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
-    monkeypatch.setattr(command, "confirm", confirm)
+    monkeypatch.setattr("kvgossip.cli.terminal.output.confirm", confirm)
     code, _, err = run("revert", "--prefix", "c/", "--to", "1h")
     assert (code, "would restore 1 key" in err, kv.get("c/a")) == (ExitCode.OK, True, "old")
 
@@ -179,6 +182,6 @@ def test_an_interrupted_revert_says_how_to_continue(
     kv.set("c/a", 1)
     monkeypatch.setattr(revert_page, "PAGE_TIME_LIMIT_S", 0)
     monkeypatch.setattr(revert_page.RevertPage, "_report_keys_without_records", fail)
-    code, _, err = run("revert", "--prefix", "c/", "--to", to)
+    code, _, err = run("revert", "--prefix", "c/", "--yes", "--to", to)
     assert code == ExitCode.UNHEALTHY
     assert err.endswith(f"had reverted 1 key. To revert the rest, run it again with --to {to}\n")

@@ -94,10 +94,11 @@ def test_times_are_sent_as_plain_durations_or_in_rfc_3339() -> None:
 
 
 @pytest.mark.parametrize("keys", ["c/a", "--prefix=c/"])
-def test_a_listing_prints_its_start_and_warns_of_the_future(kv: Client, run: Run, keys: str) -> None:
+def test_a_listing_prints_its_start_and_refuses_the_future(kv: Client, run: Run, keys: str) -> None:
     kv.set("c/a", 1)
     assert "since 2020-01-02 08:30:00 UTC" in run("history", keys, "--since", "2020-01-02 9:30 +0100")[2]
-    assert "2100-01-01 00:00:00 UTC is in the future" in run("history", keys, "--since", "2100-01-01")[2]
+    code, _, err = run("history", keys, "--since", "2100-01-01")
+    assert (code, "2100-01-01 00:00:00 UTC is in the future" in err) == (2, True)
 
 
 @pytest.mark.parametrize("since", ["10 minutes ago", "yesterday", "Thu, 02 Jan 2020 08:30:00 GMT"])

@@ -314,14 +314,22 @@ def test_a_file_with_cr_line_ends_is_listed_and_changed(run: Run, path: Path, la
 
 
 @pytest.mark.parametrize(
-    ("prefix", "warning"),
-    [("app/*", "not as a pattern; try app/"), ("@", "covers 16 Redis databases"), ("@kvgossip-db/1/", "")],
+    ("prefix", "refusal"),
+    [
+        ("app/*", "not a pattern"),
+        ("@", "covers 16 Redis databases"),
+        ("@kvgossip-db/1/", ""),
+        ("app/key", ""),
+    ],
 )
-def test_surprising_prefix_is_granted_with_a_warning(run: Run, path: Path, prefix: str, warning: str) -> None:
+def test_surprising_prefix_is_refused_but_can_be_removed(
+    run: Run, path: Path, prefix: str, refusal: str
+) -> None:
     write_accounts(path, app=[token("t")])
     code, _, err = run("add", "app", "--write", prefix)
-    assert (code, permissions(path, "app")) == (ExitCode.OK, [f"write {prefix}"])
-    assert warning in err if warning else not err
+    assert (code, permissions(path, "app")) == ((2, []) if refusal else (0, [f"write {prefix}"]))
+    assert refusal in err if refusal else not err
+    write_accounts(path, app=[token("t"), f"write {prefix}"])
     (note,) = run("remove", "app", "--write", prefix)[2].splitlines()
     assert "copy it to every node, or use --cluster" in note
 
@@ -401,7 +409,7 @@ def test_a_token_that_cannot_be_printed_is_saved(path: Path, redirection: str) -
 
 
 @pytest.mark.parametrize("piped", ["", "second password"])
-def test_add_reports_a_password_that_it_does_not_read(
+def test_add_refuses_a_password_that_it_does_not_read(
     run: Run, path: Path, piped: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run("add", "ada", "--token")
@@ -410,6 +418,7 @@ def test_add_reports_a_password_that_it_does_not_read(
     os.close(writer)
     with open(reader) as stdin:
         monkeypatch.setattr("sys.stdin", stdin)
-        assert main(["account", "add", "ada", "--observe", "--file", str(path)]) == ExitCode.OK
+        assert main(["account", "add", "ada", "--observe", "--file", str(path)]) == (2 if piped else 0)
         assert stdin.read() == piped
     assert ("already exists" in capsys.readouterr().err) == bool(piped)
+    assert permissions(path, "ada") == ([] if piped else ["observe"])

@@ -127,8 +127,8 @@ def test_a_key_without_a_value_begins_empty(edit: Edit, server: RunningServer) -
 
 def test_file_extension_matches_the_content_type(edit: Edit, server: RunningServer) -> None:
     server.put("/v1/kv/edit/a%20b", b"{}", Content_Type="application/json")
-    assert edit("file.write_text(file.name)", "edit/a b") == ExitCode.OK
-    assert server.get("/v1/kv/edit/a%20b").body == b"a_b.json"
+    assert edit("file.write_text(chr(34) + file.name + chr(34))", "edit/a b") == ExitCode.OK
+    assert server.get("/v1/kv/edit/a%20b").body == b'"a_b.json"'
 
 
 def test_mv_key_can_be_edited_unless_it_has_siblings(edit: Edit, server: RunningServer) -> None:
@@ -160,7 +160,7 @@ def test_missing_editor_is_reported(edit: Edit, monkeypatch: pytest.MonkeyPatch,
 
 
 @pytest.mark.parametrize(
-    ("old", "content_type", "new", "warns"),
+    ("old", "content_type", "new", "is_refused"),
     [
         (b"5", "application/json", "NaN", True),
         (b"[1]", "text/plain", "[1,]", True),
@@ -169,10 +169,16 @@ def test_missing_editor_is_reported(edit: Edit, monkeypatch: pytest.MonkeyPatch,
         (b"[main]", "text/plain", "[other]", False),
     ],
 )
-def test_invalid_json_over_json_is_saved_with_a_warning(
-    edit: Edit, server: RunningServer, capfd: Captured, old: bytes, content_type: str, new: str, warns: bool
+def test_invalid_json_over_json_is_refused(
+    edit: Edit,
+    server: RunningServer,
+    capfd: Captured,
+    old: bytes,
+    content_type: str,
+    new: str,
+    is_refused: bool,
 ) -> None:
     server.put("/v1/kv/edit/json", old, Content_Type=content_type)
-    assert edit(f"file.write_text({new!r})", "edit/json") == ExitCode.OK
-    assert server.get("/v1/kv/edit/json").body == new.encode()
-    assert ("not valid JSON" in capfd.readouterr().err) is warns
+    assert edit(f"file.write_text({new!r})", "edit/json") == (ExitCode.FAILURE if is_refused else ExitCode.OK)
+    assert server.get("/v1/kv/edit/json").body == (old if is_refused else new.encode())
+    assert ("not valid JSON" in capfd.readouterr().err) is is_refused

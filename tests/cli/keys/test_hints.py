@@ -1,4 +1,4 @@
-"""Using a name of another data type gives a hint on stderr, with the same stdout and exit code."""
+"""Using a name of another data type is explained in the error."""
 
 import re
 import shlex
@@ -6,14 +6,13 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvgossip.cli.flags.key_selection import LOOKUPS_MAX
+from kvgossip.cli.keys.get import LOOKUPS_MAX
 from kvgossip.cli.keys.hints import COMMANDS_BY_ACTION
 from kvgossip.cli.main import build_parser, main
 from kvgossip.cli.remote.client import Client
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, memory_node, serving
 from tests.api.stub_server import respond_with, stub_server
-from tests.cli.terminal import on_terminal
 
 Captured = pytest.CaptureFixture[str]
 PROBLEM = {"Content_Type": "application/problem+json"}
@@ -56,31 +55,16 @@ def suggested_commands(text: str) -> list[str]:
         ("get cart", 3, "", "get --mv cart"),
         ("get --mv flags/beta", 3, "", "get flags/beta"),
         ("get flags/beta site", 3, "flags/beta\t1\n", "map-get site"),
-        ("delete online", 0, "", "set-remove --all online"),
-        ("delete flags/beta site", 0, "", "map-remove --all site"),
-        ("delete cart", 0, "", "delete --mv cart"),
-        ("delete --prefix onl", 0, "deleted 0 keys\n", "set-list"),
-        ("edit site", 0, "", "map-set site FIELD TEXT"),
         ("trace online", 3, "", "set-list online"),
         ("touch online --ttl 5m", 3, "", "touch --kind set --ttl DURATION online"),
         ("touch flags/beta --kind map --ttl 5m", 3, "", "touch --ttl DURATION flags/beta"),
-        ("set-list site", 0, "", "map-get site"),
-        ("set-list flags/beta --count", 0, "0\n", "get flags/beta"),
-        ("set-remove site theme", 0, "removed 0\n", "map-remove site FIELD"),
-        ("set-remove site --all", 0, "removed 0\n", "map-remove --all site"),
-        ("map-get online", 0, "{}\n", "set-list online"),
-        ("map-get online --sum", 0, "0\n", "set-list online"),
         ("map-get online ada", 3, "", "set-list online"),
-        ("map-remove online ada", 0, "", "set-remove online MEMBER"),
-        ("map-remove online --all", 0, "removed 0\n", "set-remove --all online"),
         ("get flags/*", 3, "", "get --prefix flags/"),
-        ("delete flags/*", 0, "", "delete --prefix flags/"),
     ],
 )
 def test_the_hint_names_the_command_to_use(
-    capfd: Captured, monkeypatch: pytest.MonkeyPatch, argv: str, code: int, out: str, advice: str
+    capfd: Captured, argv: str, code: int, out: str, advice: str
 ) -> None:
-    monkeypatch.setenv("VISUAL", "true")
     assert main(argv.split()) == code
     captured = capfd.readouterr()
     assert (captured.out, suggested_commands(captured.err)) == (out, [advice])
@@ -93,12 +77,13 @@ def test_every_offered_command_exists() -> None:
             parser.parse_args(template.format("-- -name").replace("DURATION", "1h").split())
 
 
-def test_the_offered_command_can_be_pasted(server: RunningServer, capfd: Captured) -> None:
+def test_the_offered_command_can_be_pasted(capfd: Captured) -> None:
     name = "-it's $(a) {b}"
-    assert main(["set-add", "--", name, "ada"]) == main(["delete", "--", name]) == ExitCode.OK
+    assert main(["set-add", "--", name, "ada"]) == ExitCode.OK
+    assert main(["get", "--", name]) == ExitCode.NOT_FOUND
     (advice,) = suggested_commands(capfd.readouterr().err)
     assert main(shlex.split(advice)) == ExitCode.OK
-    assert server.get("/v1/set").json()["keys"] == ["online"]
+    assert capfd.readouterr().out == "ada\n"
 
 
 @pytest.mark.parametrize("argv", ["get none", "delete none", "set-remove site bob", "map-get site none"])
@@ -124,6 +109,8 @@ def test_deleting_a_missing_key_still_writes_a_tombstone(server: RunningServer) 
             "list none/",
             "delete flags/beta",
             "delete --mv cart",
+            "delete online",
+            "set-list site",
         ),
         *("set online 1", "incr online", "touch flags/beta --ttl 1h", "set-add site a", "map-set online a b"),
         *(
@@ -135,16 +122,15 @@ def test_deleting_a_missing_key_still_writes_a_tombstone(server: RunningServer) 
         ),
     ],
 )
-def test_a_script_that_finds_its_data_sends_one_request_and_gets_no_hint(
+def test_a_command_that_succeeds_sends_one_request_and_gets_no_hint(
     requests: list[str], capfd: Captured, argv: str
 ) -> None:
     assert main(argv.split()) == ExitCode.OK
     assert (len(requests), capfd.readouterr().err) == (1, "")
 
 
-@pytest.mark.parametrize("command", ["get", "delete"])
-def test_only_the_first_missing_names_are_looked_up(requests: list[str], command: str) -> None:
-    main([command, *map(str, range(20))])
+def test_only_the_first_missing_names_are_looked_up(requests: list[str]) -> None:
+    main(["get", *map(str, range(20))])
     assert sum(target.startswith("/v1/set/") for target in requests) == LOOKUPS_MAX
 
 
@@ -159,34 +145,3 @@ def test_a_lookup_that_fails_changes_nothing(capfd: Captured, status: int, probl
         assert main(["map-get", "online", "ada", "--url", node.url]) == ExitCode.NOT_FOUND
         assert len(node.requests) == 2
     assert capfd.readouterr().err == "kvgossip: not-found\n"
-
-
-@pytest.mark.parametrize(
-    "argv",
-    ["list flags/*", "list flags/b?ta", "get --prefix flags/*", "delete --prefix flags/*", "export flags/*"],
-)
-def test_a_wildcard_in_a_prefix_is_explained(capfd: Captured, argv: str) -> None:
-    assert main(argv.split()) == ExitCode.OK
-    assert re.search(r"literal prefix.*try flags/b?$", capfd.readouterr().err, re.MULTILINE)
-
-
-def test_an_asterisk_that_matches_literally_is_no_mistake(server: RunningServer, capfd: Captured) -> None:
-    server.put("/v1/kv/certs/*.example", b"1")
-    assert main(["list", "certs/*"]) == ExitCode.OK
-    assert capfd.readouterr() == ("certs/*.example\n", "")
-
-
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
-    ("argv", "advice"),
-    [
-        ("list", ["list --mv", "set-list", "map-get"]),
-        ("list flags/", []),
-        ("get --prefix s", ["map-get"]),
-        ("set online 1", ["set-list online"]),
-        ("set-add flags/beta ada", ["get flags/beta"]),
-    ],
-)
-def test_other_data_types_are_mentioned_on_a_terminal(argv: str, advice: list[str]) -> None:
-    code, output = on_terminal(*argv.split())
-    assert (code, suggested_commands(output.decode())) == (ExitCode.OK, advice)

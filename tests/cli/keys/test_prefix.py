@@ -56,9 +56,61 @@ def test_keys_can_be_counted(run: Run, capfd: Captured) -> None:
 
 
 def test_a_prefix_is_deleted_and_nothing_else(run: Run, server: RunningServer, capfd: Captured) -> None:
-    assert run("delete", "--prefix", "p/") == ExitCode.OK
+    assert run("delete", "--prefix", "p/", "--yes") == ExitCode.OK
     assert capfd.readouterr().out == "deleted 3 keys\n"
     assert remaining_keys(server) == ["q"]
+
+
+@pytest.mark.parametrize(("prefix", "amount"), [("p/", "3 keys"), ("none/", "0 keys")])
+def test_a_script_must_confirm(
+    run: Run, server: RunningServer, capfd: Captured, prefix: str, amount: str
+) -> None:
+    assert run("delete", "--prefix", prefix) == ExitCode.USAGE
+    assert (
+        f"delete {amount} under the prefix {prefix}; nothing was changed. Add --yes" in capfd.readouterr().err
+    )
+    assert remaining_keys(server) == list(VALUES)
+
+
+@pytest.mark.parametrize("prefix", ["p", "p/1", "p/*", "p\n", "\udcff"])
+@pytest.mark.parametrize(
+    "command",
+    [
+        *(
+            "delete --yes",
+            "revert --to 1s --yes",
+            "restore file --rollback --yes",
+            "apply file",
+            "import file",
+        ),
+        *(
+            "export",
+            "diff file",
+            "watch",
+            "run true",
+            "mirror --from http://127.0.0.1:0 --to http://127.0.0.1:0",
+        ),
+    ],
+)
+def test_a_prefix_must_end_at_a_separator(
+    run: Run, server: RunningServer, capfd: Captured, command: str, prefix: str
+) -> None:
+    assert run(*command.split(), "--prefix", prefix) == ExitCode.USAGE
+    assert capfd.readouterr().err.startswith("kvgossip: the prefix ")
+    assert remaining_keys(server) == list(VALUES)
+
+
+@pytest.mark.parametrize("command", ["list", "get", "history", "history --keep 1d"])
+def test_a_search_or_policy_may_end_within_a_name_but_takes_no_pattern(run: Run, command: str) -> None:
+    assert run(*command.split(), "--prefix", "p/a") == ExitCode.OK
+    assert run(*command.split(), "--prefix", "p/*") == ExitCode.USAGE
+
+
+def test_all_keys_are_read_with_a_flag(run: Run, capfd: Captured) -> None:
+    assert run("get", "--all", "-o", "json") == ExitCode.OK
+    assert [item["key"] for item in json.loads(capfd.readouterr().out)] == list(VALUES)
+    with pytest.raises(SystemExit):
+        run("get", "--all", "--prefix", "p/")
 
 
 def test_concurrently_written_keys_are_reported_as_kept(
@@ -66,7 +118,7 @@ def test_concurrently_written_keys_are_reported_as_kept(
 ) -> None:
     response = {"count": 3, "deleted": 2, "kept": 1}
     monkeypatch.setattr("kvgossip.cli.remote.client.Client.request_json", lambda *_: response)
-    assert run("delete", "--prefix", "p/") == ExitCode.OK
+    assert run("delete", "--prefix", "p/", "--yes") == ExitCode.OK
     assert capfd.readouterr().out == "deleted 2 keys; kept 1 key written after the deletion started\n"
 
 
@@ -75,6 +127,8 @@ def test_a_dry_run_lists_the_keys_and_deletes_none(run: Run, server: RunningServ
     out, err = capfd.readouterr()
     assert out.splitlines() == ["p/a", "p/b", "p/c"]
     assert err == "would delete 3 keys\n"
+    assert run("delete", "--prefix", "p/", "--dry-run", "-o", "json") == ExitCode.OK
+    assert json.loads(capfd.readouterr().out) == ["p/a", "p/b", "p/c"]
     assert remaining_keys(server) == list(VALUES)
 
 

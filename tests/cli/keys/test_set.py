@@ -38,7 +38,7 @@ def test_put_with_literal_text_suggests_set(run: Run, capfd: Captured, text: str
     assert run("get", "set/mistaken") == ExitCode.NOT_FOUND
 
 
-def test_a_file_after_an_at_sign_is_read_by_put_and_noted_by_set(
+def test_a_file_after_an_at_sign_is_read_by_put_but_not_by_set(
     run: Run, server: RunningServer, tmp_path: Path, capfd: Captured
 ) -> None:
     file = tmp_path / "file"
@@ -47,8 +47,6 @@ def test_a_file_after_an_at_sign_is_read_by_put_and_noted_by_set(
     assert server.get("/v1/kv/set/at").body == b"content"
     assert run("set", "set/at", f"@{file}") == ExitCode.OK
     assert server.get("/v1/kv/set/at").body == f"@{file}".encode()
-    assert f"the file {file}, use `kvgossip put`" in capfd.readouterr().err
-    assert run("set", "set/at", "@somebody") == ExitCode.OK
     assert capfd.readouterr().err == ""
 
 
@@ -57,7 +55,6 @@ def test_a_name_like_a_directory_gets_a_hint_at_prefixes(run: Run, capfd: Captur
     assert run("get", "set/dir/") == ExitCode.NOT_FOUND
     assert "--prefix set/dir/" in capfd.readouterr().err
     assert run("delete", "set/dir/") == ExitCode.OK
-    assert "`kvgossip delete --prefix set/dir/`" in capfd.readouterr().err
     assert run("get", "set/dir/a") == ExitCode.OK
 
 

@@ -247,16 +247,15 @@ def test_a_state_file_of_0_5_0_outweighs_the_timestamps(world: World) -> None:
     assert world.once(HQ, BRANCH, f"--state-file={path}") == ExitCode.OK
 
 
-def test_a_continuous_run_with_the_flag_gets_a_warning(
-    monkeypatch: pytest.MonkeyPatch, capfd: Captured
-) -> None:
+def test_a_continuous_run_with_the_flag_is_refused(monkeypatch: pytest.MonkeyPatch, capfd: Captured) -> None:
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     for method in ("run_forever", "run_once"):
         monkeypatch.setattr(Supervisor, method, lambda _: None)
     command = ["mirror", "--from=http://127.0.0.1:22001", "--to=http://127.0.0.1:22002", "--prefix=a/"]
     for flags in ([], ["--accept-source"], ["--accept-source", "--once"]):
-        assert main([*command, *flags]) == ExitCode.OK
-        assert ("at every start" in capfd.readouterr().err) == (flags == ["--accept-source"])
+        is_refused = flags == ["--accept-source"]
+        assert main([*command, *flags]) == (ExitCode.USAGE if is_refused else ExitCode.OK)
+        assert ("needs --once" in capfd.readouterr().err) == is_refused
 
 
 @pytest.mark.long
@@ -318,7 +317,7 @@ def test_a_mirror_that_loses_a_race_leaves_no_marker(world: World, monkeypatch: 
 
 @pytest.mark.long
 @pytest.mark.parametrize("successor", [(BRANCH, HQ), (OTHER, BRANCH)], ids=["reversal", "new source"])
-def test_a_replaced_mirror_stops_and_a_permanent_flag_does_not_bring_it_back(
+def test_a_replaced_mirror_stops_and_a_restart_does_not_bring_it_back(
     world: World, successor: tuple[int, int]
 ) -> None:
     for winner, loser in ((successor, (HQ, BRANCH)), ((HQ, BRANCH), successor)):
@@ -327,7 +326,7 @@ def test_a_replaced_mirror_stops_and_a_permanent_flag_does_not_bring_it_back(
         with pytest.raises(RivalMirrorError):
             running.step()
         with pytest.raises(RivalMirrorError):
-            world.start(*loser, override=Override.SOURCE)
+            world.start(*loser)
         world.put(winner[0], key=str(winner))
         assert world.once(*winner) == ExitCode.OK
         assert world.values(winner[1]) == {"key": str(winner)}
@@ -471,7 +470,7 @@ def test_markers_need_the_permission_on_their_prefix_and_stay_out_of_sight(
         assert not json.loads(server.call("GET", f"{watch}&token={position}", None, admin).body)["events"]
         assert b"mirror" not in server.call("GET", "/v1/keys", None, admin).body
         assert "mirror" not in run("export")
-        run("restore", str(tmp_path / "backup"), "--rollback")
+        run("restore", str(tmp_path / "backup"), "--rollback", "--yes")
         assert listed(admin) == ["b/"]
 
 

@@ -138,9 +138,17 @@ def test_prune_refuses_an_empty_source(apply, server, drift, name, text):
     assert stored(server) == drift
 
 
-@pytest.mark.parametrize("prefix", ["", "app", "app/*", "app/\r"])
+@pytest.mark.parametrize("prefix", ["app", "app/*", "app/\r"])
 def test_a_doubtful_prefix_is_refused(apply, prefix):
     apply("a.env --prune --yes", ExitCode.USAGE, prefix)
+
+
+def test_keys_without_a_prefix_are_written_but_never_pruned(server, tmp_path):
+    (tmp_path / "a.env").write_text("host=db1")
+    command = ["apply", str(tmp_path / "a.env"), "--no-prefix", "--url", url_of(server)]
+    assert main([*command, "--prune", "--yes"]) == ExitCode.USAGE
+    assert main(command) == ExitCode.OK
+    assert stored(server) == {"host": "db1"}
 
 
 def test_keys_that_change_after_the_plan_are_left_alone(apply, server, drift, monkeypatch):
@@ -195,7 +203,7 @@ def switch_history_on(server, prefix):
 def test_the_printed_revert_undoes_the_run(apply, server, drift):
     switch_history_on(server, "app/")
     command = apply("a.env --prune --yes").err.partition("to undo: kvgossip ")[2]
-    assert main(shlex.split(command)) == ExitCode.OK
+    assert main([*shlex.split(command), "--yes"]) == ExitCode.OK
     assert stored(server) == drift
 
 

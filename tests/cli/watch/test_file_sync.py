@@ -200,3 +200,20 @@ def test_only_the_latest_changed_modes_are_remembered(
     DirectoryMirror(tmp_path, SOURCE).close()
     _, *lines = map(json.loads, (tmp_path / MANIFEST).read_text().splitlines())
     assert [line["access"] for line in lines] == ["b", "c"]
+
+
+def test_the_manifest_is_synced_before_the_files_that_it_lists_exist(tmp_path, monkeypatch):
+    synced = []
+
+    def record(descriptor):
+        synced.append(
+            (os.fstat(descriptor).st_size, (tmp_path / MANIFEST).exists(), (tmp_path / "a").exists())
+        )
+
+    monkeypatch.setattr(file_sync, "sync_durably", record)
+    with closing(DirectoryMirror(tmp_path, SOURCE)) as mirror:
+        first_size = (tmp_path / MANIFEST).stat().st_size
+        mirror.put("a", b"1")
+        assert synced == [(first_size, False, False), ((tmp_path / MANIFEST).stat().st_size, True, False)]
+        mirror.put("a", b"2")
+    assert len(synced) == 2

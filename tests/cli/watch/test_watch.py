@@ -197,10 +197,10 @@ def test_command_that_ignores_stdin_does_not_block_the_watch(server, tmp_path):
         assert signal_and_wait(process, signal.SIGTERM) == 128 + signal.SIGTERM
 
 
-def test_non_utf_8_prefix_is_rejected_by_the_node(server):
+def test_non_utf_8_prefix_is_a_usage_error(server):
     with watch(server, "\udcff") as process:
         _, errors = process.communicate(timeout=DEADLINE_S)
-    assert (process.returncode, "UTF-8" in errors) == (1, True), errors
+    assert (process.returncode, "UTF-8" in errors) == (2, True), errors
 
 
 @pytest.mark.long

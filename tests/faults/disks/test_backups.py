@@ -224,7 +224,7 @@ def test_a_rewind_reaches_all_nodes(make_cluster: MakeCluster) -> None:
     wait_converged(cluster.nodes)
     change(second)
     wait_converged(cluster.nodes)
-    kvgossip("restore", backup, "--rollback", "--url", second.url)
+    kvgossip("restore", backup, "--rollback", "--yes", "--url", second.url)
     wait_converged(cluster.nodes)
     for node in cluster.nodes:
         for key in ("kept", "changed", "deleted"):
