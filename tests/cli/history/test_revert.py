@@ -169,7 +169,7 @@ def test_revert_asks_for_confirmation_on_a_terminal(kv: Client) -> None:
     kv.set("c/a", 1)
     code, output = on_terminal("revert", "--prefix", "c/", "--to", to, typed="n\n")
     assert (code, kv.get("c/a")) == (ExitCode.FAILURE, 1)
-    assert b"revert the keys under c/? [y/N]" in output
+    assert b"revert the keys under c/, which changes 1 key? [y/N]" in output
 
 
 def test_an_interrupted_revert_says_how_to_continue(
