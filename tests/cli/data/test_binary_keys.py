@@ -43,11 +43,12 @@ def run(port, monkeypatch):
 @pytest.mark.parametrize(("account", "prefix"), [(ROOT, "app:"), (APP, "app:"), (APP, "")])
 def test_export_and_diff(client, run, tmp_path, account, prefix):
     file = tmp_path / "export"
-    assert run(account, "export", prefix, "--to", file) == ExitCode.OK
+    flags = ["--prefix", prefix] if prefix else []
+    assert run(account, "export", *flags, "--to", file) == ExitCode.OK
     assert len(file.read_bytes().splitlines()) == len(APP_KEYS)
-    assert run(account, "diff", file, "--prefix", prefix) == ExitCode.OK
+    assert run(account, "diff", file, *flags) == ExitCode.OK
     client("del", b"app:\xff", b"app:\0")
-    assert run(account, "diff", file, "--prefix", prefix) == ExitCode.CONFLICT
+    assert run(account, "diff", file, *flags) == ExitCode.CONFLICT
     assert run(account, "import", file) == ExitCode.OK
     assert set(client("keys app:*")) == APP_KEYS
 
