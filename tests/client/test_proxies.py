@@ -167,7 +167,7 @@ def test_a_limit_of_a_proxy_is_not_reported_as_a_wrong_url(connect, status, caps
                 call()
             assert error.value.status == status
         for command in ("get", "watch"):
-            assert main([command, "a", "--url", proxy.url]) == exit_code_of(status)
+            assert main([command, "a/", "--url", proxy.url]) == exit_code_of(status)
             assert LIMITS[status] in capsys.readouterr().err
 
 

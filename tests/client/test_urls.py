@@ -131,7 +131,7 @@ def test_a_name_that_climbs_out_of_the_path_is_served_by_batches_and_prefixes(ca
         file = tmp_path / "deletes"
         file.write_text("".join(f"{json.dumps({'op': 'delete', 'key': key, **line})}\n" for line in deletes))
         for count in (3, 0):
-            assert main(["export", "--url", url, key]) == 0
+            assert main(["export", "--url", url, "../../billing/"]) == 0
             assert capfd.readouterr().out.count(key) == count
             assert main(["batch", "--url", url, str(file)]) == 0
             capfd.readouterr()

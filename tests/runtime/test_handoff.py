@@ -28,7 +28,7 @@ def may_leave(monkeypatch):
 
 def test_clients_get_no_error_and_no_close_before_the_handoff(may_leave, monkeypatch):
     monkeypatch.setattr(discoveries, "DISCOVERY_WINDOW_S", 1e6)
-    with cluster(2) as (port, other):
+    with cluster(2, redis_master="self") as (port, other):  # a shared master takes no client for a plain one
         plain = port.connect()
         assert plain("incr visits") == 1
         assert port.connect()("sentinel get-master-addr-by-name mymaster")

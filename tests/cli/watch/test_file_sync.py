@@ -166,6 +166,7 @@ def test_a_file_keeps_its_mode_if_its_key_returns(tmp_path: Path, restarts: int)
     files.close()
 
 
+@pytest.mark.long  # it needs root
 def test_a_file_keeps_its_owner_if_its_key_returns(tmp_path: Path) -> None:
     need(root=True)
     with closing(DirectoryMirror(tmp_path, SOURCE)) as files:
