@@ -14,8 +14,8 @@ const UTF8_DECODER = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const NO_VALUE = { values: [] };
 const TTL_UNITS_S = { ms: 0.001, s: 1, m: 60, h: 3600, d: 86_400 };
 const TTL_MS_MAX = 315_360_000_000;
-/** A read with `all` fails whenever a node is down, so it gets only the default wait. */
-const COPIES = { majority: "copies=majority&max-wait=3", all: "copies=all" };
+/** The search for a rival waits as long as the rival's write may, so that it covers every node that can confirm a save. */
+const COPIES = { majority: "copies=majority&max-wait=3", all: "copies=all&max-wait=3" };
 const COPIES_TIMEOUT_MS = 10_000;
 let clockOffsetMs = 0;
 
@@ -120,7 +120,10 @@ async function catchUp({ url, address }, copies) {
  *  only on the node that accepted it, so all nodes are asked. `expiresMs` is the expiry time that a touch has set. */
 async function outcomeOf(target, value, expiresMs = null) {
   try {
-    await catchUp(target, "all").catch(() => catchUp(target, "majority"));
+    await catchUp(target, "all").catch((error) => {
+      if (!/too-few-replicas$/.test(error.problem?.type)) throw error; // otherwise a node has responded with newer writes
+      return catchUp(target, "majority");
+    });
     const { values } = await target.read();
     const isOwn = (current) => isSameBytes(current.body, value.body) && (expiresMs === null || current.expiresMs === expiresMs);
     return (value ? values.some(isOwn) : !values.length) ? "saved" : "replaced";
