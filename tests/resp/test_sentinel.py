@@ -11,9 +11,10 @@ from kvgossip.model.health import HealthProblem
 from kvgossip.model.member import AccountMode
 from kvgossip.resp.failover import discoveries
 from kvgossip.runtime.settings import Settings, SettingsError
-from tests.resp.port import Client, encode, redis_port
+from tests.resp.port import Client, cluster, encode, redis_port
 from tests.runtime.disk.hung_disk import NO_TIMEOUT, hung_disk, recover
 from tests.security.accounts import token, write_accounts
+from tests.waiting import until
 
 WITH_SERVICE = ("get-master-addr-by-name", "master", "sentinels", "replicas", "slaves")
 
@@ -161,3 +162,20 @@ def test_a_full_disk_declines_unless_all_are_full(port, monkeypatch, peer_troubl
 def test_a_subscription_is_confirmed_although_a_dead_node_never_learns_of_it(port, monkeypatch):
     monkeypatch.setattr(type(port.node.pubsub), "wait_until_announced", lambda _: asyncio.Event().wait())
     assert discover(port)("subscribe news") == [b"subscribe", b"news", 1]
+
+
+@pytest.mark.parametrize("command", ["sentinel masters", "sentinel get-master-addr-by-name mymaster"])
+def test_a_master_on_another_hosts_loopback_is_an_error_that_names_the_remedy(monkeypatch, command):
+    monkeypatch.setattr("kvgossip.resp.failover.addresses._shares_host", lambda *_: False)
+    with cluster(2) as ports:
+        clients = [port.connect() for port in ports]
+
+        def only_the_standby_refuses():
+            refused, named = sorted(
+                (client(command) for client in clients), key=lambda reply: type(reply) is list
+            )
+            return (
+                str(refused).endswith("start them with --redis-master self") and type(named) is list and named
+            )
+
+        until(only_the_standby_refuses)

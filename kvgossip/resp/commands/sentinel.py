@@ -18,6 +18,11 @@ def sentinel(client: RedisClient, subcommand: bytes, *arguments: bytes) -> Reply
         raise unknown_subcommand(client, "sentinel", subcommand)
     client.sentinel.become_sentinel_connection()
     failover.refresh()
+    if failover.is_master_out_of_reach(client):  # redis-py would hide IDONTKNOW, and no node can do better
+        raise CommandError(
+            "ERR the master's Redis port is on another host's loopback address; let the nodes' Redis ports"
+            " listen on the network, or start them with --redis-master self"
+        )
     if action == b"masters":
         # redis-py looks for its service in this list. It tries the next sentinel if the service is missing,
         # but passes most errors on to the application.

@@ -183,6 +183,13 @@ class FailoverCoordinator:
             client.sentinel.has_sentinel_host = True
         return found
 
+    def is_master_out_of_reach(self, client: Client) -> bool:
+        """Return True if each host has a node on loopback, and the shared master is on another host."""
+        master = self.named
+        if not self.is_shared or master is None or serves_other_hosts(master):
+            return False
+        return not serves_other_hosts(self._local) and self.address_of(master, client, b"") is None
+
     def handle_subscription(self, client: Client) -> None:
         """Announce a switch that happened between a connection's discovery and its subscription."""
         if client.sentinel.last_discovery is not None and is_announceable(client.sentinel.last_discovery[0]):
