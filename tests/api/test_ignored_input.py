@@ -33,8 +33,12 @@ def test_every_route_rejects_what_it_would_ignore(server, monkeypatch) -> None:
         stub = replace(route, adapter=replace(route.adapter, handler=succeed))
         monkeypatch.setitem(find_resource(path).routes, method, stub)
         assert server.call(method, path, b"{}").status < 300, route
-        conditions = () if method in SAFE_METHODS else ("If-Match", "If-None-Match", "Kv-Context")
-        for name in {"Kv-TTL", "Kv-Copies", *conditions}.difference(route.headers):
+        conditions = (
+            ()
+            if method in SAFE_METHODS
+            else ("If-Match", "If-None-Match", "If-Unmodified-Since", "Kv-Context")
+        )
+        for name in {"Kv-TTL", "Kv-Expires", "Kv-Copies", *conditions}.difference(route.headers):
             assert server.call(method, path, headers={name: "*"}).status == 400, (route, name)
         if route.body is None and not route.checks_body:
             assert server.call(method, path, b"copies=2").status == 400, route

@@ -8,7 +8,17 @@ from collections.abc import Mapping
 
 DELETE_HEADER = "Kv-Delete"
 
-ROUTER_HEADERS = frozenset({"content-encoding", "content-range", "kv-copies", "kv-ttl", "x-riak-vclock"})
+ROUTER_HEADERS = frozenset(
+    {
+        "content-encoding",
+        "content-range",
+        "if-unmodified-since",
+        "kv-copies",
+        "kv-expires",
+        "kv-ttl",
+        "x-riak-vclock",
+    }
+)
 """These cause an error, which only the router produces."""
 
 STABLE_HEADERS = ROUTER_HEADERS | {

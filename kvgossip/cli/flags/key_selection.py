@@ -6,6 +6,7 @@ be selected only on the command line: a ``prefix`` that a variable or file sets 
 """
 
 import argparse
+from unicodedata import category
 
 from kvgossip.cli.flags.arguments import LastWins, add_mv
 from kvgossip.cli.terminal.exit_code import usage_error
@@ -20,7 +21,7 @@ def check_prefix(prefix: str) -> None:
     check_literal(prefix)
     if not prefix.isprintable():
         raise usage_error(f"the prefix {prefix!r} must be printable UTF-8 text")
-    if prefix[-1:].isalnum():
+    if prefix and category(prefix[-1])[0] in "LMN":  # a letter, its combining mark, or a digit
         raise usage_error(
             f"the prefix {prefix} also matches keys such as {prefix}2/host; end it with a separator, as in"
             f" {prefix}/ or {prefix}:"

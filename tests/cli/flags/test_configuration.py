@@ -447,3 +447,19 @@ def test_printed_benchmark_settings_can_be_read_back(
     assert main(command) == 0
     file.write_text(capsys.readouterr().out)
     assert main([*command, "--config", str(file)]) == 0
+
+
+@pytest.mark.parametrize("argv", [["restore", "backup", "--rollback", "--yes"], ["import", "app.env"]])
+def test_an_empty_prefix_from_a_variable_or_a_file_does_not_select_all_keys(
+    argv: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main([*argv, "--print-config"]) == 0
+    (tmp_path / "printed").write_text(capsys.readouterr().out)
+    assert main([*argv, "--print-config", "--config", str(tmp_path / "printed")]) == 0
+    (tmp_path / "empty").write_text('prefix = ""')
+    assert main([*argv, "--config", str(tmp_path / "empty")]) == 2
+    assert "prefix in the settings file is empty" in capsys.readouterr().err
+    monkeypatch.setenv("KVGOSSIP_PREFIX", "")
+    assert main(argv) == 2
+    assert "KVGOSSIP_PREFIX is empty" in capsys.readouterr().err
+    assert main([*argv, "--prefix", "app/", "--print-config"]) == 0
