@@ -3,10 +3,12 @@
 import os
 from collections.abc import Iterable, Sequence
 from functools import partial
+from itertools import cycle
 from pathlib import Path
+from random import SystemRandom
 from typing import Final
 
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import PORTS, _is_free
 from tests.convergence import Convergence, differing_at
 from tests.docker.api import Api, NoResponse
 from tests.docker.engine import DOCKER, IMAGE, find_compose, inspect, run
@@ -14,6 +16,8 @@ from tests.waiting import until
 
 NODES: Final = ("n1", "n2", "n3", "n4", "n5")
 PROJECT_PREFIX: Final = "kvgossiptest"
+_PORTS = cycle(SystemRandom().sample(range(PORTS.start - 2_000, PORTS.start), 2_000))
+"""Other suites run at the same time, and would take one of their own ports from a stopped container."""
 
 
 def wait_value(api: Api, key: str, value: str) -> None:
@@ -161,8 +165,7 @@ class Cluster:
 
 
 def _free_ports() -> dict[str, int]:
-    ports = (int(address.rpartition(":")[2]) for address in free_addresses(len(NODES)))
-    return dict(zip(NODES, ports, strict=True))
+    return {name: next(filter(_is_free, _PORTS)) for name in NODES}
 
 
 def _has_name(api: Api, name: str, state: str) -> bool:
