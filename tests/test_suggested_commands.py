@@ -21,6 +21,8 @@ SUGGESTED_COMMAND = re.compile(rf"\b(?:kvgossip (?:{'|'.join(COMMANDS)})|openssl
 PART = re.compile(r"\{(\d+)\}")
 SAFE = {
     "security/auth/ledger.py": {"kind"},
+    "cli/history/policies.py": {"flags"},
+    "cli/keys/hints.py": {"flags"},
     "cli/host/account.py": {"credential_type"},
     "cli/host/certificate_directory.py": {"cert", "key", "ca", "url"},
     "runtime/startup.py": {"quoted_dir"},

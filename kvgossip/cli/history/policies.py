@@ -121,7 +121,8 @@ def describe_keys(kind: str, prefix: str) -> str:
 
 def how_to_switch_on(kind: str, prefix: str) -> str:
     keys = f"--prefix {quote(prefix)}" if prefix else "--all"
-    return f"to switch it on, run `kvgossip history {'--mv ' if kind == 'mv' else ''}--keep 30d {keys}`"
+    flags = f"{'--mv ' if kind == 'mv' else ''}--keep 30d {keys}"
+    return f"to switch it on, run `kvgossip history {flags}`"
 
 
 def is_recorded(policies: Sequence[HistoryPolicy], kind: str, name: str, *, is_prefix: bool) -> bool:

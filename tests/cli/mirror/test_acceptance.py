@@ -425,11 +425,12 @@ def test_a_dry_run_lists_the_changes_and_the_refusal_and_writes_nothing(
 
 
 @pytest.mark.long
-def test_a_prefix_without_a_separator_or_without_keys_gets_a_warning(world: World, capfd: Captured) -> None:
+def test_a_prefix_needs_a_separator_and_one_without_keys_is_reported(world: World, capfd: Captured) -> None:
     world.put(HQ, a_key="1", b_key="1")
-    assert world.once(HQ, BRANCH, prefixes=["a/", "b", "typo/"]) == ExitCode.OK
-    separator, empty = capfd.readouterr().err.splitlines()
-    assert f"{world.root}b also matches" in separator
+    assert world.once(HQ, BRANCH, prefixes=["a/", "b"]) == ExitCode.USAGE
+    assert f"{world.root}b also matches" in capfd.readouterr().err
+    assert world.once(HQ, BRANCH, prefixes=["a/", "typo/"]) == ExitCode.OK
+    (empty,) = capfd.readouterr().err.splitlines()
     assert f"{world.root}typo/ matches no key" in empty
 
 
