@@ -37,7 +37,7 @@ PORT_TAKEN = os.strerror(EADDRINUSE).lower()
 LOG_LINES_SHOWN = 3
 PORTS = range(20_000, 32_000)
 PORT_POOL_COUNT = 16
-"""``PORTS`` is split into this many disjoint pools. Each process picks one by its process ID."""
+"""``PORTS`` is split into this many disjoint pools. Each process claims one."""
 
 
 class ClusterError(Exception):
@@ -242,7 +242,7 @@ def free_addresses(count: int) -> list[str]:
     """Return loopback addresses whose ports were free a moment ago.
 
     The ports are below the ephemeral range, so a stopped node finds its port free when it restarts. Processes
-    that were started together, such as test workers, use different pools. Otherwise two could pick the same
+    that run at the same time, such as test workers, use different pools. Otherwise two could pick the same
     port before either listens on it. For the same reason, a process reuses a port only after it has cycled
     through its entire pool.
     """
@@ -253,8 +253,19 @@ def free_addresses(count: int) -> list[str]:
 @cache
 def _ports_of(pid: int) -> Iterator[int]:
     """Cycle endlessly through the port pool of a process, in random order."""
-    ports = PORTS[pid % PORT_POOL_COUNT :: PORT_POOL_COUNT]
+    ports = PORTS[_claim_pool(pid) :: PORT_POOL_COUNT]
     return cycle(SystemRandom().sample(ports, len(ports)))
+
+
+def _claim_pool(pid: int) -> int:
+    """Claim a pool by binding its first port for UDP until this process ends, or else share one."""
+    pools = [(pid + offset) % PORT_POOL_COUNT for offset in range(PORT_POOL_COUNT)]
+    for pool in pools:
+        with socket.socket(type=socket.SOCK_DGRAM) as claim, suppress(OSError):
+            claim.bind(("127.0.0.1", PORTS[pool]))
+            claim.detach()
+            return pool
+    return pools[0]
 
 
 def _is_free(port: int) -> bool:

@@ -1,10 +1,13 @@
 """``LocalCluster``: which environment variables its nodes inherit, and how ports are allocated."""
 
+import os
+import subprocess
+import sys
 from http.client import HTTPConnection
 
 import pytest
 
-from kvgossip.cli.local_cluster import LocalCluster, free_addresses
+from kvgossip.cli.local_cluster import PORT_POOL_COUNT, LocalCluster, free_addresses
 from tests.waiting import DEADLINE_S
 
 
@@ -33,3 +36,13 @@ def test_free_addresses_are_not_handed_out_twice() -> None:
     """Otherwise, two calls could start two servers on the same port."""
     chosen = [address for _ in range(300) for address in free_addresses(2)]
     assert len(set(chosen)) == len(chosen)
+
+
+def test_processes_with_congruent_ids_use_different_ports() -> None:
+    own = free_addresses(1)
+    script = (
+        f"import os; os.getpid = lambda: {os.getpid() + PORT_POOL_COUNT}\n"
+        "from kvgossip.cli.local_cluster import free_addresses; print(*free_addresses(1))"
+    )
+    other = subprocess.check_output([sys.executable, "-c", script], text=True).split()
+    assert len({int(address.rpartition(":")[2]) % PORT_POOL_COUNT for address in (*own, *other)}) == 2
