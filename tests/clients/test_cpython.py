@@ -41,7 +41,7 @@ REPR = "repr() shows the name and sends no request"
 PAGES = "an iterator reads pages: it has no length hint, cannot be pickled and tolerates changes"
 ITERABLES = "operators accept any iterable, as those of collections.abc.Set do"
 LOOKUPS = "a lookup of an unhashable value finds nothing instead of raising TypeError"
-ONE_STRING = "the update methods refuse a single string instead of splitting it, and return a count"
+ONE_STRING = "methods refuse a single string instead of splitting it, and the update methods return a count"
 
 _OPERATORS = dict.fromkeys(
     [
@@ -66,7 +66,8 @@ DIFFERENCES: dict[str, dict[str, str]] = {
         **dict.fromkeys(["test_union", "test_badcmp", "test_cyclical_repr"], STRINGS),
         **dict.fromkeys(["test_deepcopy", "test_setOfFrozensets"], STRINGS),
         **_UPDATES,
-        "test_symmetric_difference_update": ONE_STRING,
+        **dict.fromkeys(["test_difference", "test_intersection", "test_isdisjoint"], ONE_STRING),
+        **dict.fromkeys(["test_symmetric_difference", "test_symmetric_difference_update"], ONE_STRING),
         "test_iterator_pickling": PAGES,
         "test_pickling": HANDLE,
     },
@@ -75,7 +76,13 @@ DIFFERENCES: dict[str, dict[str, str]] = {
     "TestOnlySetsDict": _OPERATORS,
     "TestOnlySetsTuple": _OPERATORS,
     "TestOnlySetsGenerator": _OPERATORS,
-    "TestOnlySetsString": {**_OPERATORS, **_UPDATES, "test_sym_difference_update": ONE_STRING},
+    "TestOnlySetsString": {
+        **dict.fromkeys(
+            ["test_union", "test_intersection", "test_difference", "test_sym_difference"], ONE_STRING
+        ),
+        **_UPDATES,
+        "test_sym_difference_update": ONE_STRING,
+    },
     "TestExceptionPropagation": {
         "test_changingSizeWhileIterating": PAGES,
         "test_instancesWithoutException": STRINGS,

@@ -74,7 +74,11 @@ def test_members_that_have_caught_up_are_asked_only_once(tab: Tab, server: Runni
       const [real, mark, members] = [fetch, catchUpTracker(), %s];
       const report = {members: members.map(({ replica }) => ({replica, root: 'a', warnings: []}))};
       let count = 0;
-      fetch = async () => { count += 1; return Response.json(report); };
+      fetch = async (url, options) => {
+        if (!String(url).includes('roots-only')) return real(url, options); // a late poll of the page
+        count += 1;
+        return Response.json(report);
+      };
       const counts = [];
       for (const change of [{}, {}, {incarnation: 1000}, {}]) {
         Object.assign(members[1], change);
