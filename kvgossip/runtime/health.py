@@ -87,6 +87,9 @@ def _find_disk_problems(node: Node) -> Iterator[Finding]:
     if problem is not HealthProblem.DISK_FULL and HealthProblem.DISK_FULL in replica.troubles:
         # Only the periodic measurement has seen it, and no write has failed yet.
         yield Finding(HealthProblem.DISK_FULL, DESCRIPTIONS[HealthProblem.DISK_FULL], _STEERING)
+    if node.slow_commits.is_disk_slow:
+        detail = f"{DESCRIPTIONS[HealthProblem.DISK_SLOW]}: a commit took {node.slow_commits.latest_ms:,} ms"
+        yield Finding(HealthProblem.DISK_SLOW, detail)
 
 
 def _find_peer_problems(node: Node) -> Iterator[Finding]:

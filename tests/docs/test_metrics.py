@@ -138,6 +138,24 @@ def test_writes_are_counted_by_result_and_requests_without_their_key() -> None:
     }
 
 
+def test_each_request_for_data_is_timed_once_but_no_watch_cache_hit_or_admin_request() -> None:
+    name = "kvgossip_request_duration_seconds"
+    with serving(memory_node()) as server:
+        server.put("/v1/kv/a", b"1")
+        server.call("POST", "/v1/batch", b'{"op":"put","key":"b","value":"1"}\n')
+        server.get("/v1/kv?prefix=a")
+        assert server.call("GET", "/v1/kv/a", headers={"If-Match": '"x"'}).status >= 400
+        assert server.get("/v1/kv?watch&wait=0").status == 200
+        server.get("/v1/status")
+        for _ in range(10):
+            server.get("/v1/kv/a")
+        text = scrape(server)
+    hits = sample(text, "kvgossip_read_cache_hits_total")
+    counts = [sample(text, f'{name}_count{{method="{method}"}}') for method in ("PUT", "POST", "GET")]
+    assert hits > 0
+    assert counts == [1, 1, 12 - hits]
+
+
 @pytest.mark.linux
 def test_merkle_root_and_resident_memory_are_exported() -> None:
     with serving(memory_node()) as server:

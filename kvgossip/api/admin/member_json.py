@@ -9,7 +9,7 @@ from dataclasses import replace
 from kvgossip.api.http.response import Json
 from kvgossip.errors import REJECTED_BY_PREFIX, connect_failure_reason
 from kvgossip.model.aggregate import METRICS
-from kvgossip.model.health import BLOCKED_BY_FAULT_RULES, Finding
+from kvgossip.model.health import BLOCKED_BY_FAULT_RULES, DESCRIPTIONS, Finding, HealthProblem
 from kvgossip.model.ids import Address, format_id
 from kvgossip.model.member import Member
 from kvgossip.node.interface.effects import MemberEvent
@@ -17,12 +17,14 @@ from kvgossip.node.interface.status import MemberStatus
 from kvgossip.node.membership.outdated_peers import OUTDATED_RELEASE, UPGRADE_REMEDY, OutdatedPeer
 from kvgossip.runtime.addresses.seeds import SeedStatus
 from kvgossip.runtime.node import Node
+from kvgossip.runtime.reserved_tags import SLOW_DISK_TAG, profile_of, without_reserved
 from kvgossip.runtime.streams.member_feed import kind_of
 from kvgossip.runtime.transport.peer_state import LinkState
 
 PHI_DIGITS = 2
 NO_LINK = LinkState()
 """The placeholder for a member for which the transport has no link state."""
+_SLOW_DISK = Finding(HealthProblem.DISK_SLOW, DESCRIPTIONS[HealthProblem.DISK_SLOW])
 
 
 def blocked_peers(node: Node) -> frozenset[Address]:
@@ -89,13 +91,16 @@ def statuses_json(
     def describe(status: MemberStatus) -> Json:
         peer = status.member.peer
         described = status_json(status, round_trips_s.get(peer), links.get(peer, NO_LINK))
-        if status.is_self and own_warnings:
-            described["warnings"] = [
-                {"problem": each.problem, "detail": each.detail} for each in own_warnings
-            ]
+        if warnings := own_warnings if status.is_self else [_SLOW_DISK] if is_slow_peer(status) else ():
+            described["warnings"] = [{"problem": each.problem, "detail": each.detail} for each in warnings]
         return described
 
     return {"members": [describe(status) for status in statuses]}
+
+
+def is_slow_peer(status: MemberStatus) -> bool:
+    """Return True for another live member that has announced a slow disk."""
+    return not status.is_self and status.state in ("alive", "suspect") and SLOW_DISK_TAG in status.member.tags
 
 
 def stopped_names(statuses: Sequence[MemberStatus]) -> list[Json]:
@@ -140,7 +145,8 @@ def member_json(member: Member) -> dict[str, Json]:
         "replica": format_id(member.replica),
         "generation": member.generation,
         "zone": member.zone,
-        "tags": dict(member.tags),
+        "tags": dict(without_reserved(member.tags)),
+        "profile": profile_of(member),
         "is_fit": member.is_fit,
         "troubles": list(member.troubles),
         "load": {name: getattr(member.load, name) for name in METRICS},

@@ -9,6 +9,8 @@ from kvgossip.api.http.cors import cors_headers
 from kvgossip.api.http.response import BufferedResponse, Response
 from kvgossip.runtime.node import Node
 
+DATA_PATHS = ("/v1/kv", "/v1/mv", "/v1/set", "/v1/map", "/v1/keys", "/v1/batch")
+
 
 def finalize_request(
     node: Node,

@@ -39,6 +39,7 @@ class StoreWriter:
 
         ``on_stalled`` is called on the loop, before ``on_done``, if a write exceeds a nonzero ``timeout_s``.
         """
+        self.last_duration_s = 0.0
         self._store = store
         self._durations_s = durations_s
         self._on_done = on_done
@@ -97,7 +98,8 @@ class StoreWriter:
             started_s = monotonic()
             error = self._write(batch)
             self._submitted_s = None
-            self._durations_s.observe(monotonic() - started_s)
+            self.last_duration_s = monotonic() - started_s
+            self._durations_s.observe(self.last_duration_s)
             with suppress(RuntimeError):  # the loop is closed, so no caller is waiting
                 self._loop.call_soon_threadsafe(self._on_done, batch, error)
             del batch, error  # or the values would stay in memory until the next commit

@@ -1,7 +1,7 @@
 """The three nodes that a condition and its observers share, each in a network namespace of its own."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,8 +18,8 @@ REDIS_PORT = 6379
 BULK_PREFIX = "bulk/"
 """The prefix of all large values."""
 _LONG_MS = int(3 * DEADLINE_S * 1_000)
-_BUSY = {"loop-stalled"}
-"""A node with the default timers may report this on a busy host."""
+_BUSY = {"loop-stalled", "disk-slow"}
+"""A node with the default timers may report these on a busy host."""
 _random = Random(0)
 
 
@@ -95,8 +95,8 @@ def write_bulk(node: NodeProcess, name: str, size: int) -> str:
     return BULK_PREFIX + name
 
 
-def problems(node: NodeProcess) -> set[str]:
-    return {finding["problem"] for finding in status(node)["health"]} - _BUSY
+def problems(node: NodeProcess, expected: Iterable[str] = ()) -> set[str]:
+    return {finding["problem"] for finding in status(node)["health"]} - _BUSY.difference(expected)
 
 
 def events(node: NodeProcess) -> list[str]:

@@ -62,6 +62,7 @@ def hung_disk(cluster: Cluster) -> Steps:
 
 def slow_disk(cluster: Cluster) -> Steps:
     need_strace()
+    cluster.subject.constants["kvgossip.runtime.disk.slow_commits.REPORTED_S"] = 3_600.0  # for a busy host
     yield
     with injecting_into_commits(cluster.subject, "delay_enter=700ms") as has_synced:
         write(cluster.second, "slow", "v")

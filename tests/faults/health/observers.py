@@ -45,9 +45,9 @@ class Observers(ExitStack):
 
     def observe(self, expected: Row) -> Row:
         subject = self._cluster.subject
-        if expected.problem is not None:
-            names = set(expected.problem.split(", "))
-            until(lambda: names <= problems(subject), f"the subject reports {expected.problem}")
+        names = set() if expected.problem is None else set(expected.problem.split(", "))
+        if names:
+            until(lambda: names <= problems(subject, names), f"the subject reports {expected.problem}")
         self._add_clients()
         transient = {"isolated"} if expected.follower == "may move" else set()
         return Row(
@@ -58,7 +58,7 @@ class Observers(ExitStack):
             follower=self._follower(expected.follower),
             readyz=str(call(subject, "GET", "/readyz").status),
             status=self._status(),
-            problem=", ".join(sorted(problems(subject) - transient)) or None,
+            problem=", ".join(sorted(problems(subject, names) - transient)) or None,
         )
 
     def check_clients_work(self) -> None:

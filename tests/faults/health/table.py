@@ -31,7 +31,7 @@ TABLE = {
     "hung disk":
         Row("disk-stalled", "503", "fails", "moves", "moves", "moves", "rejected", "unaffected"),
     "slow disk":
-        Row(None, "200", "passes", "stays", "stays", "stays", "served", "unaffected"),
+        Row("disk-slow", "200", "passes", "stays", "stays", "stays", "served", "unaffected"),
     "full disk":
         Row("disk-full", "200", "fails", "write fails", "moves", "moves", "rejected", "unaffected"),
     "freeze and thaw":

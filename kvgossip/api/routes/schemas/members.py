@@ -53,6 +53,7 @@ MEMBER_SCHEMAS: Mapping[str, Json] = {
             "link_bbr_refused": described(STRING, "Why the kernel refused BBR on a slow link, or empty"),
             "zone": STRING,
             "tags": ref("Tags"),
+            "profile": described(OPTIONAL_STRING, "Its value of --profile, if it has announced one"),
             "entries": described(INTEGER, "Includes history records and tombstones"),
             "staleness_ms": described(
                 INTEGER, "How old its data may be: 0 below a minute, then 1, 2, 4 minutes and so on"
@@ -83,7 +84,7 @@ MEMBER_SCHEMAS: Mapping[str, Json] = {
         },
         warnings=described(
             {"type": "array", "items": record({"problem": STRING, "detail": STRING})},
-            "The queried node's own health problems that are not gossiped, if it has any",
+            "Any health problems that `troubles` omits. For other nodes, only `disk-slow` is known",
         ),
     ),
     "Copies": record(
