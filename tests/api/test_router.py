@@ -23,8 +23,8 @@ from tests.security.accounts import token, write_accounts
 CALLS_MAX = {
     "plain": 68,
     "condition": 76,
-    "session": 99,
-    "account": 105,
+    "session": 103,
+    "account": 109,
     "mv": 149,
     "mv with its context": 149,
 }
@@ -41,6 +41,7 @@ class FakeRequest:
 
     method, version, content, remote = "GET", HttpVersion11, EMPTY_PAYLOAD, "127.0.0.1"
     permit, session, recorder, replicas = UNRESTRICTED, None, None, None
+    started_s, is_watch = 0.0, False
     head = SimpleNamespace(fast_path_headers=(), content_length=None, is_chunked=False)
     connection = SimpleNamespace(
         restrictions=NO_RESTRICTIONS, origin=SimpleNamespace(record_wait=lambda duration_s: None)

@@ -151,9 +151,9 @@ def test_each_request_for_data_is_timed_once_but_no_watch_cache_hit_or_admin_req
             server.get("/v1/kv/a")
         text = scrape(server)
     hits = sample(text, "kvgossip_read_cache_hits_total")
-    counts = [sample(text, f'{name}_count{{method="{method}"}}') for method in ("PUT", "POST", "GET")]
+    counts = [sample(text, f'{name}_count{{kind="{kind}"}}') for kind in ("write", "read")]
     assert hits > 0
-    assert counts == [1, 1, 12 - hits]
+    assert counts == [2, 12 - hits]
 
 
 @pytest.mark.linux

@@ -1,7 +1,7 @@
 """The histograms and labeled counters that the runtime collects for ``/metrics``."""
 
 from bisect import bisect_left
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate
@@ -37,14 +37,13 @@ class RuntimeMetrics:
     replication_lag: Histogram = field(default_factory=lambda: Histogram(LAG_BOUNDS_S))
     commit_duration: Histogram = field(default_factory=lambda: Histogram(DURATION_BOUNDS_S))
     loop_lag: Histogram = field(default_factory=lambda: Histogram(DURATION_BOUNDS_S))
+    read_duration: Histogram = field(default_factory=lambda: Histogram(DURATION_BOUNDS_S))
+    write_duration: Histogram = field(default_factory=lambda: Histogram(DURATION_BOUNDS_S))
+    """Both cover the HTTP requests for data, except watches and hits of the read cache."""
     writes: Counter[str] = field(default_factory=Counter)
     """Client writes by outcome: ``written`` or the reason for the rejection."""
     requests: Counter[tuple[str, str, int]] = field(default_factory=Counter)
     """HTTP requests by path, method and status, as labeled by ``api/router.py``."""
-    request_durations: defaultdict[str, Histogram] = field(
-        default_factory=lambda: defaultdict(lambda: Histogram(DURATION_BOUNDS_S))
-    )
-    """By method, for the HTTP requests for data, except watches and hits of the read cache."""
     redis_commands: Counter[str] = field(default_factory=Counter)
     """Redis commands by name. Unsupported commands count as ``unknown``."""
     redis_unsupported: Counter[str] = field(default_factory=Counter)
