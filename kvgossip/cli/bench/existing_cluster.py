@@ -31,6 +31,7 @@ class UrlTarget:
     urls: Nodes
     split: Split = field(default_factory=Split)
     shape = None
+    profile = None
     is_local = False
 
     @asynccontextmanager

@@ -32,6 +32,7 @@ class LocalTarget:
     tuning: Mapping[str, object] = field(default_factory=dict)
     """Fields of ``Tuning`` that override the inherited variables."""
     split: Split = field(default_factory=Split)
+    profile: str = "lan"
     is_local = True
 
     @property
@@ -61,7 +62,8 @@ class LocalTarget:
 
     async def _start(self, cleanup: AsyncExitStack) -> tuple[Cluster, LocalCluster]:
         sides = self.sides
-        processes = LocalCluster(self.node_count, flags=("--allow-faults",), tuning=self.tuning)
+        flags = ("--allow-faults", "--profile", self.profile)
+        processes = LocalCluster(self.node_count, flags=flags, tuning=self.tuning)
         cleanup.enter_context(processes)
         cleanup.callback(processes.kill)  # a graceful stop would first try to hand over the data
         if self.zone_count > 1:

@@ -14,13 +14,14 @@ from textwrap import fill
 from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
 from kvgossip.cli.bench.node_client import total_of
 from kvgossip.cli.bench.partition import Scenario, exit_code_of, run_partition
-from kvgossip.cli.bench.reporting.report import WIDTH_MAX
+from kvgossip.cli.bench.reporting.report import text_width_of
 from kvgossip.cli.bench.reporting.result import BenchmarkResult
 from kvgossip.cli.bench.scenarios import convergence_timeout_s
 from kvgossip.cli.bench.simulated.target import SimulatedTarget
 from kvgossip.cli.flags.tuning import REPORTED_TUNING, checked_tuning, implied_defaults, tuning_overrides
 from kvgossip.cli.simulator.results import dated_result, save_result
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.output import terminal_width
 from kvgossip.config import Tuning
 from kvgossip.sim.experiments.plots import MECHANISM_COLORS, MISSING_DATA_CURVE
 from kvgossip.sim.experiments.result import ResultRow, Setting
@@ -57,7 +58,7 @@ def run(arguments: argparse.Namespace, run_count: int, differences_per_s: int) -
     command += f" --differences {plan.difference_count} --duration {round(plan.partition_s * 1_000)}ms"
     reported = {name: defaults[name] for name in REPORTED_TUNING} | changed
     result = dated_result("partition", "partition", command, started_s, map(_row_of, results), reported)
-    print(f"\n{fill(result.label, WIDTH_MAX)}")
+    print(f"\n{fill(result.label, text_width_of(terminal_width()))}")
     save_result(result, arguments.out)
     return ExitCode.OK
 

@@ -44,3 +44,12 @@ def test_a_note_says_when_the_writer_reaches_all(
 def test_a_sweep_names_the_points_at_which_the_writer_reaches_all() -> None:
     note = forwarding_note([result_of(count, Tuning()) for count in (3, 5, 9)])
     assert note.startswith("In the runs with nodes=3 or nodes=5, a writer")
+
+
+def test_the_note_omits_parameters_that_make_no_difference() -> None:
+    results = [
+        replace(result_of(count, Tuning()), varied={"nodes": str(count), "loss": loss})
+        for count in (3, 9)
+        for loss in ("0%", "1%")
+    ]
+    assert forwarding_note(results).startswith("In the runs with nodes=3, a writer")

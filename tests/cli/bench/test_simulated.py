@@ -21,6 +21,7 @@ from kvgossip.cli.bench.metrics import (
 )
 from kvgossip.cli.bench.replication import Replication
 from kvgossip.cli.bench.reporting.result import figures_of
+from kvgossip.cli.bench.sides import Split
 from kvgossip.cli.bench.simulated.nodes import SimulatedNode
 from kvgossip.cli.bench.simulated.target import SimulatedTarget, simulate
 from kvgossip.cli.bench.simulated.workers import simulate_all
@@ -28,6 +29,7 @@ from kvgossip.cli.bench.tasks import Progress
 from kvgossip.cli.bench.workload import Digests, TypedKey
 from kvgossip.cli.main import main
 from kvgossip.config import Mechanism, Tuning
+from kvgossip.model.ids import make_key
 from kvgossip.sim.world.scheduler import SECOND, Scheduler
 from tests.cli.bench.results import outcome
 
@@ -78,6 +80,21 @@ def test_simulated_run_verifies_every_key(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(SimulatedNode, "read_all", lose_first_key)
     run = simulate(SimulatedTarget(2, None, 1, Tuning()), ExperimentPlan(10, 10, 0.1), 1)
     assert (run.verification.key_count, run.verification.wrong_count) == (11, 1)
+
+
+@pytest.mark.parametrize("sizes", [(1, 1), (1, 1, 1)])
+def test_the_lost_writes_are_the_acknowledged_ones_that_no_node_holds(sizes, monkeypatch):
+    write, acknowledged = SimulatedNode.write, []
+
+    async def record(node, operation):
+        dot, stamp = await write(node, operation)
+        acknowledged.append((node, make_key(operation.name.kind, operation.name.key.encode()), dot))
+        return dot, stamp
+
+    monkeypatch.setattr(SimulatedNode, "write", record)
+    run = simulate(SimulatedTarget(len(sizes), None, 1, Tuning(), split=Split(sizes)), PLAN, 1)
+    lost = [dot for node, key, dot in acknowledged if dot not in node.replica.get(key).dots()]
+    assert figures_of(run)["lost_writes"] == len(lost) == 20
 
 
 def test_duplicates_of_ordinary_writes_are_also_reported_per_receiving_node() -> None:
@@ -196,6 +213,15 @@ def test_a_row_of_the_csv_can_be_repeated_from_its_seed(capsys):
     swept = rows("--vary keys=20,30 --runs 2 --seed 7")
     assert [f"{row['keys']} {row['seed']}" for row in swept] == ["20 7", "20 8", "30 7", "30 8"]
     assert rows("--keys 30 --seed 8") == swept[-1:]
+
+
+@pytest.mark.long
+def test_markdown_leaves_everything_but_the_table_to_stderr(capsys):
+    flags = "--simulate --nodes 2 --keys 100 --duration 1s --profile wan -o markdown --metrics lost_writes"
+    assert main(["bench", "partition", *flags.split()]) == 0
+    out, err = capsys.readouterr()
+    assert out == "| Lost a conflict |\n| --: |\n| 2 |\n"
+    assert "the wan profile" in err
 
 
 @pytest.mark.long

@@ -39,6 +39,8 @@ class SimulatedTarget:
     tuning: Tuning
     seed: int = 0
     split: Split = field(default_factory=Split)
+    profile: str = "lan"
+    """The profile on which ``tuning`` is based."""
     is_local = True
 
     @asynccontextmanager
