@@ -7,14 +7,16 @@ other is usable, since its peers may merely be down. The mirror is then ``degrad
 better node.
 
 A node whose watches report a health problem is left too, but only for one that is healthy and not behind.
-Without such a node, the mirror warns once and carries on.
+Without such a node, the mirror warns once and carries on. It returns to such a node at an earlier URL once
+that has passed its probation (``client/http/probation.py``).
 """
 
 import random
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
+from itertools import takewhile
 from threading import Thread
 from typing import NamedTuple, NoReturn
 
@@ -36,6 +38,7 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import print_note
 from kvgossip.client.errors import RequestError
 from kvgossip.client.following.node_health import NodeHealth
+from kvgossip.client.http.probation import Probation, ReturnHistory
 from kvgossip.model.ids import Key
 from kvgossip.model.permissions import Action
 
@@ -75,6 +78,7 @@ class _Side:
     cluster_id: str
     cut_off: CutOff | None
     health: NodeHealth
+    returns: ReturnHistory
     source: Source | None = None
     """None on the destination's side."""
     has_better_node: bool = False
@@ -82,6 +86,16 @@ class _Side:
     """Whether a search has failed to find a better node since this one was last well."""
     search: Thread | None = None
     """Looks for a better node. It has its own thread, so that unreachable nodes do not delay the copying."""
+    probations: dict[str, Probation] = field(default_factory=dict)
+    """By URL, the nodes that are listed before this one."""
+    return_url: str = ""
+    """The one that has passed."""
+
+    def __post_init__(self) -> None:
+        urls = (node.node_order.first.redacted for node in self.cluster.nodes())
+        self.probations = {
+            url: self.returns.start_probation() for url in takewhile(self.client.url.__ne__, urls)
+        }
 
 
 @dataclass(slots=True)
@@ -101,6 +115,9 @@ class Supervisor:
         default_factory=lambda: (NodeHealth(), NodeHealth()), init=False
     )
     """That of each side. It outlasts a connection, so that a warning is not repeated."""
+    _returns: tuple[ReturnHistory, ReturnHistory] = field(
+        default_factory=lambda: (ReturnHistory(), ReturnHistory()), init=False
+    )
     _check_due_s: float = field(default=0.0, init=False)
     _search_due_s: float = field(default=0.0, init=False)
 
@@ -173,6 +190,7 @@ class Supervisor:
                 source.cluster_id,
                 source_cut_off,
                 self._health[0],
+                self._returns[0],
                 source,
             ),
             _Side(
@@ -182,6 +200,7 @@ class Supervisor:
                 acceptance.destination_id,
                 destination_cut_off,
                 self._health[1],
+                self._returns[1],
             ),
         )
         self._report_cut_off()
@@ -197,7 +216,7 @@ class Supervisor:
             self._acceptance.recheck()
             for side, problems in zip(self._sides, replicator.node_problems, strict=True):
                 side.health.update(problems)
-                self._check_side(side)
+                self._check_side(side, may_return=replicator.has_compared_all)
             self._report_cut_off()
             self._check_due_s = time.monotonic() + CHECK_INTERVAL_S
         replicator.step()
@@ -285,7 +304,7 @@ class Supervisor:
 
     # -- nodes that are cut off or unhealthy
 
-    def _check_side(self, side: _Side) -> None:
+    def _check_side(self, side: _Side, *, may_return: bool) -> None:
         """Update ``side.cut_off``. Raises ``CommandError`` to start over if there is a better node."""
         if side.cut_off is None:
             side.cut_off = find_cut_off(side.client, self.prefixes[0])
@@ -293,16 +312,37 @@ class Supervisor:
             side.cut_off = find_cut_off(side.client, self.prefixes[0], wait_s=0.05)
         if side.cut_off is None and not side.health.is_serious(CATCH_UP_GRACE_S):
             side.has_better_node = side.has_searched = False
+            if may_return and side.return_url:
+                side.returns.record_return()
+                raise CommandError(f"returning to {side.return_url}", ExitCode.UNHEALTHY)
+            if may_return and side.probations:
+                self._start_search(side, self._probe_earlier_nodes)
             return
+        side.return_url = ""
         if side.has_better_node:
             reason = side.health.describe(side.client.url) if side.cut_off is None else side.cut_off.reason
             self._search_due_s = time.monotonic() + SWITCH_INTERVAL_S
             raise CommandError(f"{reason}; switching to another node", ExitCode.UNHEALTHY)
         if side.has_searched and (warning := side.health.take_warning(side.client.url)):
             print_note(warning)
-        if time.monotonic() >= self._search_due_s and not (side.search and side.search.is_alive()):
-            side.search = Thread(target=self._search_better_node, args=(side,), daemon=True)
+        if time.monotonic() >= self._search_due_s:
+            self._start_search(side, self._search_better_node)
+
+    def _start_search(self, side: _Side, search: Callable[[_Side], None]) -> None:
+        if not (side.search and side.search.is_alive()):
+            side.search = Thread(target=search, args=(side,), daemon=True)
             side.search.start()
+
+    def _probe_earlier_nodes(self, side: _Side) -> None:
+        with suppress(CommandError, RequestError):
+            for node, (url, probation) in zip(side.cluster.nodes(), side.probations.items(), strict=False):
+                is_healthy = False
+                with suppress(CommandError, RequestError), closing(Client(node)) as client:
+                    is_healthy = self._is_better_node(client, side)
+                if probation.record(is_healthy=is_healthy):
+                    side.return_url = url
+                    return
+        time.sleep(SEARCH_INTERVAL_S)
 
     def _search_better_node(self, side: _Side) -> None:
         with suppress(CommandError, RequestError):  # the token file may be unreadable for a moment

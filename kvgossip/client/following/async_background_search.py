@@ -40,7 +40,7 @@ class AsyncBackgroundSearch(NodeSearch):
         self._tasks.append(asyncio.create_task(self._run(url, unprobed)))
 
     async def _run(self, url: NodeUrl, unprobed: set[NodeUrl]) -> None:
-        for pause_s in self._pauses_s():
+        for pause_s in self._pauses_s(url):
             await asyncio.sleep(pause_s)
             if not self._is_current(unprobed):
                 return

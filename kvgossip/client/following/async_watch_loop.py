@@ -26,7 +26,7 @@ async def read_forever(
     """For one stream after another, yield ``Connected``, the items of each event, and ``Interrupted``.
 
     After ``Interrupted``, the caller either gives up or sleeps for ``reconnect_policy.next_delay_s``. A move
-    away from a node that is cut off is no interruption, and neither is the rotation of an account's token:
+    that the search has found is no interruption, and neither is the rotation of an account's token:
     ``Connected`` follows at once.
     """
     while True:

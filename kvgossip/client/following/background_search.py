@@ -48,7 +48,7 @@ class BackgroundSearch(NodeSearch):
         # A probe can outlive the watch, and must then leave no connection in the pool of a closed client.
         timeout_s, credentials = self._pool.timeout_s, self._pool.credentials
         with closing(ConnectionPool(self._node_order, timeout_s=timeout_s, credentials=credentials)) as pool:
-            for pause_s in self._pauses_s():
+            for pause_s in self._pauses_s(url):
                 time.sleep(pause_s)
                 if not self._is_current(unprobed):
                     return

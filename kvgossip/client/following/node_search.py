@@ -1,9 +1,15 @@
-"""The search for a better node while a watch goes on reading from a node that is cut off. It does no I/O.
+"""The search for a better node while a watch goes on reading from its own. It does no I/O.
+
+A watch searches while its node is cut off, or is not that of its first URL.
 
 Each other URL gets its health probes from a thread or task of its own (``background_search``), so that a
 silent one delays neither the events nor the other probes. One that finds a better node interrupts the stream.
-Only the reader then changes the watch, between two events, and only if no change has been delivered since the
-probe.
+Only the reader then changes the watch, between two events. It leaves a node that is cut off only if no change
+has been delivered since the probe.
+
+A busy watch could never *return* to an earlier URL under that rule. That node instead has to keep up during
+its probation (``http/probation.py``): at each probe, it must accept the token from the previous one. The
+watch then resumes from its latest token, and the node holds back its events until it has those writes.
 
 A token covers all writes of its node, including the renewals and the writes to other keys that the client was
 never sent. The majority lacks those that were made behind the partition. If a node is behind the latest
@@ -19,6 +25,7 @@ difference rules the node out, because even an additional key may be one that th
 import json
 from collections.abc import Generator, Sequence
 from contextlib import suppress
+from itertools import takewhile
 from typing import Any, NamedTuple
 
 from kvgossip.client.errors import RequestError
@@ -26,6 +33,7 @@ from kvgossip.client.following import node_health
 from kvgossip.client.following.node_health import Candidate, assess_candidate, probe_request
 from kvgossip.client.following.subscription import Event, KeyList, Subscription
 from kvgossip.client.http.failover import Attempt, AttemptResult, NodeOrder, probe_node
+from kvgossip.client.http.probation import Probation
 from kvgossip.client.http.request import Request
 from kvgossip.client.nodes.node_url import NodeUrl
 
@@ -42,8 +50,8 @@ class Move(NamedTuple):
     url: NodeUrl
     token: str
     """The token from which that node can resume the watch."""
-    change_count: int
-    """``Subscription.change_count`` before the probe."""
+    change_count: int | None
+    """``Subscription.change_count`` before the probe, or None for a return, which uses the latest token."""
     listed: Sequence[Event] | None = None
     """The events that ``token`` covers, if it was issued by that node."""
 
@@ -58,19 +66,27 @@ class NodeSearch:
         self._node_order = node_order
         self._unprobed: set[NodeUrl] | None = None
         """The URLs whose first probe has not ended, or None while no search runs."""
+        self._is_cut_off: bool | None = None
+        """What the node had reported when the search began."""
+        self._probations: dict[NodeUrl, Probation] = {}
+        """The earlier URLs, unless the node is cut off."""
+        self._previous_tokens: dict[NodeUrl, str] = {}
         self._differing: set[NodeUrl] = set()
         """The nodes whose list of keys differs. Lists can be large, so they are compared only once."""
 
     def update(self) -> None:
         """Start or stop searching, as the node's latest report requires."""
-        if not self._subscription.health.cut_off:
-            self.stop()
-        elif self._unprobed is None:
-            source = self._subscription.source.url
-            self._unprobed = unprobed = {url for url in self._node_order.order() if url.redacted != source}
-            self._warn_if_all_probed(unprobed)
-            for url in list(unprobed):
-                self._spawn(url, unprobed)
+        is_cut_off = bool(self._subscription.health.cut_off)
+        if is_cut_off == self._is_cut_off or self.move is not None:
+            return
+        self.stop()
+        self._is_cut_off, order, source = is_cut_off, self._node_order, self._subscription.source.url
+        urls = (filter if is_cut_off else takewhile)(lambda url: url.redacted != source, order.urls)
+        self._unprobed = unprobed = set(urls)
+        self._probations = {} if is_cut_off else {url: order.returns.start_probation() for url in unprobed}
+        self._warn_if_all_probed(unprobed)
+        for url in list(unprobed):
+            self._spawn(url, unprobed)
 
     def stop(self) -> None:
         self._unprobed = None
@@ -84,7 +100,7 @@ class NodeSearch:
         events = [
             event | {"token": subscription.token} for event in move.listed or () if event["key"] in expired
         ]
-        self.move = move._replace(change_count=move.change_count + len(events))
+        self.move = move._replace(change_count=subscription.change_count + len(events))
         return events
 
     def finish(self) -> bool:
@@ -92,6 +108,10 @@ class NodeSearch:
         subscription, move = self._subscription, self.move
         if move is None:
             return False
+        if move.change_count is None:
+            self._node_order.return_to(move.url)
+            subscription.log_move(f"returning to {move.url.redacted}")
+            return True
         subscription.health.record_move()
         if move.change_count == subscription.change_count:
             subscription.token = move.token
@@ -105,7 +125,7 @@ class NodeSearch:
     @property
     def _needs_head_start(self) -> bool:
         is_new = not (self._subscription.token or self._subscription.event_count)
-        return is_new and bool(self._unprobed) and self.move is None
+        return is_new and bool(self._is_cut_off and self._unprobed) and self.move is None
 
     def _spawn(self, url: NodeUrl, unprobed: set[NodeUrl]) -> None:
         """Probe ``url`` in the background. ``unprobed`` also identifies this run of the search."""
@@ -114,8 +134,10 @@ class NodeSearch:
     def _is_current(self, unprobed: set[NodeUrl]) -> bool:
         return unprobed is self._unprobed and self.move is None
 
-    def _pauses_s(self) -> Generator[float, None, None]:
-        """Yield the pause before each probe of a URL."""
+    def _pauses_s(self, url: NodeUrl) -> Generator[float, None, None]:
+        """Yield the pause before each probe of ``url``."""
+        while probation := self._probations.get(url):
+            yield probation.pause_s
         yield self._subscription.health.search_delay_s
         pause_s = node_health.SEARCH_INTERVAL_S
         while True:
@@ -126,15 +148,32 @@ class NodeSearch:
         self, url: NodeUrl, unprobed: set[NodeUrl], timeout_s: float
     ) -> Generator[Attempt, AttemptResult, bool]:
         """Probe ``url`` once. Return True if it is better, in which case the stream must be interrupted."""
-        move = yield from self._find_move(url, timeout_s)
+        probation = self._probations.get(url)
+        move = yield from (
+            self._find_return(url, timeout_s, probation) if probation else self._find_move(url, timeout_s)
+        )
         if not self._is_current(unprobed):
             return False
-        if move is not None and move.change_count == self._subscription.change_count:
+        if move is not None and move.change_count in (None, self._subscription.change_count):
             self.move = move
             return True
         unprobed.discard(url)
         self._warn_if_all_probed(unprobed)
         return False
+
+    def _find_return(
+        self, url: NodeUrl, timeout_s: float, probation: Probation
+    ) -> Generator[Attempt, AttemptResult, Move | None]:
+        subscription = self._subscription
+        if not subscription.is_resumable:
+            return None
+        token = self._previous_tokens.get(url, subscription.token)
+        self._previous_tokens[url] = subscription.token
+        probe, cluster_id = probe_request(subscription.target, token), subscription.source.cluster_id
+        candidate = yield from assess_candidate(
+            self._node_order, url, timeout_s, probe, cluster_id, needs_majority=True, may_reset=False
+        )
+        return Move(url, "", None) if probation.record(is_healthy=candidate is Candidate.BETTER) else None
 
     def _find_move(self, url: NodeUrl, timeout_s: float) -> Generator[Attempt, AttemptResult, Move | None]:
         subscription = self._subscription
@@ -185,5 +224,6 @@ class NodeSearch:
 
     def _warn_if_all_probed(self, unprobed: set[NodeUrl]) -> None:
         subscription = self._subscription
-        if not unprobed and (warning := subscription.health.take_warning(subscription.source.url)):
+        is_final = self._is_cut_off and not unprobed
+        if is_final and (warning := subscription.health.take_warning(subscription.source.url)):
             subscription.log_unhealthy_node(warning)

@@ -78,7 +78,7 @@ class ConnectionPool:
             outcome = self._send_attempt(urls[0], session_request, timeout_s)
         if isinstance(outcome, HttpResponse) and (outcome.status < 400 or outcome.status == 404):
             if can_fail_over:
-                node_order.prefer(urls[0])
+                node_order.confirm(urls[0])
             session.update(snapshot, outcome, request.method)
             return outcome
         attempts = session.send(node_order, request, timeout_s, (snapshot, urls))

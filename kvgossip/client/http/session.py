@@ -39,8 +39,6 @@ ABANDONED_TOKENS_MAX = 4_096
 WARNING_INTERVAL_S = 60.0
 """Rate-limits the warning, because losing one node ends the sessions of many threads and browsers."""
 _TOKEN = re.compile(r"[\w-]+", re.ASCII)
-_PROBE_TARGET = "/v1/kv?keys&limit=1&max-wait=0"
-"""A cheap read that reports, without waiting, whether a node lacks writes of a session (``is_behind``)."""
 
 _Tokens = dict[tuple[int, int], str]
 """Each token has a unique key, so that a request removes exactly the tokens that it has sent.
@@ -211,6 +209,11 @@ class Session:
             )
 
 
+def session_probe(session: str, *, may_wait: bool = False) -> Request:
+    """Return a cheap read that reports whether a node lacks writes of a session (``is_behind``)."""
+    return Request("GET", f"/v1/kv?keys&limit=1{'' if may_wait else '&max-wait=0'}").with_session(session)
+
+
 def _distinct(tokens: _Tokens) -> list[str]:
     """Return the distinct tokens with the highest priority, which is ascending in the result."""
     descending = dict.fromkeys(tokens[key] for key in sorted(tokens, reverse=True))
@@ -223,8 +226,7 @@ def _prefer_up_to_date_node(
     """Prefer another node that has all the session's writes. Return False if no reachable node does."""
     for url in node_order.order()[1:]:
         if not node_order.is_avoided(url):
-            probe = Request("GET", _PROBE_TARGET).with_session(session)
-            outcome = yield from probe_node(node_order, url, probe, timeout_s)
+            outcome = yield from probe_node(node_order, url, session_probe(session), timeout_s)
             # A 403 means that the account may not list keys. The node may be up to date, so try it.
             if isinstance(outcome, HttpResponse) and outcome.status in (200, 403):
                 node_order.prefer(url)

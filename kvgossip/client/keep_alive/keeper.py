@@ -66,10 +66,12 @@ class Keeper:
         calls: KeyCalls,
         urls: Sequence[NodeUrl],
         *,
+        start_at: NodeUrl | None = None,
         timeout_s: float,
         warn: Callable[[str], None] = log.warning,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
+        """The URLs before ``start_at`` count as failing until they respond."""
         self.withdrawal: Withdrawal | None = None
         self._calls = calls
         self._claim_calls = ClaimCalls(calls.key)
@@ -102,6 +104,7 @@ class Keeper:
         """A version of another client that is being overwritten, until a claim for it has been filed."""
 
         self._failing: dict[NodeUrl, RequestError] = {}
+        self._passed_over = set(self._urls[: self._urls.index(start_at)] if start_at else ())
         self._lacking: set[NodeUrl] = set()
         """The nodes that lacked the value in the last round."""
         self._reported: set[object] = set()
@@ -199,7 +202,9 @@ class Keeper:
     # -- registering
 
     def _register_anywhere(self) -> Steps[bool]:
-        attempts = [(url, self._short_timeout_s) for url in self._urls]
+        attempts = [
+            (url, self._short_timeout_s) for url in sorted(self._urls, key=self._passed_over.__contains__)
+        ]
         if len(attempts) == 1:
             attempts = [(self._urls[0], self._full_timeout_s)]
         for url, timeout_s in attempts:  # the loop appends retries to this list
@@ -271,6 +276,7 @@ class Keeper:
             try:
                 is_node_cut_off = len(self._urls) > 1 and (yield Send(url, is_cut_off(), self._timeout_s))
                 visits.append(_Visit(url, is_node_cut_off, (yield from self._renew_at(url))))
+                self._passed_over.discard(url)
                 self._failing.pop(url, None)
             except RequestError as error:
                 self._failing[url] = error
@@ -427,7 +433,7 @@ class Keeper:
         return self._clock() + self._node_clock_offset_s
 
     def _responsive_first(self) -> list[NodeUrl]:
-        return sorted(self._urls, key=self._failing.__contains__)
+        return sorted(self._urls, key=lambda url: (url in self._failing, url in self._passed_over))
 
     @property
     def _short_timeout_s(self) -> float:

@@ -25,5 +25,5 @@ def test_key_that_may_be_back_expires_again(between: str) -> None:
 
 
 def test_only_the_latest_expiries_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(event_stream, "EXPIRED_KEYS_MAX", 1)
+    monkeypatch.setattr(event_stream, "RECENT_KEYS_MAX", 1)
     assert printed("expire a", "expire b", "expire b", "expire a") == ["expire a", "expire b", "expire a"]

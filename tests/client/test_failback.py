@@ -1,0 +1,319 @@
+"""After a failover, requests, watches, keep-alives and mirrors return to an earlier URL."""
+
+import gc
+import json
+import os
+import pickle
+import socket
+from contextlib import closing
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
+
+from kvgossip import Client
+from kvgossip.cli.mirror import supervisor
+from kvgossip.cli.mirror.acceptance import Override
+from kvgossip.cli.remote.client import Client as CommandClient
+from kvgossip.cli.terminal.exit_code import CommandError
+from kvgossip.cli.watch import event_stream
+from kvgossip.client.following.change_tracker import ChangeTracker
+from kvgossip.client.following.node_search import NodeSearch
+from kvgossip.client.following.subscription import StreamSource
+from kvgossip.client.http import probation
+from kvgossip.client.http.failback import Failback
+from kvgossip.client.http.failover import NodeOrder, send_with_failover
+from kvgossip.client.http.probation import Probation, ReturnHistory
+from kvgossip.client.nodes.credentials import ClientCredentials
+from kvgossip.model.health import Finding, HealthProblem
+from tests.api.server import memory_node, serving, url_of
+from tests.cli.mirror.test_acceptance import Mirror
+from tests.client.test_cut_off_nodes import BEHIND, CONNECTED, HEALTHY, UNKNOWN, nodes, report  # noqa: F401
+from tests.client.test_failover import READ, finish, make_response
+from tests.client.test_unhealthy_nodes import (  # noqa: F401
+    COLLECTED,
+    CURRENT,
+    DOUBT,
+    READ_ONLY,
+    URLS,
+    findings,
+    pair,
+    reply,
+    run,
+)
+from tests.middleboxes import Tap, running
+from tests.waiting import DEADLINE_S, until
+
+pytestmark = pytest.mark.usefixtures("findings")
+
+
+class Gate(Tap):
+    """Stands for a node that is down until ``is_open`` is set."""
+
+    is_open = False
+    refused_count = 0
+
+    async def _handle_connection(self, reader, writer):
+        if self.is_open:
+            await super()._handle_connection(reader, writer)
+        else:
+            self.refused_count += 1
+            writer.close()
+
+
+@pytest.fixture
+def hurry(monkeypatch):
+    for name in ("PROBATION_S_MIN", "PROBE_INTERVAL_S", "PROBE_INTERVAL_S_MAX"):
+        monkeypatch.setattr(probation, name, 0.01)
+
+
+@pytest.fixture
+def site(request, hurry):
+    """Two nodes. The first one, ``near``, is behind a closed gate."""
+    near, far = request.getfixturevalue("nodes")
+    gate = Gate(f"127.0.0.1:{near.port}")
+    with running([gate]):
+        url = f"http://{gate.address}"
+        yield SimpleNamespace(gate=gate, near=near, far=far, near_url=url, urls=f"{url},{url_of(far)}")
+
+
+def inner(wrapper):
+    return getattr(wrapper, "inner", wrapper)
+
+
+def is_home(kv):
+    return not inner(kv)._pool.node_order.preferred_index
+
+
+# -- probation
+
+
+def test_a_node_must_stay_healthy_and_for_longer_after_each_return(monkeypatch):
+    clock = SimpleNamespace(now_s=0)
+    monkeypatch.setattr(probation, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    history = ReturnHistory()
+
+    def seconds_until_return(fails_at=None):
+        current = history.start_probation()
+        for second in count():
+            clock.now_s += 1
+            if current.record(is_healthy=second != fails_at):
+                history.record_return()
+                return second
+        return None
+
+    assert [seconds_until_return() for _ in range(8)] == [3, 6, 12, 24, 48, 96, 120, 120]
+    clock.now_s += probation.FORGIVE_S
+    assert seconds_until_return(fails_at=2) == 6
+
+
+# -- requests
+
+
+def test_an_idle_client_returns_and_reads_its_writes(connect, site):
+    kv = connect(site.urls, strict_session=True)
+    kv.get("idle")
+    kv.set("idle", id(kv))
+    until(lambda: site.gate.refused_count > 2)
+    assert not is_home(kv)
+    site.gate.is_open = True
+    until(lambda: is_home(kv) and not inner(kv)._failback._threads)
+    assert kv.get("idle") == id(kv)
+    assert b"GET /v1/kv/idle" in site.gate.seen
+
+
+def test_a_response_that_was_under_way_does_not_undo_a_return():
+    order = NodeOrder(URLS)
+    order.prefer(URLS[1])
+    attempts = send_with_failover(order, READ, 1)
+    assert next(attempts).url == URLS[1]
+    order.return_to(URLS[0])
+    finish(attempts, make_response(200))
+    assert order.first == URLS[0]
+
+
+def test_no_request_waits_for_a_probe(connect, server, hurry):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        silent.settimeout(DEADLINE_S)
+        kv = connect(f"http://127.0.0.1:{silent.getsockname()[1]},{url_of(server)}")
+        order = inner(kv)._pool.node_order
+        order.prefer(order.urls[1])
+        kv.set("unhurried", 1)
+        with silent.accept()[0] as probe:
+            assert probe.recv(4_096).startswith(b"GET /readyz")
+            assert kv.get("unhurried") == 1
+            probe.setblocking(False)
+            with pytest.raises(BlockingIOError):  # the probe is still waiting
+                probe.recv(1)
+
+
+READY, CUT_OFF = reply("ok\n"), reply("ok\n", Kv_Cut_Off="isolated")
+PROBES = {
+    "healthy": (True, READY, make_response(200)),
+    "write-only-account": (True, READY, make_response(403, "forbidden")),
+    "silent": (False, None),
+    "catching-up": (False, make_response(503, "catching-up")),
+    "incomplete": (False, DOUBT),
+    "read-only": (False, READ_ONLY),
+    "unknown-account": (False, READY, None),
+    "other-cluster": (False, READY, make_response(400, "bad-token")),
+    "behind": (False, READY, make_response(503, "behind"), READY),
+    "cut-off": (False, CUT_OFF, READY),
+    "behind-with-the-client": (True, READY, make_response(503, "behind"), None),
+    "cut-off-with-the-client": (True, CUT_OFF, None),
+}
+
+
+@pytest.mark.parametrize("case", PROBES)
+def test_which_node_passes_a_probe(case):
+    is_suitable, *responses = PROBES[case]
+    failback = Failback(NodeOrder(URLS), ClientCredentials())
+    failback._send = lambda *_: responses.pop(0)
+    assert (failback._is_suitable(URLS[0]), responses) == (is_suitable, [])
+
+
+@pytest.mark.parametrize("is_closed", [True, False])
+def test_the_probes_end_with_their_client(site, is_closed):
+    kv = Client(site.urls)
+    kv.get("a")
+    threads = kv._failback._threads
+    assert threads
+    assert not pickle.loads(pickle.dumps(kv))._failback._threads
+    if is_closed:
+        kv.close()
+    else:
+        kv._pool.close()
+        del kv
+        gc.collect()
+    until(lambda: not threads)
+
+
+def test_a_client_that_is_closed_after_each_request_returns(site):
+    kv = Client(site.urls)
+
+    def serve_a_browser():
+        with kv.resume() as resumed:
+            resumed.get("a")
+        return is_home(kv)
+
+    assert not serve_a_browser()
+    site.gate.is_open = True
+    until(serve_a_browser)
+
+
+def test_a_forked_process_returns(site):
+    with Client(site.urls) as kv:
+        kv.get("a")
+        if not (pid := os.fork()):
+            try:
+                kv.get("a")
+                until(lambda: is_home(kv))
+                os._exit(0)
+            finally:
+                os._exit(1)
+        site.gate.is_open = True
+        assert os.waitpid(pid, 0)[1] == 0
+
+
+def test_a_keep_alive_that_began_after_a_failover_returns(connect, site):
+    kv = connect(site.urls)
+    kv.get("a")
+    kv.close()  # so that only the keep-alive returns
+    with kv.keep_alive("alive/a", "1", ttl=3):
+        site.gate.is_open = True
+        until(lambda: b" /v1/kv/alive/" in site.gate.seen)
+
+
+# -- watches
+
+
+def test_a_busy_follower_returns_with_each_change_once(connect, site):
+    changes, numbers, prefix = [], count(), f"busy/{site.gate.address}/"
+    with connect(site.urls).follow(prefix, on_change=lambda key, _: changes.append(int(key))) as keys:
+
+        def write_and_find_source():
+            site.far.call("PUT", f"/v1/kv/{prefix}{next(numbers)}", b"1")
+            return inner(keys)._tracker.source.url
+
+        assert write_and_find_source() == url_of(site.far)
+        site.gate.is_open = True
+        until(lambda: write_and_find_source() == site.near_url, pause_s=0.002)
+        write_and_find_source()
+        written = list(range(next(numbers)))
+        until(lambda: set(changes) == set(written))
+    assert sorted(changes) == written
+
+
+def test_a_command_returns_once_its_first_node_has_caught_up(request, hurry, capsys):
+    (near, far), set_problem = map(request.getfixturevalue, ("nodes", "report"))
+    set_problem(near, Finding(HealthProblem.CATCHING_UP, ""))
+    client = CommandClient(f"{url_of(near)},{url_of(far)}")
+    with closing(event_stream.follow(client, "/v1/kv?watch&prefix=none/", is_copied=True)) as events:
+        assert next(events)["url"].redacted == url_of(far)
+        assert next(events)["event"] == "present"
+        set_problem(near, None)
+        assert next(event for event in events if "url" in event)["url"].redacted == url_of(near)
+    assert capsys.readouterr().err == ""
+
+
+def away_tracker():
+    tracker = ChangeTracker("")
+    tracker.request()
+    tracker.source = StreamSource("n2")
+    tracker.handle_line({"event": "present", "token": "first"})
+    return tracker
+
+
+@pytest.mark.parametrize(
+    "responses",
+    [
+        [BEHIND],
+        [reply(CURRENT, Kv_Health="catching-up")],
+        [reply(CURRENT, Kv_Health="ok", Kv_Cut_Off="isolated")],
+        [reply(COLLECTED, Kv_Health="ok"), CONNECTED],
+        [UNKNOWN, CONNECTED],
+    ],
+)
+def test_a_watch_returns_to_no_node_that_is_worse_or_would_start_over(responses):
+    search = NodeSearch(away_tracker(), NodeOrder(URLS))
+    assert run(search._find_return(URLS[0], 1, Probation(0)), *responses) is None
+
+
+def test_a_change_that_overtakes_the_probe_neither_cancels_a_return_nor_is_repeated():
+    tracker, order = away_tracker(), NodeOrder(URLS)
+    order.prefer(URLS[1])
+    search = NodeSearch(tracker, order)
+    search.move = run(search._find_return(URLS[0], 1, Probation(0)), HEALTHY, CONNECTED)
+    tracker.handle_line({"event": "delete", "key": "a", "token": "later"})
+    assert search.finish()
+    assert (order.first, tracker.token) == (URLS[0], "later")
+
+
+def test_a_command_does_not_print_the_events_that_are_redelivered():
+    events = event_stream._Events("/v1/kv?watch", False, False, event_stream.OutageReporter())
+
+    def printed(*lines):
+        events.request()
+        sent = [dict(zip(("event", "key", "stamp"), line.split(), strict=True), token="t") for line in lines]
+        return [each["key"] for event in sent for each in events.handle_line(json.dumps(event).encode())]
+
+    assert printed("put a 1", "delete b 2", "put c 3") == ["a", "b", "c"]
+    assert printed("put a 1", "delete b 2", "put c 4", "put d 5") == ["c", "d"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("side", ["source", "destination"])
+def test_a_mirror_returns(site, monkeypatch, tmp_path, side):
+    monkeypatch.setattr(supervisor, "CHECK_INTERVAL_S", 0.02)
+    monkeypatch.setattr(supervisor, "SEARCH_INTERVAL_S", 0.02)
+    with serving(memory_node()) as single:
+        urls = [site.urls, url_of(single)][:: 1 if side == "source" else -1]
+        with closing(Mirror(*urls, [f"{side}/"], tmp_path / "state", Override.NONE)) as mirror:
+            refused_count = site.gate.refused_count
+            mirror.step_until(lambda: site.gate.refused_count > refused_count + 1)
+            site.gate.is_open = True
+            with pytest.raises(CommandError, match=f"returning to {site.near_url}"):
+                mirror.step_until(lambda: False)
+            mirror.supervisor.connect().close()
+            assert site.near_url in [each.client.url for each in mirror.supervisor._sides]
+            assert not any(each.probations for each in mirror.supervisor._sides)
