@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvgossip import Client
+from kvgossip.cli.cluster import members
 from kvgossip.cli.mirror import supervisor
 from kvgossip.cli.mirror.acceptance import Override
 from kvgossip.cli.remote.client import Client as CommandClient
@@ -222,6 +223,15 @@ def test_a_keep_alive_that_began_after_a_failover_returns(connect, site):
     with kv.keep_alive("alive/a", "1", ttl=3):
         site.gate.is_open = True
         until(lambda: b" /v1/kv/alive/" in site.gate.seen)
+
+
+def test_a_watch_of_the_members_returns(site, monkeypatch):
+    monkeypatch.setattr(members, "WATCH_INTERVAL_S", 0)
+    client = CommandClient(site.urls)
+    with closing(members._poll_members(client)) as polls:
+        next(polls)
+        site.gate.is_open = True
+        until(lambda: next(polls) and client.url == site.near_url)
 
 
 # -- watches

@@ -80,8 +80,14 @@ def _fetch_members(client: "Client") -> dict[str, Any]:
 def _poll_members(client: "Client") -> Iterator[dict[str, Any]]:
     from time import sleep
 
+    from kvgossip.client.http.failback import Failback
+    from kvgossip.client.http.session import Session
+
+    failback = Failback(client.pool.node_order, client.pool.credentials)
     while True:
         yield _fetch_members(client)
+        if client.pool.node_order.preferred_index:
+            failback.start(Session(None))
         sleep(WATCH_INTERVAL_S)
 
 
