@@ -117,7 +117,7 @@ async def wait_ticks(peer: LoopbackPeer, count: int) -> None:
 def hang_dials(peer: LoopbackPeer) -> None:
     """Make all further dials of ``peer`` hang."""
 
-    async def connect(address: Address) -> PeerSocket:
+    async def connect(address: Address, *others: object) -> PeerSocket:
         await asyncio.Event().wait()
         raise AssertionError
 

@@ -63,6 +63,11 @@ class DnsResolver:
                 raise
             return cached
 
+    async def share_a_name(self, *hosts: str) -> bool:
+        """Return True if a cached name has an address of each of ``hosts``. Raises ``LookupFailedError``."""
+        addresses = [{*(self.cached(host) or await self.resolve(host))} for host in hosts]
+        return any(all(each.intersection(named) for each in addresses) for named in self._cache.values())
+
     def _start_lookup(self, host: str) -> asyncio.Future[tuple[str, ...]]:
         if len(self._in_flight) >= LOOKUPS_MAX:
             raise LookupFailedError(f"{host}: {LOOKUPS_MAX} other names are being looked up")

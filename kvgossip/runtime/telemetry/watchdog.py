@@ -118,7 +118,7 @@ class LoopLag:
     """A decaying maximum of timer delays: it rises immediately, and falls by 10% per sample.
 
     The transport uses it to back off on an overloaded host. Responses are late there, so slow peers look
-    unreachable, and redialing them would only add to the load (``transport/connector.py``).
+    unreachable, and redialing them would only add to the load (``transport/dial_scheduler.py``).
     """
 
     def __init__(self) -> None:

@@ -14,9 +14,10 @@ advertise ``n1:7701``, frames for both addresses use one link. In an *address co
 the same address, as when containers on two hosts are both ``172.17.0.2:7701``.
 
 In reading order: ``transport`` sends frames by address, using the table in ``peer_state`` and a
-``send_queue`` per peer. ``connector`` decides when to dial, and handles each connection that opens, fails or
-closes. ``link_opener`` runs the ``handshake`` over a ``websocket``, and ``link`` serves the open connection,
-which ``wan`` adapts to a slow network path. ``frame_scheduler`` keeps the links from starving clients.
-``address_recheck`` notices when an alias, or an address that led to this node, has come to lead elsewhere.
-``side_dials`` replaces a link on which TCP has backed off during a short partition.
+``send_queue`` per peer. ``dial_scheduler`` decides when to dial, ``handshake_pacer`` makes far peers take
+turns, and ``connector`` handles each connection that opens, fails or closes. ``link_opener`` runs the
+``handshake`` over a ``websocket``, and ``link`` serves the open connection, which ``wan`` adapts to a slow
+network path. ``frame_scheduler`` keeps the links from starving clients. ``address_recheck`` notices when an
+alias, or an address that led to this node, has come to lead elsewhere. ``side_dials`` replaces a link on
+which TCP has backed off during a short partition.
 """

@@ -7,6 +7,9 @@ But a load balancer picks another node for each connection, and hosts can swap a
 The delay between rechecks is proportional to the age of the finding. A new node thus makes several attempts
 in the second for which it waits for its seeds anyway, and a node that really is its own seed soon dials
 itself only about once per ``DELAY_S_MAX``.
+
+An address is not dialed while DNS explains the finding, as when a seed's name resolves to it and the node
+there advertises that name. If the node moves, its link closes, which removes the alias.
 """
 
 import asyncio
@@ -14,6 +17,9 @@ import random
 from collections.abc import Awaitable, Callable
 
 from kvgossip.model.ids import Address
+from kvgossip.runtime.addresses.address_discovery import is_local_address
+from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
+from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
 from kvgossip.runtime.transport.peer_state import PeerTable
 
 SELF_DELAY_S_MIN = 0.1
@@ -49,11 +55,13 @@ class AddressRechecker:
     def __init__(
         self,
         peers: PeerTable,
+        resolver: DnsResolver,
         *,
         dial: Callable[[Address], Awaitable[bool]],
         expire: Callable[[Address], None],
     ) -> None:
         self._peers = peers
+        self._resolver = resolver
         self._dial = dial
         self._expire = expire
         self._loop = asyncio.get_running_loop()
@@ -83,9 +91,10 @@ class AddressRechecker:
                     address_count=len(self._tasks),
                 )
                 await asyncio.sleep(delay_s * random.uniform(1 - JITTER, 1 + JITTER))
+                is_explained = await self._is_explained_by_dns(address)
                 if not self._peers.is_redirected(address):
                     return
-                if await self._dial(address):
+                if is_explained or await self._dial(address):
                     confirmed_s, failure_count = self._loop.time(), 0
                     continue
                 failure_count += 1
@@ -94,3 +103,14 @@ class AddressRechecker:
                     self._expire(address)
         finally:
             del self._tasks[address]
+
+    async def _is_explained_by_dns(self, address: Address) -> bool:
+        """Return True if ``address`` is only another way to write the address that its node advertises."""
+        advertised = self._peers.aliases.get(address)
+        try:
+            dialed, named = Endpoint.parse(address), Endpoint.parse(advertised or self._peers.advertised)
+            if dialed.port != named.port or not await self._resolver.share_a_name(dialed.host, named.host):
+                return False
+        except (EndpointError, LookupFailedError):
+            return False
+        return advertised is not None or is_local_address(dialed.host)  # no link shows when this node moves

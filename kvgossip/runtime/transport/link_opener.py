@@ -25,6 +25,7 @@ from os import urandom
 
 from aiohttp import WebSocketError, WSMsgType
 
+from kvgossip.errors import KvGossipError
 from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.address_discovery import is_public_address, is_within_host
 from kvgossip.runtime.transport.handlers import TransportConfig
@@ -41,8 +42,10 @@ from kvgossip.runtime.transport.handshake import (
     encode_rejection,
     plaintext_rejection_reason,
 )
+from kvgossip.runtime.transport.handshake_pacer import HandshakePacer
 from kvgossip.runtime.transport.link import Link
 from kvgossip.runtime.transport.rejection_messages import PUBLIC_PEER_WITHOUT_SECRET, address_conflict_reason
+from kvgossip.runtime.transport.wan.tuning import LONG_ROUND_TRIP_S
 from kvgossip.runtime.transport.websocket import OPENING_TIMEOUT_S, PeerDialer, PeerSocket
 from kvgossip.security.tls.certificate import channel_binding
 
@@ -52,6 +55,10 @@ OUTBOUND_WAIT_S = 1.5
 It is shorter than ``QUEUE_TIMEOUT_S`` (``peer_state.py``), after which frames that await a link are dropped.
 """
 _PARTITION_POLL_S = 0.1
+
+
+class DialPostponedError(KvGossipError):
+    """The peer is reachable, but has to wait for its turn. Nothing was sent to it."""
 
 
 class LinkOpener:
@@ -66,12 +73,14 @@ class LinkOpener:
         self,
         hello: PeerHello,
         config: TransportConfig,
+        pacer: HandshakePacer,
         *,
         link_to: Callable[[Address], Link | None],
         register_link: Callable[[PeerSocket, PeerHello, Address], Link],
         may_replace: Callable[[Link], bool],
     ) -> None:
         self._hello = hello
+        self._pacer = pacer
         self._secret = config.secret
         self._faults = config.faults
         self._link_to = link_to
@@ -100,8 +109,9 @@ class LinkOpener:
         self._hello = replace(self._hello, address=address)
 
     def is_opening(self, address: Address) -> bool:
-        """Return True if a handshake with ``address`` is about to finish, so a new dial is redundant."""
-        return address in self._proofs_sent or address in self._waiting_inbound
+        """Return True if a handshake with ``address`` is due or about to finish, so a dial is redundant."""
+        is_finishing = address in self._proofs_sent or address in self._waiting_inbound
+        return is_finishing or not self._pacer.may_dial(address)
 
     async def wait_for_welcome(self, address: Address) -> None:
         """Wait briefly for the outcome of a dial that has sent its proof to ``address``, if there is one."""
@@ -114,22 +124,31 @@ class LinkOpener:
     async def probe(self, address: Address) -> float | None:
         return await self._dialer.probe(address)
 
-    async def dial(self, address: Address) -> Link:
+    async def dial(self, address: Address, *, is_paced: bool = True) -> Link:
         """Open a link to ``address`` within the opening timeout.
 
-        Raises ``HandshakeError`` or a subclass, ``EndpointError``, ``ClientError``, ``OSError`` or
-        ``TimeoutError``.
+        Raises ``HandshakeError`` or a subclass, ``DialPostponedError``, ``EndpointError``, ``ClientError``,
+        ``OSError`` or ``TimeoutError``.
         """
         dial_done = asyncio.Event()
+        is_admitted, link = False, None
+
+        def take_turn(round_trip_s: float) -> None:
+            nonlocal is_admitted
+            if is_paced and not is_admitted:  # a fallback to plaintext connects again
+                self._take_turn(address, round_trip_s)
+                is_admitted = True
+
         try:
             async with asyncio.timeout(OPENING_TIMEOUT_S):
                 await self._block_while_partitioned(address)
-                sock = await self._connect(address)
+                sock = await self._connect(address, take_turn)
                 check = partial(self._check_outbound, sock, dial_done=dial_done)
-                handshake = self._new_handshake(sock, is_dialer=True)
-                remote = await run_handshake(sock, handshake, check)
-                return self._register_link(sock, remote, handshake.address)
+                link = await self._open(sock, check, is_dialer=True)
+                return link
         finally:
+            if is_admitted:
+                self._pacer.finish(address, self._loop.time(), is_complete=link is not None)
             self._proofs_sent = {
                 other: event for other, event in self._proofs_sent.items() if event is not dial_done
             }
@@ -148,23 +167,33 @@ class LinkOpener:
     async def accept(self, sock: PeerSocket) -> Link:
         """Run the handshake on an inbound connection. Raises the same errors as ``dial``."""
         check = partial(self._check_inbound, sock, started_s=self._loop.time())
-        handshake = self._new_handshake(sock, is_dialer=False)
         async with asyncio.timeout(OPENING_TIMEOUT_S):
-            return self._register_link(sock, await run_handshake(sock, handshake, check), handshake.address)
+            return await self._open(sock, check, is_dialer=False)
 
     async def close(self) -> None:
         await self._dialer.close()
 
     # -- outbound
 
-    async def _connect(self, address: Address) -> PeerSocket:
+    def _take_turn(self, address: Address, round_trip_s: float) -> None:
+        if round_trip_s >= LONG_ROUND_TRIP_S:  # so that a peer without an earlier link is paced too
+            self._pacer.record_round_trip(address, round_trip_s)
+            self._pacer.record_slow(address, True)
+        is_admitted = self._pacer.admit(address, self._loop.time(), connect_s=round_trip_s)
+        for other in self._connecting:
+            if other != address and self._pacer.is_waiting(other):
+                self.stop_connecting(other)  # or else the kernel would complete each of these connects
+        if not is_admitted:
+            raise DialPostponedError(address)
+
+    async def _connect(self, address: Address, on_connected: Callable[[float], None]) -> PeerSocket:
         """Open a WebSocket. The timeout has no deadline: ``stop_connecting`` sets one to cancel the dial."""
         timeout = asyncio.timeout(None)
         timeouts = self._connecting.setdefault(address, [])
         timeouts.append(timeout)
         try:
             async with timeout:
-                return await self._dialer.connect(address)
+                return await self._dialer.connect(address, on_connected)
         except TimeoutError:
             if timeout.expired():
                 raise DuplicateLinkError("a link is open already", peer=address) from None
@@ -232,6 +261,23 @@ class LinkOpener:
             raise AddressConflictError(address_conflict_reason(remote.address), peer=remote.address)
 
     # -- both directions
+
+    async def _open(
+        self, sock: PeerSocket, check: Callable[[Handshake], Awaitable[None]], *, is_dialer: bool
+    ) -> Link:
+        """Run the handshake, time its last round trip, and register the link."""
+        sent_s, round_trip_s = self._loop.time(), 0.0
+
+        async def time_and_check(handshake: Handshake) -> None:
+            nonlocal sent_s, round_trip_s
+            round_trip_s = self._loop.time() - sent_s
+            await check(handshake)
+            sent_s = self._loop.time()
+
+        handshake = self._new_handshake(sock, is_dialer=is_dialer)
+        remote = await run_handshake(sock, handshake, time_and_check)
+        self._pacer.record_round_trip(remote.address, round_trip_s)
+        return self._register_link(sock, remote, handshake.address)
 
     def _check_network(self, sock: PeerSocket, remote: PeerHello) -> None:
         """Reject a peer that this node does not admit from where it is, whichever of the two has dialed."""

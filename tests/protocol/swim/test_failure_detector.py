@@ -324,3 +324,18 @@ def test_newcomer_grace_is_granted_once_per_minute() -> None:
     assert len(first_ms) > 2
     assert sum(at_ms < NEWCOMER_GRACE_WINDOW_MS for at_ms in repeated_ms) == NEWCOMER_PROBES - 1
     assert max(repeated_ms) > NEWCOMER_GRACE_WINDOW_MS
+
+
+@pytest.mark.parametrize("is_suspected", [False, True], ids=["alive", "suspected in the partition"])
+def test_a_member_is_judged_only_once_it_no_longer_awaits_a_link(is_suspected: bool) -> None:
+    node = connected_nodes(1, 2)[0]
+    if is_suspected:
+        node.table.suspect(ReplicaId(2), 0)
+        node.changes()
+    node.membership.failure_detector.is_awaiting_link = lambda address: address == "n2:1"
+    wait(node, 0, 60_000)
+    assert node.changes() == []
+    assert of_type(node, messages.Ping), "the pings bring its turn forward"
+    node.membership.failure_detector.is_awaiting_link = lambda address: False
+    wait(node, 60_000, 70_000)
+    assert node.changes()[-1] == ("down", 2)

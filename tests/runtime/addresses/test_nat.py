@@ -23,7 +23,7 @@ class NodeBehindNat(LoopbackNode):
         engine = super()._assemble(advertised)
         dialer = self._network.transport._connector._opener._dialer
         connect, local = dialer.connect, Address(self.settings.peer_place)
-        dialer.connect = lambda to: connect(local if to == PRIVATE_ADDRESS else to)  # type: ignore[method-assign]
+        dialer.connect = lambda to, *others: connect(local if to == PRIVATE_ADDRESS else to, *others)
         return engine
 
 

@@ -4,6 +4,7 @@ from bisect import bisect
 
 import pytest
 
+from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import address_recheck
 from kvgossip.runtime.transport.address_recheck import recheck_delay_s
@@ -84,5 +85,31 @@ def test_secret_mismatch_expires_when_the_address_leads_to_another_node(
             await until_async(lambda: local.transport.rejection_reason)
             balancer.pick = lambda: local.address
             await until_async(lambda: local.transport.rejection_reason is None)
+
+    run(main())
+
+
+@pytest.mark.usefixtures("quick_rechecks")
+@pytest.mark.parametrize("is_self", [False, True], ids=["a peer", "this node"])
+@pytest.mark.parametrize("is_moved", [False, True], ids=["the name stays", "the name moves"])
+def test_the_address_of_an_advertised_name_is_dialed_again_only_if_the_name_moves(
+    monkeypatch: pytest.MonkeyPatch, is_self: bool, is_moved: bool
+) -> None:
+    checks, share_a_name = [], DnsResolver.share_a_name
+
+    async def record_check(resolver: DnsResolver, *hosts: str) -> bool:
+        checks.append(hosts)
+        if is_moved and len(checks) == 3:
+            resolver._cache["localhost"] = ("192.0.2.1",)
+        return await share_a_name(resolver, *hosts)
+
+    monkeypatch.setattr(DnsResolver, "share_a_name", record_check)
+
+    async def main() -> None:
+        async with LoopbackPeer(name="localhost") as local, LoopbackPeer(name="localhost") as other:
+            local.send((local if is_self else other).bound_address)
+            await until_async(lambda: len(checks) >= 5 or local.transport.counters()["dials"] > 1)
+            assert (local.transport.counters()["dials"] > 1) == is_moved
+            assert len(checks) >= 3
 
     run(main())

@@ -11,8 +11,14 @@ from kvgossip.model.ids import Address
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.telemetry import watchdog
 from kvgossip.runtime.telemetry.watchdog import CpuStarvation
-from kvgossip.runtime.transport import connector, link_opener, peer_state, transport, websocket
-from kvgossip.runtime.transport.connector import CONCURRENT_DIALS_MAX, OVERLAP_SPACING_S
+from kvgossip.runtime.transport import (
+    dial_scheduler,
+    link_opener,
+    peer_state,
+    transport,
+    websocket,
+)
+from kvgossip.runtime.transport.dial_scheduler import CONCURRENT_DIALS_MAX, OVERLAP_SPACING_S
 from kvgossip.runtime.transport.handshake import Handshake, PeerHello, TlsMode
 from kvgossip.runtime.transport.websocket import HELLO_HEADER, PEER_PATH, DialedSocket, PeerSocket
 from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, run_with_two, wait_ticks
@@ -26,10 +32,10 @@ def quick_overlap(monkeypatch: pytest.MonkeyPatch) -> None:
     """Mark peers unreachable immediately, overlap dials at every tick, and never time them out."""
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.0)
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_LAG_FACTOR", 0)
-    monkeypatch.setattr(transport, "_TICK_S", 0.01)
-    monkeypatch.setattr(connector, "OVERLAP_INTERVAL_S", 0.0)
-    monkeypatch.setattr(connector, "OVERLAP_SPACING_S", 0.0)
-    monkeypatch.setattr(connector, "STARVED_S", NEVER_S)
+    monkeypatch.setattr(transport, "TICK_S", 0.01)
+    monkeypatch.setattr(dial_scheduler, "OVERLAP_INTERVAL_S", 0.0)
+    monkeypatch.setattr(dial_scheduler, "OVERLAP_SPACING_S", 0.0)
+    monkeypatch.setattr(dial_scheduler, "STARVED_S", NEVER_S)
     monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", NEVER_S)
 
 
@@ -105,13 +111,13 @@ def test_overlapping_dials_result_in_one_link(
             dialer = first.transport._connector._opener._dialer
             connect, healed, attempts = dialer.connect, asyncio.Event(), []
 
-            async def through_partition(address: Address) -> PeerSocket:
+            async def through_partition(address: Address, *others) -> PeerSocket:
                 attempts.append(address)
                 if len(attempts) < 3:
                     await healed.wait()
                 elif do_all_connect:
                     healed.set()
-                return await connect(address)
+                return await connect(address, *others)
 
             monkeypatch.setattr(dialer, "connect", through_partition)
             first.send(second.bound_address)
@@ -133,7 +139,7 @@ def test_overlapping_dials_result_in_one_link(
 def test_concurrent_dials_to_one_peer_are_bounded(
     monkeypatch: pytest.MonkeyPatch, starved_s: float, count: int
 ) -> None:
-    monkeypatch.setattr(connector, "STARVED_S", starved_s)
+    monkeypatch.setattr(dial_scheduler, "STARVED_S", starved_s)
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         hang_dials(first)
@@ -147,7 +153,7 @@ def test_concurrent_dials_to_one_peer_are_bounded(
 
 @pytest.mark.usefixtures("quick_overlap")
 def test_overlapping_dials_are_rate_limited_across_peers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connector, "OVERLAP_SPACING_S", OVERLAP_SPACING_S)
+    monkeypatch.setattr(dial_scheduler, "OVERLAP_SPACING_S", OVERLAP_SPACING_S)
 
     async def main() -> None:
         async with LoopbackPeer() as first:

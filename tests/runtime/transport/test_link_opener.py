@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.transport import connector, link_opener, peer_state, websocket
+from kvgossip.runtime.transport import dial_scheduler, link_opener, peer_state, websocket
 from kvgossip.runtime.transport.websocket import AcceptedSocket, DialedSocket
 from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, run_with_two, wait_ticks
 from tests.waiting import until_async
@@ -121,7 +121,7 @@ def test_handshake_hangs_during_a_partition_and_then_completes(
     monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", NEVER_S)
     monkeypatch.setattr(websocket, "OPENING_TIMEOUT_S", NEVER_S)
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", NEVER_S)
-    monkeypatch.setattr(connector, "OVERLAP_INTERVAL_S", 0.0)
+    monkeypatch.setattr(dial_scheduler, "OVERLAP_INTERVAL_S", 0.0)
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         second.faults.replace(to=[first.address], from_=[first.address])

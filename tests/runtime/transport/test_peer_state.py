@@ -7,7 +7,7 @@ import pytest
 
 from kvgossip.runtime.telemetry.watchdog import LoopLag
 from kvgossip.runtime.transport import peer_state
-from kvgossip.runtime.transport.connector import DIALS_PER_S_MAX, HALF_RATE_LAG_S, DialBudget
+from kvgossip.runtime.transport.dial_scheduler import DIALS_PER_S_MAX, HALF_RATE_LAG_S, DialBudget
 from kvgossip.wire.handling import Lane
 from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, run_with_two
 from tests.waiting import until_async

@@ -11,7 +11,7 @@ import pytest
 
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.runtime.addresses.resolver import DnsResolver
-from kvgossip.runtime.transport import connector, side_dials, tcp, transport
+from kvgossip.runtime.transport import dial_scheduler, side_dials, tcp, transport
 from kvgossip.runtime.transport import link as link_module
 from kvgossip.runtime.transport.handlers import TransportConfig
 from kvgossip.runtime.transport.side_dials import FAILURES_MIN, SideDialer
@@ -216,13 +216,13 @@ def test_counters_are_available_before_the_first_byte():
 
 @pytest.fixture
 def _no_timeouts(monkeypatch):
-    monkeypatch.setattr(connector, "STARVED_S", NEVER_S)
+    monkeypatch.setattr(dial_scheduler, "STARVED_S", NEVER_S)
     monkeypatch.setattr(link_module, "PING_AFTER_S", NEVER_S)
     monkeypatch.setattr(link_module, "SILENCE_TIMEOUT_S", NEVER_S)
     monkeypatch.setattr(side_dials, "SILENCE_TIMEOUT_S", NEVER_S)
     monkeypatch.setattr(transport, "aligned_delay_s", lambda _: NEVER_S)
     monkeypatch.setattr(transport, "ACTIVE_S", NEVER_S)
-    monkeypatch.setattr(transport, "_TICK_S", 0.01)
+    monkeypatch.setattr(transport, "TICK_S", 0.01)
 
 
 async def connect_and_go_idle(first: LoopbackPeer, second: LoopbackPeer):
@@ -270,8 +270,8 @@ def test_a_link_that_recovers_during_the_handshake_is_kept():
         link, dialer = get_stuck(first, second), first.transport._connector._opener._dialer
         connect = dialer.connect
 
-        async def connect_and_recover(address):
-            sock = await connect(address)
+        async def connect_and_recover(address, *others):
+            sock = await connect(address, *others)
             link.read_retransmission = lambda: None
             return sock
 
@@ -291,7 +291,7 @@ def test_side_dials_obey_the_limits_of_the_node(monkeypatch, lacks):
         if lacks == "budget":
             first.transport._dial_scheduler._budget.take = lambda now_s: False
         else:
-            monkeypatch.setattr(connector, "STARVED_S", -1)
+            monkeypatch.setattr(dial_scheduler, "STARVED_S", -1)
         probe = first.transport._connector._opener.probe = AsyncMock(return_value=None)
         get_stuck(first, second)
         await wait_ticks(first, 3)

@@ -10,7 +10,7 @@ from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.endpoint import EndpointError
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.transport import address_recheck, connector, link_opener, peer_state
+from kvgossip.runtime.transport import address_recheck, connector, dial_scheduler, link_opener, peer_state
 from kvgossip.runtime.transport.rejection_messages import peer_label
 from kvgossip.runtime.transport.send_queue import BULK_BYTES_MAX
 from kvgossip.runtime.transport.websocket import PeerDialer, PeerSocket
@@ -294,23 +294,23 @@ def test_one_reconnected_peer_triggers_a_redial_of_all_others(
     monkeypatch: pytest.MonkeyPatch, hangs: bool
 ) -> None:
     monkeypatch.setattr(connector, "RETRY_S", NEVER_S)
-    monkeypatch.setattr(connector, "OVERLAP_INTERVAL_S", NEVER_S)
-    monkeypatch.setattr(connector, "STARVED_S", NEVER_S)
+    monkeypatch.setattr(dial_scheduler, "OVERLAP_INTERVAL_S", NEVER_S)
+    monkeypatch.setattr(dial_scheduler, "STARVED_S", NEVER_S)
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.3)
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_LAG_FACTOR", 0)
-    monkeypatch.setattr(connector, "CONNECT_ROUND_TRIPS", 0)
+    monkeypatch.setattr(dial_scheduler, "CONNECT_ROUND_TRIPS", 0)
 
     async def main() -> None:
         async with LoopbackPeer() as first, LoopbackPeer() as second, LoopbackPeer() as third:
             dialer = first.transport._connector._opener._dialer
             connect, is_partitioned = dialer.connect, True
 
-            async def through_partition(address: Address) -> PeerSocket:
+            async def through_partition(address: Address, *others) -> PeerSocket:
                 if is_partitioned and hangs and address == third.address:
                     await asyncio.Event().wait()
                 if is_partitioned:
                     raise ConnectionRefusedError
-                return await connect(address)
+                return await connect(address, *others)
 
             monkeypatch.setattr(dialer, "connect", through_partition)
             first.send(second)

@@ -4,10 +4,11 @@ The network of ``sim check`` injects faults frame by frame. This one follows the
 behavior decides who repairs what after a heal:
 
 * A connection opens on the first send, after a handshake, and delivers its frames in order.
-* A partition drops frames silently. A connection that was used meanwhile is stuck, and carries nothing more
-  until a side dial replaces it. One that stays silent is closed, and is redialed less often. The timeout also
-  ends what a one-way partition lets through, since a handshake needs both directions.
+* A partition drops frames silently. A connection that was used meanwhile is stuck, and a side dial replaces
+  it. One that stays silent is closed, and is redialed less often. The timeout also ends what a one-way
+  partition lets through, since a handshake needs both directions.
 * A node that reaches one lost peer redials all the others, and both ends resend what was not acknowledged.
+* Every dial pays for its handshake, message by message. Those to far peers take turns, by the real rules.
 * Between the sides, frames wait in the transport's send queue, are compressed where a real link would
   compress them, and pass through the lanes of the emulated link, with its delay, bandwidth and loss.
 """
@@ -24,20 +25,21 @@ from kvgossip.cli.bench.sides import Sides
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Send
 from kvgossip.runtime.transport.compression import compress
-from kvgossip.runtime.transport.connector import OVERLAP_INTERVAL_S
+from kvgossip.runtime.transport.dial_scheduler import OVERLAP_INTERVAL_S
+from kvgossip.runtime.transport.handshake_pacer import HandshakePacer
 from kvgossip.runtime.transport.link import SILENCE_TIMEOUT_S
 from kvgossip.runtime.transport.send_queue import ByteBudget, SendQueue
 from kvgossip.runtime.transport.side_dials import side_dial_interval_s
+from kvgossip.runtime.transport.transport import TICK_S
 from kvgossip.runtime.transport.wan.tuning import LONG_ROUND_TRIP_S, LOW_BANDWIDTH_BYTES_PER_S
 from kvgossip.sim.world.network import NetworkQuality
 from kvgossip.sim.world.scheduler import SECOND, Scheduler
+from kvgossip.wire import handling
 
-HANDSHAKE_ROUND_TRIPS = 4
-"""One each for TCP and the WebSocket upgrade, and two for authentication."""
-HANDSHAKE_BYTES = 2_740
-"""The TCP payload of a real handshake with TLS, in both directions together."""
-REDIAL_HANDSHAKES = 4
-"""The handshakes that a pair of real nodes performs in a heal, because both ends have overlapping dials."""
+HANDSHAKE_BYTES = (517, 735, 522, 923, 45, 25)
+"""The TCP payload of the messages of a real handshake with TLS, from the dialer and the acceptor in turn."""
+_PROOF = 4
+"""The message that a dialer does not send if the peer has opened a link meanwhile."""
 SYN_INTERVAL_S = OVERLAP_INTERVAL_S / 2
 """The time between the SYNs to an unreachable peer. The kernel's retransmissions fall between the dials."""
 _DELAY_US_MIN, _DELAY_US_MAX = NetworkQuality().delay_us
@@ -86,7 +88,7 @@ class _Stream:
     is_silent: bool = False
     """True if the current partition has dropped one of its frames, or the response."""
     is_stuck: bool = False
-    """True from the heal until the connection reopens, if the partition has dropped its frames."""
+    """True from the heal until the connection is replaced, if the partition has dropped its frames."""
     is_lost: bool = False
     """True from the silence timeout until the connection reopens."""
     is_throttled: bool = False
@@ -94,6 +96,10 @@ class _Stream:
     unsent_bytes: int = 0
     """How much of ``frame`` has yet to enter the lane."""
     last_arrival_us: int = 0
+
+    @property
+    def needs_dial(self) -> bool:
+        return self.is_stuck or not self.is_open
 
 
 class Network:
@@ -106,10 +112,12 @@ class Network:
         self._rng = rng
         self._redial_seed = rng.random()
         self._link = link
-        self._compresses = has_zones or (link is not None and link.is_slow)
+        self._is_far = has_zones or (link is not None and link.is_slow)
         self._streams: dict[Address, dict[Address, _Stream]] = {}
         """By source, and then by target."""
-        self._redialing: set[Address] = set()
+        self._pacers: dict[Address, HandshakePacer] = {}
+        self._polled: set[Address] = set()
+        """The hosts whose pacer has a timer."""
         self._is_cut = False
 
     def attach(self, hosts: Sequence[Host], sides: Sides) -> None:
@@ -117,6 +125,11 @@ class Network:
         for index, source in enumerate(hosts):
             budget, side = ByteBudget(), sides.side_of[index]
             streams = self._streams[source.address] = {}
+            self._pacers[source.address] = HandshakePacer(
+                partial(self._dial_in_turn, source.address),
+                find_lost=partial(self._find_lost, source.address),
+                find_lower=partial(self._find_lower, source.address),
+            )
             for other, target in enumerate(hosts):
                 is_crossing, is_blocked = (
                     side != sides.side_of[other],
@@ -131,21 +144,25 @@ class Network:
                 stream.back = self._streams[stream.target.address][address]
 
     def connect_all(self) -> None:
+        """Open all connections at once, as if the cluster had been running for long."""
         for streams in self._streams.values():
             for stream in streams.values():
                 if stream.source is not stream.target:
-                    self._dial(stream)
+                    self._open(stream)
+
+    def is_awaiting_link(self, source: Address, target: Address) -> bool:
+        return self._pacers[source].is_pending(target)
 
     def send(self, source: Address, send: Send) -> None:
         stream = self._streams[source][send.to]
+        write_bytes = len(send.data) if send.lane is handling.Lane.WRITES else 0
+        self._pacers[source].record_frame(send.to, self._now_s, write_bytes=write_bytes)
         if stream.is_crossing and self._is_cut:
             if not stream.is_silent:
                 stream.is_silent = True
                 self._scheduler.after(round(SILENCE_TIMEOUT_S * SECOND), partial(self._time_out, stream))
             if stream.is_blocked or not stream.is_open:
                 return
-        if stream.is_stuck or stream.back.is_stuck:
-            return
         if stream.is_open and stream.lane is None:
             self._count(stream, send.data)
             self._deliver(stream, send.data, self._scheduler.now_us)
@@ -170,8 +187,6 @@ class Network:
         streams = [stream for by_target in self._streams.values() for stream in by_target.values()]
         for stream in streams:
             stream.is_stuck, stream.is_silent = stream.is_silent and not stream.is_lost, False
-            if stream.is_stuck:
-                stream.is_open = stream.back.is_open = False
             if stream.is_stuck or stream.is_lost or (stream.queue and not stream.is_open):
                 self._scheduler.after(self._redial_delay_us(stream), partial(self._dial, stream))
         return now_s()
@@ -195,37 +210,76 @@ class Network:
 
     # -- connections
 
+    def _find_lost(self, source: Address) -> list[Address]:
+        return [to for to, stream in self._streams[source].items() if stream.is_lost or stream.is_stuck]
+
+    def _find_lower(self, source: Address) -> list[Address]:
+        return [to for to, stream in self._streams[source].items() if stream.is_open and to < source]
+
+    def _dial_in_turn(self, source: Address, target: Address) -> bool:
+        stream = self._streams[source][target]
+        self._dial(stream)
+        return stream.is_dialing
+
     def _dial(self, stream: _Stream) -> None:
-        if not (stream.is_open or stream.is_dialing):
+        pacer = self._pacers[stream.source.address]
+        if stream.needs_dial and not stream.is_dialing and pacer.may_dial(stream.target.address):
             stream.is_dialing = True
-            rtt_us = 2 * self._draw_delay_us() + (self._link.rtt_us if self._link and stream.lane else 0)
-            self._scheduler.after(HANDSHAKE_ROUND_TRIPS * rtt_us, partial(self._open, stream))
+            rtt_us = self._draw_rtt_us(stream)
+            self._scheduler.after(rtt_us, partial(self._handle_tcp_connected, stream, rtt_us / SECOND))
+
+    def _handle_tcp_connected(self, stream: _Stream, connect_s: float) -> None:
+        source = stream.source.address
+        is_possible = stream.needs_dial and not (stream.is_crossing and self._is_cut)
+        if is_possible and self._pacers[source].admit(
+            stream.target.address, self._now_s, connect_s=connect_s
+        ):
+            self._shake_hands(stream, 0)
+        else:
+            stream.is_dialing = False
+        self._poll_later(source)
+
+    def _shake_hands(self, dialed: _Stream, step: int) -> None:
+        if step == len(HANDSHAKE_BYTES) or (step == _PROOF and not dialed.needs_dial):
+            dialed.is_dialing = False
+            self._open(dialed)
+            pacer = self._pacers[dialed.source.address]
+            pacer.finish(dialed.target.address, self._now_s, is_complete=step != _PROOF)
+            return
+        lane, now = (dialed.back if step % 2 else dialed).lane, self._now_s
+        arrival_us = round((now if lane is None else lane.send(HANDSHAKE_BYTES[step], now)) * SECOND)
+        self._scheduler.at(arrival_us + self._draw_delay_us(), partial(self._shake_hands, dialed, step + 1))
 
     def _open(self, dialed: _Stream) -> None:
-        dialed.is_dialing = False
-        if dialed.is_open or (dialed.is_crossing and self._is_cut):
+        if not dialed.needs_dial or (dialed.is_crossing and self._is_cut):
             return
-        dialed.is_open = dialed.back.is_open = True
-        handshake_count = REDIAL_HANDSHAKES if dialed.is_lost or dialed.back.is_lost else 1
         was_broken = any(stream.is_lost or stream.is_stuck for stream in (dialed, dialed.back))
         for stream in (dialed, dialed.back):
-            stream.is_lost = stream.is_stuck = False
+            stream.is_open, stream.is_lost, stream.is_stuck = True, False, False
         for stream in (dialed, dialed.back):
-            if stream.lane is not None:
-                stream.lane.send(handshake_count * HANDSHAKE_BYTES // 2, self._scheduler.now_us / SECOND)
-            stream.source.handle_connected(stream.target.address)
+            source, target = stream.source.address, stream.target.address
+            pacer = self._pacers[source]
+            pacer.record_round_trip(target, self._draw_rtt_us(stream) / SECOND)
+            pacer.record_slow(target, stream.is_crossing and self._is_far)
+            pacer.handle_linked(target, self._now_s, was_lost=was_broken)
+            self._poll_later(source)
+            stream.source.handle_connected(target)
             if was_broken:
-                self._redial_all(stream.source.address)
-                stream.source.handle_reconnected(stream.target.address)
+                for lost in self._find_lost(source):
+                    self._dial(self._streams[source][lost])
+                stream.source.handle_reconnected(target)
             if not stream.is_throttled:
                 self._drain(stream)
 
-    def _redial_all(self, source: Address) -> None:
-        if source not in self._redialing:
-            self._redialing.add(source)
-            for stream in self._streams[source].values():
-                if stream.is_lost or stream.is_stuck:
-                    self._dial(stream)
+    def _poll_later(self, source: Address) -> None:
+        def poll() -> None:
+            self._polled.remove(source)
+            self._pacers[source].poll(self._now_s)
+            self._poll_later(source)
+
+        if self._pacers[source].is_active and source not in self._polled:
+            self._polled.add(source)
+            self._scheduler.after(round(TICK_S * SECOND), poll)
 
     # -- frames
 
@@ -250,7 +304,7 @@ class Network:
 
     def _count(self, stream: _Stream, frame: bytes) -> int:
         """Count a frame as sent, and return its size on the wire."""
-        size = len(compress(frame) if stream.is_crossing and self._compresses else frame)
+        size = len(compress(frame) if stream.is_crossing and self._is_far else frame)
         stream.source.frame_bytes_sent += size
         stream.source.frame_bytes_saved += len(frame) - size
         return size
@@ -262,6 +316,13 @@ class Network:
     def _arrive(self, stream: _Stream, frame: bytes) -> None:
         if not (stream.is_blocked and self._is_cut):
             stream.target.receive(stream.source.address, frame)
+
+    @property
+    def _now_s(self) -> float:
+        return self._scheduler.now_us / SECOND
+
+    def _draw_rtt_us(self, stream: _Stream) -> int:
+        return 2 * self._draw_delay_us() + (self._link.rtt_us if self._link and stream.lane else 0)
 
     def _draw_delay_us(self) -> int:
         return _DELAY_US_MIN + int(self._rng.random() * (_DELAY_US_MAX - _DELAY_US_MIN))

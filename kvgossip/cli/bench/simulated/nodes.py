@@ -68,6 +68,7 @@ class SimulatedNode:
             start_number=StartNumber(rng.getrandbits(64)),
             now=self._now(),
         )
+        self.replica.set_awaited_link_source(partial(network.is_awaiting_link, self.address))
         self._perform_effects()
 
     # -- requests

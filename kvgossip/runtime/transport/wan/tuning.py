@@ -62,6 +62,11 @@ class LinkTuner:
         self._sample()
 
     @property
+    def is_far(self) -> bool:
+        """True if the path is slow, or leads to another zone."""
+        return self._is_slow or self._policy.is_in_other_zone(self._peer)
+
+    @property
     def is_compressing(self) -> bool:
         """True if frames are currently compressed, provided that they shrink.
 
@@ -69,7 +74,7 @@ class LinkTuner:
         billed.
         """
         if self._compression is Compression.AUTO:
-            return self._is_slow or self._policy.is_in_other_zone(self._peer)
+            return self.is_far
         return self._compression is Compression.ALWAYS
 
     @property

@@ -1,0 +1,160 @@
+"""Handshakes with far peers take turns, more of them on a wide link than on a narrow one."""
+
+import asyncio
+import gc
+from contextlib import AsyncExitStack
+
+import pytest
+
+from kvgossip.model.ids import Address
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.transport import handshake_pacer, link_opener, peer_state, transport
+from kvgossip.runtime.transport.handshake_pacer import HandshakePacer
+from kvgossip.runtime.transport.wan.tuning import LinkPolicy
+from tests.runtime.peers import NEVER_S, LoopbackPeer, wait_ticks
+from tests.waiting import until_async
+
+RTT_S = 0.08
+PEERS = [Address(f"far{number}:1") for number in range(8)]
+
+
+def healed(round_trip_s=RTT_S, writes=(), lower=()):
+    """Return a pacer that has lost all peers and just reached the last one, and the list of its dials."""
+    dialed = []
+    pacer = HandshakePacer(
+        lambda address: dialed.append(address) or True, find_lost=lambda: PEERS, find_lower=lambda: lower
+    )
+    for address in PEERS:
+        pacer.record_round_trip(address, round_trip_s)
+    for address, at_s, size in writes:
+        pacer.record_frame(address, at_s, write_bytes=size)
+    pacer.admit(PEERS[-1], 0.0, connect_s=round_trip_s)
+    return pacer, dialed
+
+
+def shake_hands(pacer, address, delay_s, is_complete=True):
+    """Run a handshake that was dialed at time 0, and return when it ends."""
+    assert pacer.admit(address, RTT_S, connect_s=RTT_S)
+    pacer.finish(address, 4 * RTT_S + delay_s, is_complete=is_complete)
+    return 4 * RTT_S + delay_s
+
+
+def test_near_peers_never_wait():
+    pacer, dialed = healed(round_trip_s=0.001)
+    assert all(pacer.admit(address, 0.0, connect_s=0.001) for address in PEERS)
+    assert (dialed, pacer.is_active) == ([], False)
+
+
+def test_a_heal_begins_with_one_handshake_with_the_lowest_address():
+    pacer, dialed = healed()
+    assert dialed == PEERS[:1]
+    assert [pacer.admit(address, RTT_S, connect_s=RTT_S) for address in PEERS] == [True] + [False] * 7
+    assert not pacer.admit(PEERS[0], RTT_S, connect_s=RTT_S), "an overlapping dial"
+    assert all(map(pacer.is_pending, PEERS))
+    assert not any(map(pacer.may_dial, PEERS))
+
+
+def test_the_receiver_of_recent_writes_goes_first():
+    _, dialed = healed(writes=[(PEERS[2], -60.0, 9_000), (PEERS[5], -2.0, 300), (PEERS[1], -1.0, 10)])
+    assert dialed == [PEERS[5]]
+
+
+def test_only_the_first_node_of_a_site_begins_at_once_unless_another_has_writes():
+    neighbors = [Address("a:1"), Address("b:1")]
+    assert healed(lower=neighbors, writes=[(PEERS[3], -1.0, 300)])[1] == [PEERS[3]]
+    pacer, dialed = healed(lower=neighbors, writes=[(PEERS[3], -1.0, 14)])
+    pacer.poll(1.05)
+    assert dialed == []
+    assert all(map(pacer.is_pending, PEERS))
+    pacer.poll(1.07)
+    assert dialed == PEERS[:1]
+
+
+def test_a_wide_link_gets_more_turns_and_wanted_peers_get_them_first():
+    pacer, dialed = healed()
+    pacer.record_frame(PEERS[6], 0.0, write_bytes=0)
+    shake_hands(pacer, PEERS[0], delay_s=0.005)
+    assert dialed == [PEERS[0], PEERS[6], *PEERS[1:4]]
+
+
+def test_a_handshake_that_failed_early_gains_no_turns():
+    pacer, dialed = healed()
+    shake_hands(pacer, PEERS[0], delay_s=-RTT_S, is_complete=False)
+    assert dialed == PEERS[:2]
+
+
+@pytest.mark.parametrize(("delay_s", "pause_s"), [(0.03, 0.6), (0.9, 0.8)], ids=["", "the longest"])
+def test_a_delayed_handshake_is_followed_by_a_pause_and_a_single_turn(delay_s, pause_s):
+    pacer, dialed = healed()
+    ended_s = shake_hands(pacer, PEERS[0], delay_s)
+    pacer.poll(ended_s + pause_s - 0.01)
+    assert dialed == PEERS[:1]
+    pacer.poll(ended_s + pause_s + 0.01)
+    assert dialed == PEERS[:2]
+
+
+@pytest.mark.parametrize("is_frozen", [False, True], ids=["dead", "frozen"])
+def test_a_silent_peer_loses_its_turn_and_is_no_longer_excused(is_frozen):
+    pacer, dialed = healed()
+    if is_frozen:
+        assert pacer.admit(PEERS[0], RTT_S, connect_s=RTT_S)
+    for tick in range(50):
+        pacer.poll(tick / 10)
+    assert (dialed, pacer.is_active) == (PEERS, False)
+    assert all(map(pacer.may_dial, PEERS))
+
+
+def test_a_peer_that_has_dialed_this_node_needs_no_turn():
+    pacer, dialed = healed()
+    pacer.handle_linked(PEERS[1], 0.1, was_lost=True)
+    shake_hands(pacer, PEERS[0], delay_s=0.0)
+    assert dialed == [PEERS[0], *PEERS[2:6]]
+
+
+@pytest.mark.filterwarnings("error::ResourceWarning", "error::pytest.PytestUnraisableExceptionWarning")
+@pytest.mark.parametrize("is_lost", [False, True], ids=["stuck links", "lost links"])
+def test_a_transport_reconnects_to_another_zone_in_turns(monkeypatch, is_lost):
+    monkeypatch.setattr(handshake_pacer, "TURN_S", NEVER_S)
+    monkeypatch.setattr(handshake_pacer, "CONNECT_S", NEVER_S)
+    monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(transport, "TICK_S", 0.01)
+    monkeypatch.setattr("kvgossip.runtime.transport.dial_scheduler.STARVED_S", NEVER_S)
+    monkeypatch.setattr("kvgossip.runtime.transport.side_dials.SILENCE_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr("kvgossip.runtime.transport.link.SILENCE_TIMEOUT_S", 0.0 if is_lost else NEVER_S)
+    accept, released, accepted = link_opener.LinkOpener.accept, asyncio.Event(), []
+
+    async def accept_later(opener, sock):
+        accepted.append(sock)
+        await released.wait()
+        return await accept(opener, sock)
+
+    async def main():
+        async with AsyncExitStack() as stack:
+            near = await stack.enter_async_context(
+                LoopbackPeer(policy=LinkPolicy(is_in_other_zone=lambda peer: True))
+            )
+            far = [await stack.enter_async_context(LoopbackPeer()) for _ in range(4)]
+            for peer in far:
+                await until_async(lambda peer=peer: near.send(peer) or near.transport.has_link(peer.address))
+            await until_async(lambda: not near.transport._pacer.is_active)
+            monkeypatch.setattr(
+                near.transport._pacer, "_paused_until_s", 0.0
+            )  # a busy host delays handshakes
+            addresses, connected = [peer.address for peer in far], near.connected.copy()
+            near.faults.replace(to=addresses, from_=addresses)
+            for peer in far:
+                near.send(peer)
+            await until_async(lambda: not is_lost or not near.transport.connected_peers())
+            monkeypatch.setattr(link_opener.LinkOpener, "accept", accept_later)
+            near.faults.replace(to=(), from_=())
+            await until_async(lambda: accepted)
+            await wait_ticks(near, 20)
+            assert len(accepted) == 1
+            assert all(map(near.transport.is_awaiting_link, addresses))
+            released.set()
+            await until_async(lambda: len(near.connected - connected) == 4)
+            assert len(accepted) == 4
+
+    run(main())
+    gc.collect()
