@@ -33,7 +33,7 @@ PYTHON
         # Only an import from Redis loads redis-py, and it can afford to compile it.
         find /opt/kvgossip -path '*/site-packages/redis/*.pyc' -delete
         # A node never loads these packages, whose commands run far longer than it takes to compile them.
-        for package in sim adapters embedded cli/simulator cli/bench cli/demo cli/mirror cli/data/redis_import; do
+        for package in sim embedded cli/simulator cli/bench cli/demo cli/mirror cli/data/redis_import; do
             find /opt/kvgossip -path "*/site-packages/kvgossip/$package/*.pyc" -delete
         done
         # These modules cannot be imported, because the image lacks their frameworks and the packages that were removed above.

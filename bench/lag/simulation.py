@@ -22,10 +22,10 @@ from kvgossip.node.interface.results import LeaveResult, WriteOutcomes, Written
 from kvgossip.node.interface.status import ConvergenceReport, WriteAckReport
 from kvgossip.node.replication.write_acks import AckGoal, Quorum
 from kvgossip.node.write_path.operations import Write
-from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.world.network import WanLink
-from kvgossip.sim.world.node import SimNode
-from kvgossip.sim.world.scheduler import MS, SECOND
+from kvgossip.sim.scheduler import MS, SECOND
+from tests.simulation.experiments.harness import Harness
+from tests.simulation.world.network import WanLink
+from tests.simulation.world.node import SimNode
 
 Figures = dict[str, int]
 

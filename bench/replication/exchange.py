@@ -15,7 +15,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.node.write_path.operations import Write
-from kvgossip.sim.world.instant_cluster import InstantCluster, InstantNode
+from kvgossip.sim.instant_cluster import InstantCluster, InstantNode
 from kvgossip.wire import codec, messages
 
 EXCHANGE = (

@@ -3,7 +3,7 @@
 The *replica* connects the CRDTs (``model/``), the storage engine (``store/``) and the gossip, anti-entropy
 and SWIM state machines (``protocol/``). An *input* is one method call that carries the current time: a client
 request, a frame from a peer, a timer or a commit result. The outputs are *effects*, values that ask for I/O.
-A *driver* performs them: ``runtime/`` in production, and ``sim/`` in the simulator.
+A *driver* performs them: ``runtime/`` in production, and a simulator in tests and benchmarks.
 
 The replica consists of *components*, state machines such as the disseminator or the tombstone collector.
 Nothing runs in the background, so each component registers *hooks*, the methods that the replica calls when

@@ -294,21 +294,6 @@ class MemoryStore:
         """Return an independent store with all written data, like a copy of the data directory."""
         return self.reopen()
 
-    def copy_without(self, keys: Iterable[Key]) -> "MemoryStore":
-        """Return a copy that has lost the rows ``keys`` but keeps all metadata."""
-        store = self.copy()
-        for key in keys:
-            gc_deadline = store._gc_deadlines.get(key, NEVER)
-            if gc_deadline >= TOMBSTONE_BIT:  # the top bit of a GC deadline marks a tombstone
-                store.tombstone_count -= 1
-            hash_ = key_hash(store.digest_seed, key)
-            removal = RowChange(
-                key, hash_, digest=None, data=None, old_digest=None, old_gc_deadline=gc_deadline
-            )
-            store._apply_row(removal)
-        store._leaves.clear()  # makes ``reopen`` rebuild the tree from the remaining rows
-        return store.reopen()
-
     def reopen(self, digest_seed: int | None = None) -> "MemoryStore":
         """Return a new store with all written data, as a restart after a crash would find it.
 

@@ -17,7 +17,6 @@ from kvgossip.cli.main import main
     [
         ("bench partition --plot heal.png", "matplotlib", "plots"),
         ("import redis://{address} --url {address}", "redis", "redis"),
-        ("sim datatypes --scheduler tcp://{address}", "distributed", "distributed"),
     ],
 )
 def test_the_advice_fits_the_environment(

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.flags.command_settings import commands_of
-from kvgossip.cli.main import build_parser
-from kvgossip.sim.checkers.progress import KeysAdvance
-from kvgossip.sim.mutants import MUTANTS
-from kvgossip.sim.run import CHECKERS
-from kvgossip.sim.world.fault import Fault
 from tests.docs.markdown import ROOT, anchors, links, read, rows, section
+from tests.simulation.__main__ import build_parser as simulation_parser
+from tests.simulation.checkers.progress import KeysAdvance
+from tests.simulation.mutants import MUTANTS
+from tests.simulation.run import CHECKERS
+from tests.simulation.world.fault import Fault
 
 FAULTS_PAGE = read("tests/FAULTS.md")
 PAGES = [
@@ -122,9 +122,7 @@ def test_every_checker_of_the_simulator_is_listed_and_no_other() -> None:
 
 def test_every_action_of_the_simulator_is_listed_and_no_other() -> None:
     listed = [row[0].strip("`") for row in rows(section(read("docs/internals/testing.md"), "The simulator"))]
-    assert sorted(listed) == sorted(
-        " ".join(path) for path, _ in commands_of(build_parser()) if path[0] == "sim"
-    )
+    assert sorted(listed) == sorted(" ".join(path) for path, _ in commands_of(simulation_parser()))
 
 
 # -- links -------------------------------------------------------------------------------------------------

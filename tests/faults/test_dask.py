@@ -1,5 +1,6 @@
 """Seeds on a Dask cluster: a scheduler and two workers on loopback, of which one is killed."""
 
+import inspect
 import os
 import re
 import subprocess
@@ -10,22 +11,27 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.main import main
-from kvgossip.sim.case import Case
-from kvgossip.sim.executors import SchedulerError, open_executor
-from kvgossip.sim.run import run_case
 from tests.faults.conftest import cannot_run
+from tests.simulation.__main__ import main
+from tests.simulation.case import Case
+from tests.simulation.executors import SchedulerError, open_executor, package_version
+from tests.simulation.run import run_case
+from tests.simulation.world.mutant import PACKAGE
 
 pytestmark = pytest.mark.faults
 CASES = [Case(seed, windows=(), clients=(0,), writes_each=20, nodes=2) for seed in range(4)]
 
 
 class DaskCluster:
-    """Processes on loopback, without a dashboard; workers have no nanny that would start them again."""
+    """Processes on loopback, without a dashboard; workers have no nanny that would start them again.
+
+    Like hosts that have installed the wheel, they can import kvgossip, but nothing else of the checkout.
+    """
 
     def __init__(self, directory: Path, cleanup: ExitStack, workers: int) -> None:
         self._directory = directory
         self._cleanup = cleanup
+        (directory / PACKAGE.name).symlink_to(PACKAGE)
         scheduler = ["--host", "127.0.0.1", "--port", "0", "--no-dashboard"]
         self.address = self._start("scheduler", scheduler, r"Scheduler at:\s+(tcp://\S+)")[1]
         arguments = [self.address, "--host", "127.0.0.1", "--nthreads", "1", "--no-nanny", "--no-dashboard"]
@@ -39,7 +45,7 @@ class DaskCluster:
     ) -> tuple[subprocess.Popen[str], str]:
         """Start a process and read on to the line that says that it is ready."""
         command = [sys.executable, "-m", f"distributed.cli.dask_{role}", *arguments]
-        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
+        environment = {**os.environ, "PYTHONPATH": str(self._directory)}
         process = subprocess.Popen(
             command, stderr=subprocess.PIPE, text=True, env=environment, cwd=self._directory
         )
@@ -77,10 +83,19 @@ def test_the_command_runs_its_seeds_on_the_cluster(
     cluster: DaskCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     options = ["--first", "17", "--seeds", "2", "--windows", "none", "--clients", "0", "--writes", "5"]
-    assert main(["sim", "check", *options, "--scheduler", cluster.address]) == 0
+    assert main(["check", *options, "--scheduler", cluster.address]) == 0
     remote = capsys.readouterr().out.splitlines()[:2]
-    assert main(["sim", "check", *options]) == 0
+    assert main(["check", *options]) == 0
     assert capsys.readouterr().out.splitlines()[:2] == remote
+
+
+def test_workers_run_the_simulation_that_was_uploaded_last(cluster: DaskCluster) -> None:
+    files = []
+    for _ in range(2):
+        with open_executor(1, cluster.address) as executor:
+            files.append(executor.submit(inspect.getfile, package_version).result())
+    assert all(".zip/tests/simulation/" in file for file in files)
+    assert files[0] != files[1]
 
 
 def test_scheduler_without_workers_is_an_error(tmp_path: Path) -> None:

@@ -108,6 +108,21 @@ def test_the_wheel_has_the_package_and_nothing_else(wheel: Path) -> None:
     assert "kvgossip/py.typed" in names
 
 
+def test_the_wheel_has_no_test_apparatus(wheel: Path) -> None:
+    apparatus = re.compile(
+        r"^tests/|checker|mutant|maelstrom|glomers|/sim/.*(scenario|fault|workload|oracle)"
+    )
+    assert [name for name in zipfile.ZipFile(wheel).namelist() if apparatus.search(name)] == []
+
+
+def test_the_simulations_for_users_run_without_the_checkout(
+    wheel: Path, environment: Path, tmp_path: Path
+) -> None:
+    pip(environment, "install", "--no-compile", wheel)
+    for command in ("sim spread --nodes 10 --seeds 1", "bench partition --simulate --keys 20 --duration 1s"):
+        run(environment / "bin/kvgossip", *command.split(), cwd=tmp_path)
+
+
 def test_every_link_of_the_description_leads_somewhere_on_a_package_index(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as packed:
         (metadata,) = (name for name in packed.namelist() if name.endswith(".dist-info/METADATA"))

@@ -17,10 +17,10 @@ from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.status import MemberStatus
 from kvgossip.node.watches.resume import RESET_TOKEN_UNKNOWN
 from kvgossip.node.watches.target import WatchTarget
-from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.node import SimNode
 from tests.convergence import Convergence, Roots
+from tests.simulation.experiments.harness import Harness
+from tests.simulation.world.checker import Checker
+from tests.simulation.world.node import SimNode
 
 NODE_COUNT = 5
 KEPT_KEYS = 10

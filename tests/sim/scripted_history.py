@@ -15,11 +15,11 @@ from kvgossip.model.encoding.entries import encode_clock, encode_entry
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
 from kvgossip.node.interface.results import Rejected, RejectReason, Written
-from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.history import ClientWrite, History
-from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
-from kvgossip.sim.world.oracle.disk_view import CLOCK_RECORD, GC_HORIZON_RECORD
 from kvgossip.store.interface import Batch, RowChange
+from tests.simulation.world.checker import Checker, NodeState
+from tests.simulation.world.history import ClientWrite, History
+from tests.simulation.world.oracle.disk_oracle import DiskOracle
+from tests.simulation.world.oracle.disk_view import CLOCK_RECORD, GC_HORIZON_RECORD
 
 KV = make_key(Kind.KV, b"k")
 MV = make_key(Kind.MV, b"m")

@@ -2,8 +2,8 @@
 
 from functools import cache
 
-from kvgossip.sim.case import Case, Report
-from kvgossip.sim.run import run_case
+from tests.simulation.case import Case, Report
+from tests.simulation.run import run_case
 
 
 @cache
@@ -13,5 +13,5 @@ def run_once(case: Case) -> Report:
 
 
 def small_case(seed: int) -> Case:
-    """Return the case of ``sim check --windows none --clients 0 --writes 5``."""
+    """Return the case of ``simulation check --windows none --clients 0 --writes 5``."""
     return Case(seed, windows=(), clients=(0,), writes_each=5)

@@ -12,7 +12,8 @@ from typing import NamedTuple
 import pytest
 
 from kvgossip.config import RumorDirection, RumorTargets, Tuning
-from kvgossip.sim.epidemic import PAPER, Epidemic, FeedbackRule
+from kvgossip.sim.epidemic import Epidemic
+from tests.simulation.experiments.paper_epidemic import PAPER, PaperEpidemic
 
 pytestmark = pytest.mark.long
 
@@ -30,7 +31,7 @@ class Means(NamedTuple):
 @cache
 def spread(tuning: Tuning) -> Means:
     """Return the mean results over ``SEEDS``."""
-    runs = [Epidemic(NODES, tuning, seed, feedback_rule=FeedbackRule.AS_IN_PAPER).run() for seed in SEEDS]
+    runs = [PaperEpidemic(NODES, tuning, seed).run() for seed in SEEDS]
     return Means(
         residue=mean(run.residue for run in runs),
         traffic=mean(run.traffic for run in runs),

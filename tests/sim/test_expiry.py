@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.sim.expiry import partitions
+from tests.simulation.expiry import partitions
 
 
 @pytest.mark.long

@@ -7,9 +7,9 @@ from unittest.mock import Mock, call
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.ids import Kind, ReplicaId, make_key
-from kvgossip.sim.clients.session_clients import SessionClients
-from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.run import Simulation
+from tests.simulation.clients.session_clients import SessionClients
+from tests.simulation.experiments.harness import Harness
+from tests.simulation.run import Simulation
 
 
 def count_sessions(*, is_foreign: bool = True, is_node_later: bool = True, lacks_writes: bool = True) -> int:

@@ -1,4 +1,4 @@
-"""Gossip Glomers with few nodes and seconds; ``kvgossip sim glomers`` plays the whole game."""
+"""Gossip Glomers with few nodes and seconds; ``simulation glomers`` plays the whole game."""
 
 import json
 import re
@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.main import main
-from kvgossip.cli.simulator.glomers import FIGURES, PAGE
-from kvgossip.sim import glomers
-from kvgossip.sim.glomers import Game, Score, play, table
-from kvgossip.sim.world.scheduler import SECOND
+from kvgossip.sim.scheduler import SECOND
+from tests.simulation import glomers
+from tests.simulation.__main__ import main
+from tests.simulation.commands.glomers import FIGURES, PAGE
+from tests.simulation.glomers import Game, Score, play, table
 
 SMALL = Game("mail", node_count=7, duration_s=4, rate_per_s=30)
 
@@ -73,8 +73,8 @@ def test_a_report_is_written_in_an_empty_directory(
     score: Score, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("kvgossip.sim.glomers.PLAN", (SMALL,))
-    assert main(["sim", "glomers", "--report"]) == 0
+    monkeypatch.setattr("tests.simulation.glomers.PLAN", (SMALL,))
+    assert main(["glomers", "--report"]) == 0
     assert "\nvisible: the time" in capsys.readouterr().out
     assert table([score]) in Path(PAGE).read_text()
     assert [saved["game"] for saved in json.loads(Path(FIGURES).read_text())] == [asdict(SMALL)]

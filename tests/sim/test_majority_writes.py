@@ -1,6 +1,6 @@
 """The histories of majority writes meet the conflicts and refusals that they are meant to check."""
 
-from kvgossip.sim.scenarios import majority_writes
+from tests.simulation.scenarios import majority_writes
 
 
 def test_a_history_keeps_its_order_through_rewrites_and_refusals():

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.main import main
-from kvgossip.sim.case import Case
-from kvgossip.sim.recording import FROZEN, TEMPLATE, UNKNOWN_KIND, Recording, page, record
 from tests.sim.shared_runs import run_once
+from tests.simulation.__main__ import main
+from tests.simulation.case import Case
+from tests.simulation.recording import FROZEN, TEMPLATE, UNKNOWN_KIND, Recording, page, record
 
 pytestmark = pytest.mark.long
 
@@ -108,7 +108,7 @@ def test_the_command_writes_the_same_bytes_for_the_same_seed(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], text: str
 ) -> None:
     path = tmp_path / "run.html"
-    assert main(["sim", "watch", "--seed", str(SEED), "-o", str(path)]) == 0
+    assert main(["watch", "--seed", str(SEED), "-o", str(path)]) == 0
     assert path.read_text() == text
     assert " messages, " in capsys.readouterr().out
-    assert main(["sim", "watch", "--seed", str(SEED), "-o", str(tmp_path)]) == 1
+    assert main(["watch", "--seed", str(SEED), "-o", str(tmp_path)]) == 1

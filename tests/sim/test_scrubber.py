@@ -7,9 +7,9 @@ import pytest
 from kvgossip.model.ids import Key
 from kvgossip.node.scrubber import Scrubber
 from kvgossip.node.write_path.group_commit import GroupCommit
-from kvgossip.sim.case import Case
-from kvgossip.sim.run import run_case, run_seed
-from kvgossip.sim.world.cluster import Cluster
+from tests.simulation.case import Case
+from tests.simulation.run import run_case, run_seed
+from tests.simulation.world.cluster import Cluster
 
 
 def test_scrubber_detects_a_diverged_merkle_tree(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,11 +4,11 @@ from dataclasses import fields, replace
 
 import pytest
 
-from kvgossip.sim.case import Case, Report
-from kvgossip.sim.faults.plan import Window
-from kvgossip.sim.shrink import command, shrink
-from kvgossip.sim.world.checker import Violation
-from kvgossip.sim.world.fault import Fault
+from tests.simulation.case import Case, Report
+from tests.simulation.faults.plan import Window
+from tests.simulation.shrink import command, shrink
+from tests.simulation.world.checker import Violation
+from tests.simulation.world.fault import Fault
 
 
 @pytest.fixture(scope="module")
@@ -45,7 +45,7 @@ def test_irrelevant_faults_clients_and_writes_are_removed(full_report: Report) -
     assert small.case == Case(3, windows=(2,), clients=(1,), writes_each=5)
     assert runs < 30
     assert command(small.case) == (
-        "kvgossip sim check --first 3 --seeds 1 --windows 2 --clients 1 --writes 5 --trace"
+        "python -m tests.simulation check --first 3 --seeds 1 --windows 2 --clients 1 --writes 5 --trace"
     )
 
 

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.main import main
-from kvgossip.sim.case import Case
-from kvgossip.sim.sweeps import Totals, page
-from kvgossip.sim.world.checker import Violation
-from kvgossip.sim.world.fault import Fault
 from tests.sim.shared_runs import run_once, small_case
+from tests.simulation.__main__ import main
+from tests.simulation.case import Case
+from tests.simulation.sweeps import Totals, page
+from tests.simulation.world.checker import Violation
+from tests.simulation.world.fault import Fault
 
 pytestmark = pytest.mark.long
 
@@ -21,7 +21,7 @@ SMALL = small_case(17)
 @pytest.fixture(autouse=True)
 def shared_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Simulate each case only once. Runs are deterministic, and these tests concern their totals."""
-    monkeypatch.setattr("kvgossip.sim.run.run_case", lambda case, write_trace: run_once(case))
+    monkeypatch.setattr("tests.simulation.run.run_case", lambda case, write_trace: run_once(case))
 
 
 def test_failing_seed_is_counted_and_listed() -> None:
@@ -31,7 +31,7 @@ def test_failing_seed_is_counted_and_listed() -> None:
     totals.add(
         replace(report, case=Case(4), violation=Violation("Convergence", "x"), injected={Fault.LOSS: 1})
     )
-    summary = totals.summary("kvgossip sim check", {"commit": "abc"}, real_s=10.0)
+    summary = totals.summary("python -m tests.simulation check", {"commit": "abc"}, real_s=10.0)
     text = page(json.loads(json.dumps(summary)))
     assert "**1 of 2 seeds passed every check.** Failing seeds: 4." in text
     assert "| loss | 8 | 2 |" in text
@@ -54,7 +54,7 @@ def test_reads_and_zones_are_reported_unless_the_results_are_too_old_to_have_the
 def test_a_report_is_written_where_the_command_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     options = ["--windows", "none", "--clients", "0", "--writes", "5"]
-    assert main(["sim", "check", "--first", "16", "--seeds", "2", *options, "--report"]) == 0
+    assert main(["check", "--first", "16", "--seeds", "2", *options, "--report"]) == 0
     summary = json.loads((tmp_path / "reports/seeds.json").read_text())
     assert summary["seeds"] == 2
     assert (tmp_path / "reports/seeds.md").read_text() == page(summary)
@@ -65,11 +65,11 @@ def test_interrupted_sweep_resumes(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     options = ["--windows", "none", "--clients", "0", "--writes", "5", "--keep", "kept"]
-    assert main(["sim", "check", "--first", "17", "--seeds", "1", *options]) == 0
-    assert main(["sim", "check", "--first", "16", "--seeds", "3", *options, "--report"]) == 0
+    assert main(["check", "--first", "17", "--seeds", "1", *options]) == 0
+    assert main(["check", "--first", "16", "--seeds", "3", *options, "--report"]) == 0
     printed = [line.split()[1] for line in capsys.readouterr().out.splitlines() if line.startswith("seed")]
     assert printed == ["17", "16", "18"], "no seed is run twice"
     resumed = json.loads((tmp_path / "reports/seeds.json").read_text())
-    assert main(["sim", "check", "--first", "16", "--seeds", "3", *options[:-2], "--report"]) == 0
+    assert main(["check", "--first", "16", "--seeds", "3", *options[:-2], "--report"]) == 0
     uninterrupted = json.loads((tmp_path / "reports/seeds.json").read_text())
     assert {**resumed, "real_s": 0} == {**uninterrupted, "real_s": 0}

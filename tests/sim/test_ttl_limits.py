@@ -1,4 +1,4 @@
-"""Why the TTL oracle has three exceptions (``kvgossip/sim/ttl/rules.py``), and the result of each.
+"""Why the TTL oracle has three exceptions (``tests/simulation/ttl/rules.py``), and the result of each.
 
 Each exception has two histories that call for different results, but leave a node with identical rows. No
 merge can tell them apart, so only storing more could remove the exception.
@@ -14,10 +14,10 @@ from kvgossip.model.crdt.expiry import NO_TTL
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, ReplicaId, make_collection_key, make_element_key, make_key
 from kvgossip.node.write_path.operations import Increment, Touch, Write
-from kvgossip.sim.ttl.cluster import Cluster, Scenario
-from kvgossip.sim.ttl.node import Node, Rows, merge, read, write
-from kvgossip.sim.ttl.search import check
 from tests.sim.test_ttl_rules import run_counter
+from tests.simulation.ttl.cluster import Cluster, Scenario
+from tests.simulation.ttl.node import Node, Rows, merge, read, write
+from tests.simulation.ttl.search import check
 
 KEY = make_key(Kind.KV, b"n")
 EXPIRES_MS = 1_000

@@ -1,4 +1,4 @@
-"""The four TTL rules (``kvgossip/sim/ttl/rules.py``), on enumerated histories and against mutants."""
+"""The four TTL rules (``tests/simulation/ttl/rules.py``), on enumerated histories and against mutants."""
 
 import subprocess
 import sys
@@ -7,12 +7,12 @@ from random import Random
 
 import pytest
 
-from kvgossip.sim.mutants.runner import mutated_package
-from kvgossip.sim.ttl import rules
-from kvgossip.sim.ttl.cluster import Cluster, Scenario
-from kvgossip.sim.ttl.node import merge, read
-from kvgossip.sim.ttl.search import SCENARIOS, check, explore, random_walk
-from kvgossip.sim.world.mutant import Mutant
+from tests.simulation.mutants.runner import mutated_package
+from tests.simulation.ttl import rules
+from tests.simulation.ttl.cluster import Cluster, Scenario
+from tests.simulation.ttl.node import merge, read
+from tests.simulation.ttl.search import SCENARIOS, check, explore, random_walk
+from tests.simulation.world.mutant import Mutant
 
 EXPIRING_SET = Scenario("set", "SADD x + EXPIRE short", is_partitioned=True, skews_ms=(0, 0))
 EXPIRING_MAP = Scenario("map", "HINCRBY x + EXPIRE short", is_partitioned=True, skews_ms=(0, 0))
@@ -81,8 +81,8 @@ COUNTER_HISTORIES = (
 """Regression cases: the start, the clock skews and the steps of a partitioned history."""
 PRINT_VIOLATED_RULES = """
 from functools import reduce
-from kvgossip.sim.ttl.cluster import Cluster, Scenario
-from kvgossip.sim.ttl.search import find_violations
+from tests.simulation.ttl.cluster import Cluster, Scenario
+from tests.simulation.ttl.search import find_violations
 for violation in find_violations(reduce(Cluster.after, {history!r}, Cluster.start({scenario!r}))):
     print(violation.invariant)
 """

@@ -1,14 +1,15 @@
-"""``kvgossip sim ttl``, and the reductions that keep its search small."""
+"""``simulation ttl``, and the reductions that keep its search small."""
 
 import subprocess
 import sys
 
 import pytest
 
-from kvgossip.cli.main import main
-from kvgossip.sim.mutants.runner import mutated_package
-from kvgossip.sim.ttl.cluster import START_MS, STEP_MS, WAIT, WAIT_MS, Cluster
-from kvgossip.sim.ttl.search import (
+from tests.sim.test_ttl_rules import EXPIRING_SET, MUTANTS
+from tests.simulation.__main__ import main
+from tests.simulation.mutants.runner import mutated_package
+from tests.simulation.ttl.cluster import START_MS, STEP_MS, WAIT, WAIT_MS, Cluster
+from tests.simulation.ttl.search import (
     SCENARIOS,
     Counterexample,
     check_scenario,
@@ -16,9 +17,8 @@ from kvgossip.sim.ttl.search import (
     explore,
     minimal_counterexamples,
 )
-from tests.sim.test_ttl_rules import EXPIRING_SET, MUTANTS
 
-COMMAND = [sys.executable, "-m", "kvgossip", "sim", "ttl"]
+COMMAND = [sys.executable, "-m", "tests.simulation", "ttl"]
 
 
 def test_a_starting_state_counts_as_the_first_operation() -> None:
@@ -56,7 +56,7 @@ def test_a_counterexample_hides_only_longer_ones_of_the_same_rule() -> None:
 
 @pytest.mark.parametrize("flag", ["--depth", "--jobs"])
 def test_zero_is_rejected(flag: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["sim", "ttl", flag, "0"]) == 2
+    assert main(["ttl", flag, "0"]) == 2
     assert flag in capsys.readouterr().err
 
 

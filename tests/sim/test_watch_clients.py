@@ -2,8 +2,8 @@
 
 from random import Random
 
-from kvgossip.sim.clients.watch_clients import WatchClients
-from kvgossip.sim.experiments.harness import Harness
+from tests.simulation.clients.watch_clients import WatchClients
+from tests.simulation.experiments.harness import Harness
 
 
 def test_watcher_is_caught_up_only_after_it_has_read_the_last_write() -> None:

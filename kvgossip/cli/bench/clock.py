@@ -12,7 +12,7 @@ from math import ceil
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from kvgossip.sim.world.scheduler import Scheduler
+    from kvgossip.sim.scheduler import Scheduler
 
 _US_PER_S = 1_000_000
 

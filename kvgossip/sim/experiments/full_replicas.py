@@ -19,7 +19,7 @@ from kvgossip.node.write_path.operations import Write
 from kvgossip.sim.epidemic import CYCLE_MS, CYCLES_MAX, in_cycles
 from kvgossip.sim.experiments.result import ResultRow
 from kvgossip.sim.experiments.sweep import Measurement, Task, make_row
-from kvgossip.sim.world.instant_cluster import InstantCluster, InstantNode
+from kvgossip.sim.instant_cluster import InstantCluster, InstantNode
 from kvgossip.wire import codec, messages
 
 NEVER_MS = 1_000_000_000

@@ -30,7 +30,7 @@ from kvgossip.cli.bench.workload import Digests, TypedKey
 from kvgossip.cli.main import main
 from kvgossip.config import Mechanism, Tuning
 from kvgossip.model.ids import make_key
-from kvgossip.sim.world.scheduler import SECOND, Scheduler
+from kvgossip.sim.scheduler import SECOND, Scheduler
 from tests.cli.bench.results import outcome
 
 PLAN = ExperimentPlan(100, 100, 0.2)

@@ -182,10 +182,10 @@ def test_print_config_round_trips(capfd: Captured, write: Write) -> None:
 def test_sim_settings_do_not_collide_with_serve_settings(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    file = write('seeds = ["a:1"]\n[sim.check]\nseeds = 3\n')
-    assert printed(capfd, "sim", "check", "--config", file)["seeds"].startswith("3 ")
-    monkeypatch.setenv("KVGOSSIP_SIM_CHECK_SEEDS", "4")
-    assert printed(capfd, "sim", "check")["seeds"] == "4  # environment KVGOSSIP_SIM_CHECK_SEEDS"
+    file = write('seeds = ["a:1"]\n[sim.spread]\nseeds = 3\n')
+    assert printed(capfd, "sim", "spread", "--config", file)["seeds"].startswith("3 ")
+    monkeypatch.setenv("KVGOSSIP_SIM_SPREAD_SEEDS", "4")
+    assert printed(capfd, "sim", "spread")["seeds"] == "4  # environment KVGOSSIP_SIM_SPREAD_SEEDS"
     assert printed(capfd, "serve", "--config", file)["seeds"].startswith('["a:1"]')
 
 
@@ -322,16 +322,16 @@ def test_every_flag_has_a_variable_and_key_of_the_same_name(path: str) -> None:
 def test_a_variable_named_after_a_flag_is_read_as_the_flag(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    file = write('forget_after = "2d"\ncross_zone_share = 0.5\n[sim.report]\nfrom = "x"\n')
+    file = write('forget_after = "2d"\ncross_zone_share = 0.5\n[sim.spread]\nout = "x"\n')
     config = printed(capfd, "serve", "--config", file)
     assert config["forget_after_ms"] == f"172800000  # file {file}"
     assert config["cross_zone_share"] == f"0.5  # file {file}"
-    assert printed(capfd, "sim", "report", "--config", file)["from"] == f'"x"  # file {file}'
+    assert printed(capfd, "sim", "spread", "--config", file)["out"] == f'"x"  # file {file}'
     monkeypatch.setenv("KVGOSSIP_FORGET_AFTER", "36h")
-    monkeypatch.setenv("KVGOSSIP_SIM_REPORT_FROM", "y")
+    monkeypatch.setenv("KVGOSSIP_SIM_SPREAD_OUT", "y")
     config = printed(capfd, "serve", "--config", file)
     assert config["forget_after_ms"] == "129600000  # environment KVGOSSIP_FORGET_AFTER"
-    assert printed(capfd, "sim", "report")["from"] == '"y"  # environment KVGOSSIP_SIM_REPORT_FROM'
+    assert printed(capfd, "sim", "spread")["out"] == '"y"  # environment KVGOSSIP_SIM_SPREAD_OUT'
 
 
 @pytest.mark.parametrize(("name", "is_setting"), [("KVGOSSIP_EXEC", True), ("KVGOSSIP_COMMAND", False)])

@@ -36,8 +36,8 @@ def test_options_may_precede_the_command(server: RunningServer, capfd: Captured)
     ("argv", "expected"),
     [
         ("--mv --url U get --mv k", "get --mv --url U --mv k"),
-        ("--seeds 3 sim check --steps", "sim check --seeds 3 --steps"),
-        ("--trace sim check", "sim check --trace"),
+        ("--seeds 3 sim spread --steps", "sim spread --seeds 3 --steps"),
+        ("--whole sim spread", "sim spread --whole"),
         ("--trace FILE serve", "serve --trace FILE"),
         ("get --url U ls", "get --url U ls"),
         ("--help get", "--help get"),
@@ -61,7 +61,7 @@ def test_only_options_before_the_command_are_moved(argv: str, expected: str) -> 
         ("restore", ["snapshot restore file"]),
         ("account add", ["user add ada", "account-add", "account create ada"]),
         ("set KEY TEXT --ttl 60s", ["lease grant 60"]),
-        ("sim check", ["sim chek"]),
+        ("sim spread", ["sim spred"]),
         (
             "map-get",
             ["map-list", "map list", "list-maps", "map_keys", "maps", "HGETALL", "hgetal", "map-gte"],
@@ -149,7 +149,7 @@ def test_gc_is_an_alias_of_retirement(server: RunningServer, capfd: Captured) ->
 
 
 @pytest.mark.sampled(1)
-@pytest.mark.parametrize("path", [["get"], ["sim"], ["sim", "check"]])
+@pytest.mark.parametrize("path", [["get"], ["sim"], ["sim", "spread"]])
 def test_help_prints_what_the_flag_prints(capfd: Captured, path: list[str]) -> None:
     assert main(["help", *path]) == ExitCode.OK
     printed = capfd.readouterr().out

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
-from kvgossip.sim.mutants.runner import mutated_package
-from kvgossip.sim.world.mutant import Mutant
 from tests.faults.calls import WriteLoad
 from tests.faults.conftest import MakeCluster
 from tests.faults.strace import JOURNAL_FILES, Call, need_strace, read_calls, traced
+from tests.simulation.mutants.runner import mutated_package
+from tests.simulation.world.mutant import Mutant
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults

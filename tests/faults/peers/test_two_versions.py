@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
-from kvgossip.sim.mutants.runner import mutated_package
-from kvgossip.sim.world.mutant import Mutant
 from tests.faults.calls import call, check_writes_survive, converged, get, members, put, status
 from tests.faults.conftest import MakeCluster
+from tests.simulation.mutants.runner import mutated_package
+from tests.simulation.world.mutant import Mutant
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults

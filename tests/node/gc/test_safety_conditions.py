@@ -22,8 +22,8 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.sim.mutants.runner import mutated_package
-from kvgossip.sim.world.mutant import Mutant
+from tests.simulation.mutants.runner import mutated_package
+from tests.simulation.world.mutant import Mutant
 
 ROOT = Path(__file__).parents[3]
 COLLECTOR_TEST = "tests/node/gc/test_tombstone_collector.py::test_"

@@ -14,11 +14,11 @@ from kvgossip.model.gc.outdated_expiry import revoke_outdated_expiry
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.node.gc import counter_resets, scanner
 from kvgossip.node.write_path.operations import DropCollection, Increment, Touch, Write
-from kvgossip.sim.datatypes import late_updates, stale_rejoin
-from kvgossip.sim.datatypes.cluster import DOWN_MS, ThreeNodeCluster
-from kvgossip.sim.datatypes.partition_cases import KEY, MAP, X
-from kvgossip.sim.datatypes.stale_rejoin import COLLECTED_MS
 from tests.node.manual_replica import ManualReplica, kv
+from tests.simulation.datatypes import late_updates, stale_rejoin
+from tests.simulation.datatypes.cluster import DOWN_MS, ThreeNodeCluster
+from tests.simulation.datatypes.partition_cases import KEY, MAP, X
+from tests.simulation.datatypes.stale_rejoin import COLLECTED_MS
 from tests.suites import long
 
 TTL_MS = 120_000

@@ -2,10 +2,10 @@
 
 import pytest
 
-from kvgossip.sim.experiment_runner import BOOTSTRAP_EXPERIMENTS, run_experiment
-from kvgossip.sim.mutants import MUTANTS
-from kvgossip.sim.mutants.runner import try_mutant
-from kvgossip.sim.world.mutant import Mutant
+from tests.simulation.experiment_runner import BOOTSTRAP_EXPERIMENTS, run_experiment
+from tests.simulation.mutants import MUTANTS
+from tests.simulation.mutants.runner import try_mutant
+from tests.simulation.world.mutant import Mutant
 from tests.suites import long
 
 

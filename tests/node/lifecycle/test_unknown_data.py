@@ -10,6 +10,7 @@ from kvgossip.node.lifecycle.bootstrap_peers import DISCOVERY_MS, SOURCE_TIMEOUT
 from tests.node.lifecycle.test_bootstrap import restore_backup, run_until
 from tests.node.lifecycle.test_restore_wait import COMMAND, logged_remedies
 from tests.node.manual_replica import ManualReplica, kv, run
+from tests.simulation.world.disk import copy_without
 
 LONG_MS = 2 * SOURCE_TIMEOUT_MS
 
@@ -19,7 +20,7 @@ def start(number: int, *seeds: str, **options) -> ManualReplica:
 
 
 def restart(node: ManualReplica, *, lose: tuple[str, ...] = (), **options) -> ManualReplica:
-    store = node.store.copy_without([kv(name) for name in lose])
+    store = copy_without(node.store, [kv(name) for name in lose])
     name, wall_ms = node.address.removesuffix(":1"), node.now.wall_ms
     return ManualReplica(
         name,

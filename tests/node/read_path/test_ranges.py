@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.sim.datatypes import ranges
+from tests.simulation.datatypes import ranges
 
 
 @pytest.mark.sampled(1)

@@ -12,10 +12,10 @@ from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import ReplicaId
 from kvgossip.protocol.gossip.batch_peers import REDRAW_MS
 from kvgossip.protocol.gossip.ring import in_ring_order
-from kvgossip.sim.experiments.harness import Harness
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import ExchangeMessage, InlineEntry, RumorPush
 from tests.node.manual_replica import ManualReplica, kv, run
+from tests.simulation.experiments.harness import Harness
 
 RING = Tuning(mechanism=Mechanism.RUMORS, fanout=2, own_fanout=2)
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.node.replication import anti_entropy
-from kvgossip.sim.experiments.harness import Harness
+from tests.simulation.experiments.harness import Harness
 
 pytestmark = pytest.mark.long
 WRITE_COUNT = 200

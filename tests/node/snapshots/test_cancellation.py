@@ -13,14 +13,14 @@ from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.status import ReadQuorumReport, WriteAckReport
 from kvgossip.node.replica import Replica
 from kvgossip.node.replication.write_acks import AckGoal, Quorum
-from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
-from kvgossip.sim.checkers.durability import DurableBeforeSeen
-from kvgossip.sim.checkers.node_clock import NodeClockIsHonest
-from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.world.node import SimNode
 from kvgossip.wire import codec, messages
 from tests.node.manual_replica import kv
 from tests.node.snapshots.test_transfer import Copy, Tamper
+from tests.simulation.checkers.bootstrap import WholeBeforeServing
+from tests.simulation.checkers.durability import DurableBeforeSeen
+from tests.simulation.checkers.node_clock import NodeClockIsHonest
+from tests.simulation.experiments.harness import Harness
+from tests.simulation.world.node import SimNode
 
 DEFAULT_WAIT_MS = 1_000
 MAJORITY = AckGoal(Quorum.MAJORITY)

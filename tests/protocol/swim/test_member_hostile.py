@@ -16,9 +16,9 @@ from kvgossip.model.member import INCARNATION_MAX, MemberClaim, MemberState
 from kvgossip.protocol.swim import member_table
 from kvgossip.protocol.swim.dissemination import QUEUED_MEMBERS_MAX
 from kvgossip.protocol.swim.member_table import MEMBERS_MAX
-from kvgossip.sim.swim.cluster import MemberCluster
-from kvgossip.sim.swim.node import MemberNode
 from kvgossip.wire import codec, messages
+from tests.simulation.swim.cluster import MemberCluster
+from tests.simulation.swim.node import MemberNode
 
 REFUTED_MS = 1_000
 """The time in which a refutation reaches all members on a healthy network."""

@@ -132,7 +132,7 @@ def event_names_in_source() -> set[str]:
         if not any(f"{name}(" in source for name in writers):  # parsing every file takes seconds
             continue
         for node in ast.walk(ast.parse(source)):
-            if not isinstance(node, ast.Call) or not node.args or path.parent.name in ("sim", "demo"):
+            if not isinstance(node, ast.Call) or not node.args or path.parent.name == "demo":
                 continue
             name = node.func.attr if isinstance(node.func, ast.Attribute) else getattr(node.func, "id", "")
             first = node.args[0]

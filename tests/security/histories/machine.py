@@ -7,9 +7,9 @@ replayed on a new node, or just its startup if that has the same result.
 from functools import cache
 
 from kvgossip.model.member import AccountMode
-from kvgossip.sim.world.mutant import Mutant
 from tests.security.histories.node import Node, View
 from tests.security.histories.product import Product
+from tests.simulation.world.mutant import Mutant
 
 
 class Machine:

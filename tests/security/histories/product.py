@@ -13,8 +13,8 @@ from unittest.mock import patch
 import kvgossip.service.accounts  # noqa: F401 (its imports must be loaded before ``sys.modules`` is patched)
 from kvgossip.security.auth.accounts_file import parse_accounts
 from kvgossip.service import operations
-from kvgossip.sim.world.mutant import PACKAGE, Mutant
 from tests.security.accounts import token
+from tests.simulation.world.mutant import PACKAGE, Mutant
 
 ADMISSION, LEDGER, MODES = "model/ledger_row.py", "security/auth/ledger.py", "security/auth/modes.py"
 AUTHENTICATOR, ROWS, RUNTIME = (

@@ -2,7 +2,6 @@
 
 import pytest
 
-from kvgossip.sim.world.mutant import Mutant
 from tests.security.histories.machine import Machine
 from tests.security.histories.product import (
     ADMISSION,
@@ -19,6 +18,7 @@ from tests.security.histories.product import (
 from tests.security.histories.promises import make_checkers
 from tests.security.histories.scenarios import SCENARIOS
 from tests.security.histories.search import search
+from tests.simulation.world.mutant import Mutant
 
 REVOKED = "a_revoked_credential_never_works"
 PERMISSION = "a_revoked_permission_returns_only_through_a_later_grant"

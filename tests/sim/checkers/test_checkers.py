@@ -21,30 +21,30 @@ from kvgossip.node.interface.status import MemberAckStatus, MemberStatus, WriteA
 from kvgossip.node.replication.write_acks import AckGoal, Quorum
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.operations import Condition
-from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
-from kvgossip.sim.checkers.convergence import AvailableAlone, Convergence
-from kvgossip.sim.checkers.deletes import NoResurrection
-from kvgossip.sim.checkers.durability import (
-    AckedWritesSurvive,
-    CopiesAreReal,
-    DurableBeforeSeen,
-    LeavingHandsOver,
-)
-from kvgossip.sim.checkers.identity import OneIdentityEach
-from kvgossip.sim.checkers.node_clock import NodeClockIsHonest
-from kvgossip.sim.checkers.sessions import MonotonicReads, ReadYourWrites, WatchersSeeAll
-from kvgossip.sim.checkers.writes import NoUnseenLoss, PreconditionsHold, WritesSupersede
-from kvgossip.sim.checkers.wrong_clocks_are_corrected import WrongClocksAreCorrected
-from kvgossip.sim.world.checker import ClockSample, NodeState, SessionRead, Violation, WatchedEntry
-from kvgossip.sim.world.frames import FrameContents, read_frame
-from kvgossip.sim.world.history import ClientWrite
-from kvgossip.sim.world.oracle.disk_view import CLOCK_RECORD, CORRECTION_RECORD
-from kvgossip.sim.world.scheduler import SECOND
+from kvgossip.sim.scheduler import SECOND
 from kvgossip.store.interface import Batch
 from kvgossip.wire.codec import encode
 from kvgossip.wire.messages import RumorId, RumorIds
 from tests.protocol.swim.tables import member
 from tests.sim.scripted_history import KV, MV, ScriptedHistory, clock, dot, kv, mv, seen
+from tests.simulation.checkers.bootstrap import WholeBeforeServing
+from tests.simulation.checkers.convergence import AvailableAlone, Convergence
+from tests.simulation.checkers.deletes import NoResurrection
+from tests.simulation.checkers.durability import (
+    AckedWritesSurvive,
+    CopiesAreReal,
+    DurableBeforeSeen,
+    LeavingHandsOver,
+)
+from tests.simulation.checkers.identity import OneIdentityEach
+from tests.simulation.checkers.node_clock import NodeClockIsHonest
+from tests.simulation.checkers.sessions import MonotonicReads, ReadYourWrites, WatchersSeeAll
+from tests.simulation.checkers.writes import NoUnseenLoss, PreconditionsHold, WritesSupersede
+from tests.simulation.checkers.wrong_clocks_are_corrected import WrongClocksAreCorrected
+from tests.simulation.world.checker import ClockSample, NodeState, SessionRead, Violation, WatchedEntry
+from tests.simulation.world.frames import FrameContents, read_frame
+from tests.simulation.world.history import ClientWrite
+from tests.simulation.world.oracle.disk_view import CLOCK_RECORD, CORRECTION_RECORD
 
 A1, A2, A3, B1, B2 = dot(1, 1), dot(1, 2), dot(1, 3), dot(2, 1), dot(2, 2)
 

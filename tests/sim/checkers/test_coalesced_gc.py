@@ -4,9 +4,9 @@ import pytest
 
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.gc.horizon import GcHorizon
-from kvgossip.sim.checkers.writes import NoUnseenLoss
-from kvgossip.sim.world.checker import Violation
 from tests.sim.scripted_history import MV, ScriptedHistory, clock, dot, mv
+from tests.simulation.checkers.writes import NoUnseenLoss
+from tests.simulation.world.checker import Violation
 
 A1, B1 = dot(1, 1), dot(2, 1)
 COVERING_HORIZON = GcHorizon(2, clock(A1), Stamp(1))

@@ -8,13 +8,13 @@ from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.counter_shards import CounterShard
 from kvgossip.model.crdt.expiry import Expiry
 from kvgossip.model.gc.horizon import GcHorizon
-from kvgossip.sim.checkers.collected_deletes import HorizonsCoverDeletes
-from kvgossip.sim.clients.counter_clients import COUNTER_KEYS
-from kvgossip.sim.world.checker import Violation
-from kvgossip.sim.world.oracle.disk_view import GC_HORIZON_RECORD, LATEST_HORIZON_RECORD, writes_in
-from kvgossip.sim.world.oracle.gc_log import GcLog
 from kvgossip.store.interface import Batch, RowChange
 from tests.sim.scripted_history import KV, ScriptedHistory, clock, dot, kv
+from tests.simulation.checkers.collected_deletes import HorizonsCoverDeletes
+from tests.simulation.clients.counter_clients import COUNTER_KEYS
+from tests.simulation.world.checker import Violation
+from tests.simulation.world.oracle.disk_view import GC_HORIZON_RECORD, LATEST_HORIZON_RECORD, writes_in
+from tests.simulation.world.oracle.gc_log import GcLog
 
 WRITE, DELETE = dot(3, 1), dot(1, 1)
 VALUE, TOMBSTONE = kv(WRITE, 1, b"v"), kv(DELETE, 2, None)

@@ -4,13 +4,13 @@ import pytest
 
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.node.interface.status import ConvergenceReport
-from kvgossip.sim.checkers.convergence_checks import ChecksPassTruly
-from kvgossip.sim.world.checker import Violation
-from kvgossip.sim.world.convergence_checks import PassedCheck
-from kvgossip.sim.world.history import ClientWrite, History
-from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
-from kvgossip.sim.world.quorum_reads import StoredState
 from tests.sim.scripted_history import KV, clock, dot, kv
+from tests.simulation.checkers.convergence_checks import ChecksPassTruly
+from tests.simulation.world.checker import Violation
+from tests.simulation.world.convergence_checks import PassedCheck
+from tests.simulation.world.history import ClientWrite, History
+from tests.simulation.world.oracle.disk_oracle import DiskOracle
+from tests.simulation.world.quorum_reads import StoredState
 
 ENTRY = kv(dot(1, 1), 5, b"v")
 EMPTY = StoredState(None, {}, clock(), True)

@@ -8,14 +8,14 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.effects import Event
-from kvgossip.sim.checkers.bootstrap import BOOTSTRAP_STARTED, WholeBeforeServing
-from kvgossip.sim.checkers.convergence import Convergence
-from kvgossip.sim.checkers.counter_semantics import ChangesAddUp
-from kvgossip.sim.checkers.deletes import NoResurrection
-from kvgossip.sim.checkers.durability import AckedWritesSurvive, DurableBeforeSeen
-from kvgossip.sim.world.checker import Checker, Violation
-from kvgossip.sim.world.history import COUNTER_PREFIX, CounterOperation, Op
 from tests.sim.scripted_history import KV, MV, ScriptedHistory, clock, dot, kv, mv
+from tests.simulation.checkers.bootstrap import BOOTSTRAP_STARTED, WholeBeforeServing
+from tests.simulation.checkers.convergence import Convergence
+from tests.simulation.checkers.counter_semantics import ChangesAddUp
+from tests.simulation.checkers.deletes import NoResurrection
+from tests.simulation.checkers.durability import AckedWritesSurvive, DurableBeforeSeen
+from tests.simulation.world.checker import Checker, Violation
+from tests.simulation.world.history import COUNTER_PREFIX, CounterOperation, Op
 
 A1, A2, B1, C1 = dot(1, 1), dot(1, 2), dot(2, 1), dot(3, 1)
 COUNTER = Key(COUNTER_PREFIX + b"c")

@@ -8,10 +8,10 @@ from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import key_hash
 from kvgossip.model.ids import Key
-from kvgossip.sim.checkers.deletes import LiveValuesStay
-from kvgossip.sim.world.checker import Violation
 from kvgossip.store.interface import Batch, RowChange
 from tests.sim.scripted_history import KV, MV, ScriptedHistory, dot, kv, mv, seen
+from tests.simulation.checkers.deletes import LiveValuesStay
+from tests.simulation.world.checker import Violation
 
 A1, B1 = dot(1, 1), dot(2, 1)
 NOW_MS = 1_000

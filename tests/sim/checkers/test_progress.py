@@ -2,11 +2,11 @@
 
 import pytest
 
-from kvgossip.sim.checkers.progress import Path
-from kvgossip.sim.clients.hot_keys import DATA_TYPES, HotKey, HotKeyClients
-from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.world.checker import Violation
-from kvgossip.sim.world.scheduler import MS, SECOND
+from kvgossip.sim.scheduler import MS, SECOND
+from tests.simulation.checkers.progress import Path
+from tests.simulation.clients.hot_keys import DATA_TYPES, HotKey, HotKeyClients
+from tests.simulation.experiments.harness import Harness
+from tests.simulation.world.checker import Violation
 
 
 def test_bound_follows_from_the_transfer_time_of_one_version() -> None:

@@ -9,15 +9,15 @@ from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import ReplicaId
 from kvgossip.node.interface.results import Written
 from kvgossip.node.interface.status import ReadQuorumReport
-from kvgossip.sim.case import Case
-from kvgossip.sim.checkers.node_clock import NodeClockIsHonest
-from kvgossip.sim.checkers.quorum_reads import ReadsReflectCopies
-from kvgossip.sim.run import Simulation
-from kvgossip.sim.world.checker import Violation
-from kvgossip.sim.world.history import ClientWrite, History
-from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
-from kvgossip.sim.world.quorum_reads import MajorityWrite, QuorumRead, StoredState
 from tests.sim.scripted_history import KV, clock, dot, kv
+from tests.simulation.case import Case
+from tests.simulation.checkers.node_clock import NodeClockIsHonest
+from tests.simulation.checkers.quorum_reads import ReadsReflectCopies
+from tests.simulation.run import Simulation
+from tests.simulation.world.checker import Violation
+from tests.simulation.world.history import ClientWrite, History
+from tests.simulation.world.oracle.disk_oracle import DiskOracle
+from tests.simulation.world.quorum_reads import MajorityWrite, QuorumRead, StoredState
 
 ENTRY = kv(dot(1, 1), 5, b"v")
 

@@ -1,9 +1,9 @@
 """Tests which acknowledged writes may be lost when an operator replaces a disk."""
 
-from kvgossip.sim.checkers.durability import AckedWritesSurvive
-from kvgossip.sim.world.history import WriteOutcome
 from tests.sim.checkers.test_checkers import expect_violation
 from tests.sim.scripted_history import KV, ScriptedHistory, dot, kv
+from tests.simulation.checkers.durability import AckedWritesSurvive
+from tests.simulation.world.history import WriteOutcome
 
 A1, A2 = dot(1, 1), dot(1, 2)
 

@@ -4,15 +4,15 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.main import main
 from kvgossip.model.crdt.value import Value
-from kvgossip.sim.checkers.writes_cross_once import WritesCrossOnce
-from kvgossip.sim.experiments import cross_zone, report
 from kvgossip.sim.experiments.markdown import format_sample
 from kvgossip.sim.experiments.result import summarize
-from kvgossip.sim.world.checker import Violation
-from kvgossip.sim.world.frames import FrameContents
 from tests.sim.scripted_history import KV, ScriptedHistory, dot, kv
+from tests.simulation.__main__ import main
+from tests.simulation.checkers.writes_cross_once import WritesCrossOnce
+from tests.simulation.experiments import cross_zone, report
+from tests.simulation.world.checker import Violation
+from tests.simulation.world.frames import FrameContents
 
 PUSH, GIVE = (FrameContents(name, entries=((KV, kv(dot(1, 1), 10, b"a")),)) for name in ("RumorPush", "Give"))
 
@@ -60,7 +60,7 @@ def test_entry_crosses_zones_about_once_and_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cross_zone, "KEYS", 100)
-    assert main(["sim", "crossings", "--zones", "2", "--seeds", "1", "--out", str(tmp_path)]) == 0
+    assert main(["crossings", "--zones", "2", "--seeds", "1", "--out", str(tmp_path)]) == 0
     results = report.read_all(tmp_path)
     (row,) = results["crossings"].rows
     assert {name: 1 <= sample.mean <= 1.1 for name, sample in row.figures.items()} == dict.fromkeys(
@@ -76,5 +76,5 @@ def test_a_table_shows_the_median_if_the_experiment_asks_for_it() -> None:
 
 def test_single_zone_is_rejected(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
-        main(["sim", "crossings", "--zones", "1"])
+        main(["crossings", "--zones", "1"])
     assert "numbers from 2 to 8" in capsys.readouterr().err

@@ -15,14 +15,17 @@ from statistics import fmean, stdev
 
 import pytest
 
-from kvgossip.cli.main import main
 from kvgossip.config import RumorDirection, Tuning
 from kvgossip.model.ids import Address
-from kvgossip.sim.epidemic import PAPER, Epidemic, FeedbackRule, PeerAddresses, in_cycles
-from kvgossip.sim.experiments import demers, failure_detection, full_replicas, loss, spread
+from kvgossip.sim.epidemic import Epidemic, PeerAddresses, in_cycles
+from kvgossip.sim.experiments import full_replicas, spread
 from kvgossip.sim.experiments.markdown import result_table
-from kvgossip.sim.experiments.result import ResultRow, Sample, from_json, summarize
+from kvgossip.sim.experiments.result import ResultRow, Sample, summarize
 from kvgossip.sim.experiments.sweep import Measurement, Run, Task, make_row, sweep
+from tests.sim.experiments.commands import main
+from tests.simulation.experiments import demers, failure_detection, loss
+from tests.simulation.experiments.files import from_json
+from tests.simulation.experiments.paper_epidemic import PAPER, PaperEpidemic
 
 pytestmark = pytest.mark.long
 
@@ -60,7 +63,7 @@ def test_informed_fraction_depends_only_on_the_updates_sent() -> None:
 
 def test_pull_matches_table_3() -> None:
     tuning = replace(PAPER, rumor_direction=RumorDirection.PULL)
-    runs = [Epidemic(1_000, tuning, seed, feedback_rule=FeedbackRule.AS_IN_PAPER).run() for seed in range(4)]
+    runs = [PaperEpidemic(1_000, tuning, seed).run() for seed in range(4)]
     published = demers.published({"table": 3, "k": 1})
     for name, value in published.items():
         assert published[name].agrees(summarize([getattr(run, name) for run in runs])), (name, value)
@@ -70,7 +73,7 @@ def test_the_pulls_of_one_cycle_count_once() -> None:
     """Without the footnote of Table 3 each useless pull would count, and fewer would be answered."""
     tuning = replace(PAPER, rumor_direction=RumorDirection.PULL)
     for seed in range(3):
-        by_footnote = Epidemic(300, tuning, seed, feedback_rule=FeedbackRule.AS_IN_PAPER).run()
+        by_footnote = PaperEpidemic(300, tuning, seed).run()
         each_counts = Epidemic(300, tuning, seed).run()
         assert by_footnote.traffic > 1.1 * each_counts.traffic
 
@@ -131,7 +134,7 @@ def test_runs_continue_until_the_residue_is_precise(monkeypatch: pytest.MonkeyPa
 
 
 def test_a_result_is_written_as_json_and_drawn(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    command = ["sim", "spread", "--nodes", "10,30", "--fanout", "2", "--seeds", "3", "--out", str(tmp_path)]
+    command = ["spread", "--nodes", "10,30", "--fanout", "2", "--seeds", "3", "--out", str(tmp_path)]
     assert main(command) == 0
     assert "| 2 | never | 30 | 3 |" in capsys.readouterr().out
     result = from_json((tmp_path / "spread-fanout-2.json").read_text())
@@ -145,7 +148,7 @@ def test_a_result_is_written_as_json_and_drawn(tmp_path: Path, capsys: pytest.Ca
 def default_spread(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with one result at the default fan-out."""
     directory = tmp_path_factory.mktemp("results")
-    assert main(["sim", "spread", "--nodes", "10", "--seeds", "2", "--out", str(directory)]) == 0
+    assert main(["spread", "--nodes", "10", "--seeds", "2", "--out", str(directory)]) == 0
     return directory
 
 
@@ -164,8 +167,8 @@ def test_report_includes_every_spread_result(
     """Its sections are about certain sizes. Other results are shown as they are."""
     directory, page = str(tmp_path / "results"), tmp_path / "new" / "page.md"
     shutil.copytree(default_spread, directory)
-    assert main(["sim", "spread", *options, "--out", directory]) == 0
-    assert main(["sim", "report", "--from", directory, "--out", str(page)]) == 0
+    assert main(["spread", *options, "--out", directory]) == 0
+    assert main(["report", "--from", directory, "--out", str(page)]) == 0
     text = page.read_text()
     for result in (tmp_path / "results").glob("*.json"):
         assert f"![{result.stem}](../results/{result.stem}.png)" in text
@@ -176,7 +179,7 @@ def test_invalid_result_file_is_named_in_the_error(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "package.json").write_text('{"name": "x"}')
-    assert main(["sim", "report", "--from", str(tmp_path), "--out", str(tmp_path / "page.md")]) == 1
+    assert main(["report", "--from", str(tmp_path), "--out", str(tmp_path / "page.md")]) == 1
     assert "package.json: it is not an experiment result" in capsys.readouterr().err
 
 
@@ -198,19 +201,19 @@ def test_invalid_result_file_is_named_in_the_error(
 )
 def test_impossible_size_is_a_usage_error(words: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="2"):
-        main(["sim", *words.split()])
+        main(words.split())
     assert words.split()[-2] in capsys.readouterr().err
 
 
 def test_partition_takes_a_share_of_the_keys(tmp_path: Path) -> None:
     flags = "--nodes 2 --seeds 1 --keys 20 --differences 25% --duration 1s"
-    assert main(["sim", "partition", *flags.split(), "--out", str(tmp_path)]) == 0
+    assert main(["partition", *flags.split(), "--out", str(tmp_path)]) == 0
     assert "--keys 20 --differences 5 " in from_json((tmp_path / "partition.json").read_text()).command
 
 
 def test_demers_runs_the_chosen_tables_and_seeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(demers, "run", partial(demers.run, nodes=20))
-    assert main(["sim", "demers", "--tables", "2", "--seeds", "2", "--out", str(tmp_path)]) == 0
+    assert main(["demers", "--tables", "2", "--seeds", "2", "--out", str(tmp_path)]) == 0
     rows = from_json((tmp_path / "demers.json").read_text()).rows
     assert [(row.setting["table"], row.seed_count) for row in rows] == [(2, 2)] * 5
 
@@ -236,7 +239,7 @@ def test_experiment_without_sizes_uses_the_documented_defaults(
         return (make_row(task.setting, [Measurement({"figure": 1.0})]) for task in tasks)
 
     monkeypatch.setattr("kvgossip.sim.experiments.sweep.sweep", fake_sweep)
-    assert main(["sim", name]) == 0
+    assert main([name]) == 0
     assert {"spread": "| 100,000 |", "loss": "| 24 |", "detect": "| 300 |"}[name] in capsys.readouterr().out
 
 
@@ -247,6 +250,6 @@ def test_partition_without_sizes_uses_the_documented_defaults(monkeypatch: pytes
         sizes.extend(scenario.varied["nodes"] for scenario in scenarios)
         return []
 
-    monkeypatch.setattr("kvgossip.cli.simulator.partition.run_partition", record_sizes)
-    assert main(["sim", "partition"]) == 0
+    monkeypatch.setattr("tests.simulation.commands.partition.run_partition", record_sizes)
+    assert main(["partition"]) == 0
     assert sizes[-1] == "24"

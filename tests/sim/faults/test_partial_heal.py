@@ -4,12 +4,12 @@ from random import Random
 
 import pytest
 
-from kvgossip.sim.case import Case
-from kvgossip.sim.faults.partial_heal import PartialHeal
-from kvgossip.sim.run import SEED_NODE_COUNT, Simulation
-from kvgossip.sim.world.fault import Fault
-from kvgossip.sim.world.node import SimNode
-from kvgossip.sim.world.scheduler import SECOND
+from kvgossip.sim.scheduler import SECOND
+from tests.simulation.case import Case
+from tests.simulation.faults.partial_heal import PartialHeal
+from tests.simulation.run import SEED_NODE_COUNT, Simulation
+from tests.simulation.world.fault import Fault
+from tests.simulation.world.node import SimNode
 
 pytestmark = pytest.mark.long
 

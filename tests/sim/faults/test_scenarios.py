@@ -9,14 +9,15 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.node.interface.results import Written
-from kvgossip.sim.case import Case
-from kvgossip.sim.faults.network import NetworkFaults
-from kvgossip.sim.faults.nodes import TEN_YEARS_MS
-from kvgossip.sim.run import Simulation
-from kvgossip.sim.world.fault import Fault
-from kvgossip.sim.world.history import WriteOutcome
-from kvgossip.sim.world.node import EPOCH_MS, SimNode
-from kvgossip.sim.world.scheduler import MS, SECOND, Action
+from kvgossip.sim.hosts import EPOCH_MS
+from kvgossip.sim.scheduler import MS, SECOND, Action
+from tests.simulation.case import Case
+from tests.simulation.faults.network import NetworkFaults
+from tests.simulation.faults.nodes import TEN_YEARS_MS
+from tests.simulation.run import Simulation
+from tests.simulation.world.fault import Fault
+from tests.simulation.world.history import WriteOutcome
+from tests.simulation.world.node import SimNode
 
 KV = make_key(Kind.KV, b"k")
 MV = make_key(Kind.MV, b"m")

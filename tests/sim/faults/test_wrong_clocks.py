@@ -5,9 +5,9 @@ from random import Random
 from types import SimpleNamespace
 from typing import cast
 
-from kvgossip.sim.faults.nodes import MINUTE_MS, NodeFaults
-from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.fault import Fault
+from tests.simulation.faults.nodes import MINUTE_MS, NodeFaults
+from tests.simulation.world.cluster import Cluster
+from tests.simulation.world.fault import Fault
 
 
 def test_overlapping_faults_never_leave_most_clocks_ahead() -> None:

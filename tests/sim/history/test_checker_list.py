@@ -1,8 +1,8 @@
 """The checkers of the version history are tested by mutants, and documented."""
 
-from kvgossip.sim.history.client import HISTORY_CHECKERS
-from kvgossip.sim.mutants import MUTANTS
 from tests.docs.markdown import read, rows, section
+from tests.simulation.history.client import HISTORY_CHECKERS
+from tests.simulation.mutants import MUTANTS
 
 NAMES = [checker.__name__ for checker in HISTORY_CHECKERS]
 

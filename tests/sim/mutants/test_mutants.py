@@ -5,16 +5,16 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.main import main
-from kvgossip.sim.mutants import MUTANTS, find_mutant
-from kvgossip.sim.mutants.runner import MutantResult, mutants_of, table, try_mutant
-from kvgossip.sim.run import CHECKERS
-from kvgossip.sim.world.mutant import PACKAGE, Mutant, MutantError
+from tests.simulation.__main__ import main
+from tests.simulation.mutants import MUTANTS, find_mutant
+from tests.simulation.mutants.runner import MutantResult, mutants_of, table, try_mutant
+from tests.simulation.run import CHECKERS
+from tests.simulation.world.mutant import PACKAGE, Mutant, MutantError
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_mutant_applies_exactly_once_and_compiles(mutant: Mutant) -> None:
-    """If a line was changed that a mutant replaces, change the mutant in ``kvgossip/sim/mutants/``, too."""
+    """If a line was changed that a mutant replaces, change the mutant in ``tests/simulation`` too."""
     assert mutant.old != mutant.new
     assert mutant.new in mutant.source()
     compile(mutant.source(), mutant.path, "exec")
@@ -78,21 +78,21 @@ def test_the_table_is_rewritten_only_by_a_run_of_all_mutants(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(
-        "kvgossip.sim.mutants.runner.try_mutant",
+        "tests.simulation.mutants.runner.try_mutant",
         lambda mutant: MutantResult(mutant, mutant.invariant, 0, 0.0),
     )
     count = len(mutants_of(["node/replica.py"]))
-    assert main(["sim", "mutants", "node/replica.py"]) == 0
+    assert main(["mutants", "node/replica.py"]) == 0
     assert capsys.readouterr().out.endswith(f"{count} of {count} mutants were caught\n")
-    assert main(["sim", "mutants", "errors.py"]) == 0
+    assert main(["mutants", "errors.py"]) == 0
     assert capsys.readouterr().out == "these files have no mutants\n"
-    assert main(["sim", "mutants", "node/replika.py"]) == 1
+    assert main(["mutants", "node/replika.py"]) == 1
     assert "node/replika.py: no such file" in capsys.readouterr().err
     assert not list(tmp_path.iterdir())
 
-    assert main(["sim", "mutants", "node/replica.py", "--out", "some.md"]) == 0
+    assert main(["mutants", "node/replica.py", "--out", "some.md"]) == 0
     assert Path("some.md").read_text().count(".py` |") == count
-    assert main(["sim", "mutants"]) == 0
+    assert main(["mutants"]) == 0
     assert Path("reports/mutants.md").read_text().count(".py` |") == len(MUTANTS)
 
 
@@ -146,8 +146,8 @@ def test_a_replay_requires_the_recorded_checker_on_the_recorded_seed(
         return MutantResult(mutant, invariant, mutant.first_seed, 0.0)
 
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("kvgossip.sim.mutants.runner.try_mutant", fake_run)
-    assert main(["sim", "mutants", "--replay"]) == (1 if message else 0)
+    monkeypatch.setattr("tests.simulation.mutants.runner.try_mutant", fake_run)
+    assert main(["mutants", "--replay"]) == (1 if message else 0)
     assert message in capsys.readouterr().err
     assert tried == [(mutant.first_seed, 1) for mutant in MUTANTS]
     assert not list(tmp_path.iterdir())

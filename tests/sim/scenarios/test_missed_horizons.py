@@ -2,10 +2,10 @@
 
 import pytest
 
-from kvgossip.sim.scenarios import missed_horizons
+from tests.simulation.scenarios import missed_horizons
 
 SEEDS = (2, 3, 4, 8)
-"""If a change moves these histories, take others from the output of ``kvgossip sim datatypes``."""
+"""If a change moves these histories, take others from the output of ``simulation datatypes``."""
 
 
 @pytest.mark.long

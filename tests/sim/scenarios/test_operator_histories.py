@@ -4,17 +4,17 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.sim.checkers.convergence import Convergence
-from kvgossip.sim.clients.recovery import read_groups
-from kvgossip.sim.faults.deployment import Deployment, Seeds, Storage
-from kvgossip.sim.faults.operator_plan import Act, Plan, Step, draw_plan
-from kvgossip.sim.mutants import MUTANTS
-from kvgossip.sim.scenarios import operator_histories
-from kvgossip.sim.world.checker import Violation
 from tests.docs.markdown import read, rows, section
+from tests.simulation.checkers.convergence import Convergence
+from tests.simulation.clients.recovery import read_groups
+from tests.simulation.faults.deployment import Deployment, Seeds, Storage
+from tests.simulation.faults.operator_plan import Act, Plan, Step, draw_plan
+from tests.simulation.mutants import MUTANTS
+from tests.simulation.scenarios import operator_histories
+from tests.simulation.world.checker import Violation
 
 SEEDS = (4, 10, 15)
-"""If a change moves these histories, take others from the output of ``kvgossip sim datatypes``."""
+"""If a change moves these histories, take others from the output of ``simulation datatypes``."""
 
 
 def test_every_checker_has_a_mutant_and_is_listed() -> None:

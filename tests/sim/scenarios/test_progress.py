@@ -1,18 +1,18 @@
-"""``sim progress``: hot keys advance over every route, and a stall is reported."""
+"""``simulation progress``: hot keys advance over every route, and a stall is reported."""
 
 import pytest
 
-from kvgossip.cli.main import main
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
-from kvgossip.sim.experiment_runner import run_experiment
-from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.mutants import MUTANTS
-from kvgossip.sim.spread import ring_faults, single_faults
-from kvgossip.sim.world.network import WanLink
-from kvgossip.sim.world.scheduler import MS
+from kvgossip.sim.scheduler import MS
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import RumorPush
+from tests.simulation.__main__ import main
+from tests.simulation.experiment_runner import run_experiment
+from tests.simulation.experiments.harness import Harness
+from tests.simulation.mutants import MUTANTS
+from tests.simulation.spread import ring_faults, single_faults
+from tests.simulation.world.network import WanLink
 
 pytestmark = pytest.mark.long
 
@@ -62,7 +62,7 @@ def test_large_values_regain_their_speed_after_the_round_trip_has_grown() -> Non
 
 
 def test_stall_is_reported_with_its_parameters(capfd: pytest.CaptureFixture[str]) -> None:
-    command = ["sim", "progress", "gateways", "--first", "5", "--seeds", "1"]
+    command = ["progress", "gateways", "--first", "5", "--seeds", "1"]
     assert main([*command, "--mutant", "offered-version-not-kept"]) == 1
     out = capfd.readouterr().out
     assert "seed 5: KeysAdvance is broken: " in out

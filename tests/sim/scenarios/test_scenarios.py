@@ -2,10 +2,10 @@
 
 import pytest
 
-from kvgossip.sim.experiment_runner import run_experiment
-from kvgossip.sim.mutants import MUTANTS
-from kvgossip.sim.scenarios.horizon_races import RACES
-from kvgossip.sim.scenarios.recovery import SCENARIOS as RECOVERIES
+from tests.simulation.experiment_runner import run_experiment
+from tests.simulation.mutants import MUTANTS
+from tests.simulation.scenarios.horizon_races import RACES
+from tests.simulation.scenarios.recovery import SCENARIOS as RECOVERIES
 
 SCENARIOS = [
     "resets",

@@ -1,9 +1,9 @@
-"""Runs each membership experiment at a small size. ``kvgossip sim members`` runs large ones."""
+"""Runs each membership experiment at a small size. ``simulation members`` runs large ones."""
 
 import pytest
 
-from kvgossip.cli.main import main
-from kvgossip.sim.experiment_runner import MEMBER_EXPERIMENTS, run_experiment
+from tests.simulation.__main__ import main
+from tests.simulation.experiment_runner import MEMBER_EXPERIMENTS, run_experiment
 
 pytestmark = pytest.mark.long
 
@@ -14,7 +14,9 @@ SEEDS = 3
 def test_all_invariants_of_an_experiment_hold(name: str) -> None:
     for seed in range(SEEDS):
         violation = run_experiment(name, seed).violation
-        assert violation is None, f"{violation}\nagain: kvgossip sim members {name} --first {seed} --seeds 1"
+        assert violation is None, (
+            f"{violation}\nagain: python -m tests.simulation members {name} --first {seed} --seeds 1"
+        )
 
 
 def test_same_seed_gives_the_same_metrics() -> None:
@@ -23,7 +25,7 @@ def test_same_seed_gives_the_same_metrics() -> None:
 
 
 def test_an_experiment_is_run_by_name_and_size(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["sim", "members", "crash", "--nodes", "5", "--seeds", "2"]) == 0
+    assert main(["members", "crash", "--nodes", "5", "--seeds", "2"]) == 0
     out = capsys.readouterr().out
     assert out.startswith("crash: 2 of 2 seeds passed every check; first suspicion, s ")
 
@@ -31,15 +33,15 @@ def test_an_experiment_is_run_by_name_and_size(capsys: pytest.CaptureFixture[str
 def test_violation_is_reported_with_its_replay_command(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
-    command = ["sim", "members", "loss", "--seeds", "2", "--mutant", "own-standing-taken-from-a-stranger"]
+    command = ["members", "loss", "--seeds", "2", "--mutant", "own-standing-taken-from-a-stranger"]
     assert main(command) == 1
     out = capfd.readouterr().out
     assert "OwnWordOnly is broken: 10.0.0." in out
-    assert "again: kvgossip sim members loss --first 0 --seeds 1" in out
+    assert "again: python -m tests.simulation members loss --first 0 --seeds 1" in out
 
 
 def test_unknown_experiment_or_option_is_an_error(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["sim", "members", "none"]) == 1
+    assert main(["members", "none"]) == 1
     assert "unknown experiment none; choose from loss, crash," in capsys.readouterr().err
-    assert main(["sim", "members", "crash", "--percent", "3", "--seeds", "1"]) == 1
+    assert main(["members", "crash", "--percent", "3", "--seeds", "1"]) == 1
     assert "crash does not take this option" in capsys.readouterr().err

@@ -3,8 +3,8 @@
 import pytest
 
 from kvgossip.node.replica import Replica
-from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.faults.deployment import Deployment, Seeds, Storage
+from tests.simulation.experiments.harness import Harness
+from tests.simulation.faults.deployment import Deployment, Seeds, Storage
 
 
 @pytest.mark.parametrize(("fault", "count"), [("partition", 2), ("restart", 0)])

@@ -5,11 +5,11 @@ from random import Random
 import pytest
 
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError, StoreFullError
-from kvgossip.sim.world.disk import SimDisk
-from kvgossip.sim.world.fault import Fault, FaultCounts
-from kvgossip.sim.world.scheduler import SECOND, Scheduler
+from kvgossip.sim.scheduler import SECOND, Scheduler
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
+from tests.simulation.world.disk import SimDisk
+from tests.simulation.world.fault import Fault, FaultCounts
 
 
 class DiskHarness:

@@ -6,11 +6,11 @@ import pytest
 
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import Address
-from kvgossip.sim.world.fault import Fault, FaultCounts
-from kvgossip.sim.world.network import FUTURE_FRAMES, SimNetwork, WanLink
-from kvgossip.sim.world.scheduler import MS, SECOND, Scheduler
+from kvgossip.sim.scheduler import MS, SECOND, Scheduler
 from kvgossip.wire.codec import decode, encode
 from kvgossip.wire.messages import RumorAnswer
+from tests.simulation.world.fault import Fault, FaultCounts
+from tests.simulation.world.network import FUTURE_FRAMES, SimNetwork, WanLink
 
 A, B, C = Address("a:1"), Address("b:1"), Address("c:1")
 

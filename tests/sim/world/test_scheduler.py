@@ -3,8 +3,9 @@
 from functools import partial
 
 from kvgossip.node.interface.effects import Now
-from kvgossip.sim.world.node import EPOCH_MS, SimClock
-from kvgossip.sim.world.scheduler import MS, SECOND, Scheduler
+from kvgossip.sim.hosts import EPOCH_MS
+from kvgossip.sim.scheduler import MS, SECOND, Scheduler
+from tests.simulation.world.node import SimClock
 
 
 def test_simultaneous_events_run_in_scheduling_order() -> None:

@@ -5,11 +5,11 @@ from random import Random
 import pytest
 
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.sim.case import Case
-from kvgossip.sim.clients.read_agreement import do_reads_agree
-from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.run import Simulation
-from kvgossip.sim.world.network import draw_layout
+from tests.simulation.case import Case
+from tests.simulation.clients.read_agreement import do_reads_agree
+from tests.simulation.experiments.harness import Harness
+from tests.simulation.run import Simulation
+from tests.simulation.world.network import draw_layout
 
 
 def test_about_a_third_of_the_layouts_have_two_or_three_zones() -> None:

@@ -1,7 +1,6 @@
 """The connections between simulated nodes, modeled on ``runtime/transport``.
 
-The network of ``sim check`` injects faults frame by frame. This one follows the real transport, whose
-behavior decides who repairs what after a heal:
+The real transport's behavior decides who repairs what after a heal, so this network follows it:
 
 * A connection opens on the first send, after a handshake, and delivers its frames in order.
 * A partition drops frames silently. A connection that was used meanwhile is stuck, and a side dial replaces
@@ -32,8 +31,8 @@ from kvgossip.runtime.transport.send_queue import ByteBudget, SendQueue
 from kvgossip.runtime.transport.side_dials import side_dial_interval_s
 from kvgossip.runtime.transport.transport import TICK_S
 from kvgossip.runtime.transport.wan.tuning import LONG_ROUND_TRIP_S, LOW_BANDWIDTH_BYTES_PER_S
-from kvgossip.sim.world.network import NetworkQuality
-from kvgossip.sim.world.scheduler import SECOND, Scheduler
+from kvgossip.sim.hosts import LAN_DELAY_US
+from kvgossip.sim.scheduler import SECOND, Scheduler
 from kvgossip.wire import handling
 
 HANDSHAKE_BYTES = (517, 735, 522, 923, 45, 25)
@@ -42,7 +41,7 @@ _PROOF = 4
 """The message that a dialer does not send if the peer has opened a link meanwhile."""
 SYN_INTERVAL_S = OVERLAP_INTERVAL_S / 2
 """The time between the SYNs to an unreachable peer. The kernel's retransmissions fall between the dials."""
-_DELAY_US_MIN, _DELAY_US_MAX = NetworkQuality().delay_us
+_DELAY_US_MIN, _DELAY_US_MAX = LAN_DELAY_US
 
 
 class Host(Protocol):

@@ -11,7 +11,6 @@ from kvgossip.cli.bench.node_client import NodeStatus
 from kvgossip.cli.bench.simulated.network import Network
 from kvgossip.cli.bench.workload import Digests, PlannedWrite, TypedKey, digests_of
 from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import LOGICAL_BITS, Stamp
 from kvgossip.model.cluster_identity import ClusterSecret
@@ -26,10 +25,8 @@ from kvgossip.node.interface.results import Rejected, Result, Ticket, WriteOutco
 from kvgossip.node.replica import NodeProfile, Replica
 from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime.settings import reported_tuning
-from kvgossip.sim.world.disk import SimDisk
-from kvgossip.sim.world.fault import FaultCounts
-from kvgossip.sim.world.node import EPOCH_MS
-from kvgossip.sim.world.scheduler import MS
+from kvgossip.sim.hosts import EPOCH_MS, draw_commit_delays_us
+from kvgossip.sim.scheduler import MS
 from kvgossip.store.interface import Batch, RowChange
 from kvgossip.store.memory import MemoryStore
 
@@ -59,7 +56,7 @@ class SimulatedNode:
         self._timer_us: int | None = None
         self._deadline_ms: int | None = None
         store = self.store = MemoryStore(SECRET.digest_seed)
-        self._disk = SimDisk(store, self._scheduler, Random(rng.random()), FaultCounts(), lambda _: None)
+        self._disk_rng = Random(rng.random())
         self.replica = Replica(
             profile,
             store=store,
@@ -181,8 +178,13 @@ class SimulatedNode:
         self.replica.handle_send_failed(peer, self._now())
         self._perform_effects()
 
-    def _handle_committed(self, batch: Batch, error: StoreError | None) -> None:
-        assert error is None
+    def _commit(self, batch: Batch) -> None:
+        self.is_committing = True
+        _, durable_us, reported_us = draw_commit_delays_us(self._disk_rng)
+        self._scheduler.after(durable_us, partial(self.store.write, batch))
+        self._scheduler.after(reported_us, partial(self._handle_committed, batch))
+
+    def _handle_committed(self, batch: Batch) -> None:
         self.is_committing = False
         self.replica.handle_committed(batch, self._now())
         self._perform_effects()
@@ -204,8 +206,7 @@ class SimulatedNode:
             if isinstance(effect, Send):
                 self._network.send(self.address, effect)
             elif isinstance(effect, Commit):
-                self.is_committing = True
-                self._disk.commit(effect.batch, partial(self._handle_committed, effect.batch))
+                self._commit(effect.batch)
             elif isinstance(effect, Done) and not (response := self._responses.pop(effect.ticket)).done():
                 response.set_result(effect.result)
                 self._loop.wake()

@@ -20,8 +20,8 @@ from kvgossip.cli.bench.tasks import Progress
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.config import Tuning
 from kvgossip.node.replica import NodeProfile
-from kvgossip.sim.world.node import address_of
-from kvgossip.sim.world.scheduler import Scheduler
+from kvgossip.sim.hosts import address_of
+from kvgossip.sim.scheduler import Scheduler
 
 HEAL_POLL_S = 0.005
 """Polling does not slow simulated nodes, so it is as frequent in a large cluster as in a small one."""

@@ -30,16 +30,15 @@ async def simulate_all(
     seeds: Sequence[int],
     outcomes: list[list[RunMeasurements]],
     progress: Progress,
-    job_count: int | None = None,
 ) -> None:
     """Add each run to the ``outcomes`` of its scenario, in the order of the seeds, until one is incorrect.
 
-    A scenario is a target, a plan and the varied values. ``job_count`` defaults to the number of cores.
+    A scenario is a target, a plan and the varied values.
     Raises ``CommandError``. After an error or a cancellation, ``outcomes`` has every run that had finished.
     """
     runs = [(*each, seed, done) for each, done in zip(scenarios, outcomes, strict=True) for seed in seeds]
     runs.sort(key=lambda run: -run[0].node_count)  # the short runs then fill the cores that finish early
-    job_count = min(job_count or _core_count(), len(runs))
+    job_count = min(_core_count(), len(runs))
     progress.begin(f"Simulating {pluralize(len(runs), 'run')} on {pluralize(job_count, 'core')}")
     children = set(multiprocessing.active_children())
     statuses = multiprocessing.RawArray(ctypes.c_char, STATUS_BYTES_MAX * len(runs))

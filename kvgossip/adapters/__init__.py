@@ -1,1 +1,0 @@
-"""Adapters that run a ``Replica`` under an external test harness, currently Jepsen's Maelstrom."""

@@ -1,5 +1,0 @@
-"""Checks that a write spreads through a zone without anti-entropy, whatever single fault disturbs it.
-
-``single_faults`` and ``ring_faults`` have the scenarios, which ``kvgossip sim progress`` runs, and
-``mutants`` has the bugs that they must catch. The checkers are in ``sim/checkers/dissemination.py``.
-"""
