@@ -1,6 +1,6 @@
 """Encodes the messages in the components' outbox, and emits them as ``Send`` effects."""
 
-from dataclasses import replace
+from msgspec import structs
 
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.node.components import Components
@@ -8,7 +8,6 @@ from kvgossip.node.interface.effects import Now, Send
 from kvgossip.node.membership.handshake import MEMBER_TABLE_MESSAGES
 from kvgossip.node.membership.peer_registry import MESSAGES_WITH_RECORDS, has_full_disk, without_values
 from kvgossip.wire import codec, messages
-from kvgossip.wire.schema import lane_of
 
 _TIMESTAMPED = (messages.Ping, messages.Ack)
 _MEMBERSHIP_MESSAGES = (messages.Hello, *MEMBER_TABLE_MESSAGES)
@@ -42,16 +41,16 @@ class OutboundSender:
             # ``outgoing`` returns what may be sent now, given the state of the handshake with this peer.
             for ready in self._peers.handshake.outgoing(to, message):
                 if isinstance(ready, _TIMESTAMPED):
-                    ready = replace(ready, wall_ms=min(now.wall_ms, STAMP_MS_MAX))
+                    ready = structs.replace(ready, wall_ms=min(now.wall_ms, STAMP_MS_MAX))
                 elif isinstance(ready, MESSAGES_WITH_RECORDS):
                     ready = self._peers.absent_members.with_downtimes(ready, now)
                 elif isinstance(ready, messages.Hello):
-                    ready = replace(ready, repair_bytes_per_s=self._repair_bytes_per_s)
+                    ready = structs.replace(ready, repair_bytes_per_s=self._repair_bytes_per_s)
                 data = codec.encode(ready, self._piggybacked_updates(ready, now))
                 self._traffic.count_sent(ready, len(data), is_cross_zone=self._peers.is_cross_zone(to))
                 # A large frame occupies a slow link, which retransmission timeouts must allow for.
                 self._outbox.backlog.record_frame(to, len(data), now.monotonic_ms)
-                self._effects.add(Send(to, data, lane_of(ready)))
+                self._effects.add(Send(to, data, messages.lane_of(ready)))
 
     def _piggybacked_updates(self, message: messages.Message, now: Now) -> messages.MemberNews | None:
         """Return the SWIM updates to piggyback on ``message``, unless it is a membership message itself."""

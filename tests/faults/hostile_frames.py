@@ -5,10 +5,10 @@ of.
 """
 
 from collections.abc import Callable
-from dataclasses import replace
 
 import msgpack
 from hypothesis import strategies as st
+from msgspec import structs
 
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.config import FEATURES, FRAME_BYTES_MAX, WIRE_VERSION
@@ -181,7 +181,7 @@ def authenticated_peer(node: NodeProcess) -> RawPeer:
     received = codec.decode(peer.receive())
     while not isinstance(received, messages.Hello):  # the node sends other messages before it
         received = codec.decode(peer.receive())
-    remote, start = replace(received.sender, counter=0), received.sender.start_number
+    remote, start = structs.replace(received.sender, counter=0), received.sender.start_number
     hello = messages.Hello(
         local,
         remote,

@@ -6,6 +6,7 @@ from itertools import cycle
 from random import Random
 
 import pytest
+from msgspec import structs
 
 from kvgossip.config import REPAIR_BYTES_PER_S_MIN, Tuning
 from kvgossip.model.causality.dot import Dot
@@ -63,7 +64,7 @@ def with_overwritten_value() -> tuple[Pair, Callable[[], None]]:
     def empty_the_chunk(send: Send) -> bool:
         message = codec.decode(send.data)
         if isinstance(message, Chunk):
-            n2.receive(n1, replace(message, data=b""))
+            n2.receive(n1, structs.replace(message, data=b""))
         return isinstance(message, Chunk)
 
     def rewrite() -> None:

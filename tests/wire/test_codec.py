@@ -6,17 +6,19 @@ from dataclasses import replace
 from typing import Any, get_args
 
 import msgpack
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec import inspect
 
 from kvgossip.config import FRAME_BYTES_MAX, WIRE_VERSION
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import ROW_KEY_BYTES_MAX, Address, Generation, Key, ReplicaId, StartNumber
 from kvgossip.model.member import Member, MemberClaim
-from kvgossip.wire import codec, schema
+from kvgossip.wire import codec
 from kvgossip.wire import messages as m
-from kvgossip.wire.fields import REQUIRED, appended, array_of
+from kvgossip.wire.adapters import adapter_of
 from tests.hypothesis_inputs import examples
 from tests.model.strategies import LAWS, mutated
 from tests.wire.strategies import MESSAGES, member_updates, messages
@@ -46,15 +48,13 @@ def number_of(message: m.Message) -> int:
 
 def raw_fields(message: m.Message) -> list[Any]:
     """Return a message's fields as msgpack values, including empty trailing ones."""
-    fields: list[Any] = msgpack.unpackb(msgpack.packb(codec.all_fields(message)))
+    fields: list[Any] = msgpack.unpackb(msgspec.msgpack.encode(codec.all_fields(message)))
     return fields
 
 
 def test_every_message_has_a_number_and_is_in_this_suite() -> None:
     assert set(MESSAGES) == leaves(m.Message)
-    assert {cls for _, cls, *_ in schema.MESSAGE_TYPES} == set(MESSAGES)
-    numbers = [number for number, *_ in schema.MESSAGE_TYPES]
-    assert len(set(numbers)) == len(numbers)
+    assert set(m.MESSAGE_TYPES.values()) == set(MESSAGES), "two messages have the same number"
 
 
 @types
@@ -77,8 +77,9 @@ def test_message_round_trips_and_may_be_extended_but_not_truncated(
     cut = data.draw(st.integers(0, len(encoded) - 1))
     with pytest.raises(EncodingError):
         codec.decode(encoded[:cut])
-    with pytest.raises(EncodingError, match=r"fields instead of|begins with its type"):
-        codec.decode(frame(*fields[: codec._REQUIRED_COUNTS[fields[0]]]))
+    required_count = len(fields) - len(message.__struct_defaults__)
+    with pytest.raises(EncodingError, match=f"at least length {required_count}, got {required_count - 1}"):
+        codec.decode(frame(*fields[: required_count - 1]))
 
 
 @pytest.mark.long
@@ -110,7 +111,7 @@ def test_fields_that_a_later_version_appends_to_a_record_are_ignored() -> None:
 def test_a_field_that_an_earlier_release_does_not_send_is_empty() -> None:
     assert codec.decode(frame(47, 1, 2, 3)) == m.Given(1, 2, 3, b"")
     assert codec.decode(frame(47, 1, 2, 3, bytes(8))) == m.Given(1, 2, 3, bytes(8))
-    with pytest.raises(EncodingError, match="2 fields instead of 5"):
+    with pytest.raises(EncodingError, match="at least length 4, got 3"):
         codec.decode(frame(47, 1, 2))
     with pytest.raises(EncodingError, match="multiple of 8"):
         codec.decode(frame(47, 1, 2, 3, b"odd"))
@@ -122,16 +123,41 @@ def test_an_appended_field_that_is_empty_is_not_sent() -> None:
 
 
 def test_a_record_may_end_before_a_field_that_was_appended() -> None:
-    field = array_of(lambda *fields: fields, (schema._u32, appended(schema._u32, 0)))
-    for fields, expected in (((1,), (1, 0)), ((1, 2), (1, 2)), ((1, 2, "new"), (1, 2))):
-        unpacker = msgpack.Unpacker()
-        unpacker.feed(msgpack.packb(fields))
-        assert field.read(unpacker) == expected
+    number, [record], claims = member_update()
+    for appended, expected in (((), (0, 0)), ((1,), (1, 0)), ((1, 2, 0, 0, 0, (), "new"), (1, 2))):
+        member = codec.decode(frame(number, [(*record, *appended)], claims)).records[0].member
+        assert (member.entries, member.staleness_ms) == expected
 
 
-def test_appended_fields_come_last() -> None:
-    for number, *_, fields in schema.MESSAGE_TYPES:
-        assert all(field.default is not REQUIRED for field in fields[codec._REQUIRED_COUNTS[number] :])
+def test_every_default_is_empty() -> None:
+    """An empty trailing field is not sent, so it would arrive as any other default."""
+    for cls in MESSAGES:
+        assert not any(cls.__struct_defaults__), cls
+
+
+def check_bounded(declared: inspect.Type) -> None:
+    match declared:
+        case inspect.StructType():
+            assert declared.array_like
+            for field in declared.fields:
+                check_bounded(field.type)
+        case inspect.VarTupleType() | inspect.ListType():
+            assert declared.max_length is not None
+            check_bounded(declared.item_type)
+        case inspect.IntType():
+            assert declared.ge == 0
+        case inspect.StrType():
+            assert declared.max_length is not None
+        case inspect.BytesType() | inspect.BoolType() | inspect.EnumType():
+            pass
+        case _:
+            assert declared in (inspect.type_info(tuple[()]), inspect.type_info(int | float))
+
+
+def test_every_field_is_bounded_and_every_record_is_an_array_that_may_grow() -> None:
+    """msgspec would send a dataclass as a map, and reject a named tuple that a later release has extended."""
+    for cls in MESSAGES:
+        check_bounded(inspect.type_info(adapter_of(cls).wire_type))
 
 
 @pytest.mark.parametrize("version", [0, WIRE_VERSION + 1, 0x93, 255])
@@ -292,6 +318,8 @@ WRONG_FIELDS: list[tuple[str, list[Any]]] = [
     ("entries that are nil", [20, 1, None, []]),
     ("a dot of one number", [20, 1, [], [(KEY, bytes(16), 1, [(1,)])]]),
     ("a Hello without who", [1, (), (), True, 0, bytes(16)]),
+    ("a Hello with half a report", [1, (1, 2, 3, 4), (1, 2), True, 0, bytes(16)]),
+    ("a Hello that ends before its cluster", [1, (1, 2, 3, 4), (), True, 0]),
     ("a Hello of no cluster", [1, (1, 2, 3, 4), (), True, 0, b""]),
     ("mass that is not a number", aggregate(weight=float("nan"))),
     ("mass without end", aggregate(sums=(float("inf"),) * 5)),
@@ -337,16 +365,14 @@ def test_members_in_one_message_are_bounded() -> None:
     """Each record can trigger a message to its member."""
     member = Member(ReplicaId(1), Generation(1), 1, "n", Address("a:1"), "a:1", "0")
     record = m.Record(member, MemberClaim(Generation(1)))
-    most = m.MemberAck2((record,) * schema.MEMBER_ITEMS_MAX, ())
+    most = m.MemberAck2((record,) * m.MEMBER_ITEMS_MAX, ())
     assert codec.decode(codec.encode(most)) == most
     for many in (
-        m.MemberAck2((record,) * (schema.MEMBER_ITEMS_MAX + 1), ()),
-        m.MemberNews(
-            (), (m.Claim(ReplicaId(1), record.claim, ReplicaId(2)),) * (schema.MEMBER_ITEMS_MAX + 1)
-        ),
-        m.MemberSyn((m.MemberDigest(ReplicaId(1), 1, record.claim),) * (schema.MEMBER_ITEMS_MAX + 1), True),
+        m.MemberAck2((record,) * (m.MEMBER_ITEMS_MAX + 1), ()),
+        m.MemberNews((), (m.Claim(ReplicaId(1), record.claim, ReplicaId(2)),) * (m.MEMBER_ITEMS_MAX + 1)),
+        m.MemberSyn((m.MemberDigest(ReplicaId(1), 1, record.claim),) * (m.MEMBER_ITEMS_MAX + 1), True),
     ):
-        with pytest.raises(EncodingError, match="at most"):
+        with pytest.raises(EncodingError, match=f"length <= {m.MEMBER_ITEMS_MAX}"):
             codec.decode(codec.encode(many))
 
 
@@ -407,6 +433,8 @@ BOMBS: dict[str, bytes] = {
     "claims of large arrays, nested": fill(b"", b"\xdd\xff\xff\xff\xff"),
     "claims where entries are due": fill(PUSH, array(MANY)),
     "claims behind the last field": fill(b"\x9f\x3c\x01", array(0xFFFF)),
+    "nested arrays behind the last field": VERSION + b"\x93\x3c\x01" + b"\x91" * 1_000_000 + b"\xc0",
+    "arrays where a hash is due": VERSION + b"\x93\x40\x01\xdd\x00\x0f\x00\x00" + b"\x90" * 0xF0000,
     "nested maps": fill(b"", b"\x81\x01"),
     "claims of maps": fill(b"", b"\xdf\xff\xff\xff\xff"),
     "maps where entries are due": fill(PUSH + array(MANY), b"\x81\x01\x02"),

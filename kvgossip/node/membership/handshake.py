@@ -12,6 +12,8 @@ from dataclasses import replace
 from random import Random
 from typing import NamedTuple
 
+from msgspec import structs
+
 import kvgossip
 from kvgossip.model.ids import Address
 from kvgossip.model.member import AccountMode, Member, MemberState, SuspensionCause
@@ -154,7 +156,7 @@ class Handshake:
         """Send a Hello that the peer responds to even if the handshake is already complete."""
         hello = self._address_book.hello_for(to, self._local_member.replica_info())
         # Pretend that the peer's half of the handshake is missing, so that the peer repeats it.
-        self._outbox.send(to, replace(hello, has_receiver_report=False))
+        self._outbox.send(to, structs.replace(hello, has_receiver_report=False))
 
     def receive_hello(self, sender: Address, hello: messages.Hello, now: Now) -> HelloOutcome:
         """Admit or reject the sender, and send its buffered messages once the handshake is complete."""
@@ -267,7 +269,7 @@ class Handshake:
         return self._with_cluster_info(to, hello)
 
     def _with_cluster_info(self, to: Address, hello: messages.Hello) -> messages.Hello:
-        hello = replace(
+        hello = structs.replace(
             hello,
             requires_accounts=self._local_member.account_mode.is_replicated,
             seeks_stopped_member=self._membership.is_stopped_address(to)

@@ -286,7 +286,7 @@ class StagingArea:
         touch or is not newer, or its key is already staged or missing from ``summaries``. A key of the
         in-flight batch is missing, as ``prefetch_summaries`` skips staged keys.
         """
-        key, data = inline
+        key, data = inline.key, inline.data
         value = entry.value
         pending = self._open_batch
         if value is None or entry.touch is not None or key[0] != _KV:

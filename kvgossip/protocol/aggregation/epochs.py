@@ -27,8 +27,7 @@ from kvgossip.model.member import Load
 from kvgossip.protocol.aggregation.push_sum import EpochId, PushSum
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.dissemination import ChooseAddresses
-from kvgossip.wire.messages import AggregateAnswer, AggregatePush
-from kvgossip.wire.schema import EPOCH_MS_MAX
+from kvgossip.wire.messages import EPOCH_MS_MAX, AggregateAnswer, AggregatePush
 
 ROUND_MS = 250
 """The length of a round. It should be longer than a share takes to arrive."""

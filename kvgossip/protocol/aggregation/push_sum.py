@@ -22,8 +22,7 @@ from typing import NamedTuple
 from kvgossip.model.aggregate import Mass
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.wire.messages import AggregateAnswer, AggregatePush
-from kvgossip.wire.schema import EPOCH_MAX
+from kvgossip.wire.messages import EPOCH_MAX, AggregateAnswer, AggregatePush
 
 ACK_TIMEOUT_MS = 500
 """The retransmission timeout of a share: two round trips around the world."""

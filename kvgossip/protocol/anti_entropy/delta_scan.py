@@ -17,7 +17,6 @@ from kvgossip.model.causality.intervals import difference
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_entry, peek_dot_bytes
 from kvgossip.model.ids import Key
-from kvgossip.named_tuples import new_tuple
 from kvgossip.protocol.flow_control.repair_batch import exchange_message_limits
 from kvgossip.store.interface import HASH_MAX, Store
 from kvgossip.wire.messages import DELTA_END, InlineEntry
@@ -102,7 +101,7 @@ class DeltaScan:
         if count < len(found):
             self._after, _ = found[count - 1]
         self.remaining_count = 0 if self.is_done else max(self.remaining_count - count, 0)
-        entries = tuple([new_tuple(InlineEntry, row) for row in found[:count]])
+        entries = tuple([InlineEntry(key, data) for key, data in found[:count]])
         return DeltaStep(entries, self._after, self.remaining_count)
 
     def estimate_share(self) -> float:

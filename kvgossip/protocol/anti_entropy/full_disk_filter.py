@@ -10,8 +10,9 @@ clock. The peer would otherwise adopt that clock, and claim to have writes that 
 """
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import TypeVar
+
+from msgspec import structs
 
 from kvgossip.errors import EncodingError
 from kvgossip.model.encoding.entries import decode_entry
@@ -27,7 +28,7 @@ A = TypeVar("A", Compared, Fetched)
 def fits_full_disk(entry: InlineEntry) -> bool:
     """True for an entry that a node with a full disk accepts: a delete, or a change to an account."""
     try:
-        return is_urgent_entry(*entry) or decode_entry(entry.key, entry.data).is_tombstone
+        return is_urgent_entry(entry.key, entry.data) or decode_entry(entry.key, entry.data).is_tombstone
     except EncodingError:
         return False
 
@@ -44,7 +45,7 @@ class FullDiskFilter:
         if not self._is_peer_full():
             return response
         entries = tuple(filter(self._admit, response.entries))
-        return replace(response, entries=entries, offers=tuple(filter(self._admit, response.offers)))
+        return structs.replace(response, entries=entries, offers=tuple(filter(self._admit, response.offers)))
 
     def filter_give(self, give: Give) -> Give:
         """Filter a ``Give``. Even an empty result must be sent, because its response paces the session.
@@ -56,7 +57,7 @@ class FullDiskFilter:
             return give
         items: tuple[InlineEntry | Offer, ...] = (*give.entries, *give.offers)
         allowed = [(index, item) for index, item in enumerate(items) if self._admit(item)]
-        return replace(
+        return structs.replace(
             give,
             entries=tuple(item for _, item in allowed if isinstance(item, InlineEntry)),
             offers=tuple(item for _, item in allowed if isinstance(item, Offer)),

@@ -1,7 +1,6 @@
 """The limits, batch accounting and encoding that the senders of pushes share."""
 
 from collections.abc import Callable, Iterable
-from itertools import chain
 
 from kvgossip.config import CHUNK_BYTES, Tuning
 from kvgossip.model.causality.dot import Dot
@@ -109,5 +108,5 @@ def encode_superseded(by_index: Iterable[tuple[int, tuple[Dot, ...]]]) -> tuple[
 
 
 def bytes_of(entries: Iterable[InlineEntry]) -> int:
-    """Return the total size of the keys and the data. Each entry is a ``(key, data)`` tuple."""
-    return sum(map(len, chain.from_iterable(entries)))
+    """Return the total size of the keys and the data."""
+    return sum([len(entry.key) + len(entry.data) for entry in entries])

@@ -12,15 +12,22 @@ counts.
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import replace
 from random import Random
+
+from msgspec import structs
 
 from kvgossip.model.ids import Address
 from kvgossip.model.pubsub import ProcessId, Publication, Topic
 from kvgossip.protocol.pubsub.stream import IncomingStream, OutgoingStream
 from kvgossip.protocol.pubsub.subscriptions import RemoteSubscriptions
-from kvgossip.wire.messages import ChannelAck, ChannelMessage, ChannelProbe, ChannelPush, StreamId
-from kvgossip.wire.schema import CHANNEL_RELAYS_MAX
+from kvgossip.wire.messages import (
+    CHANNEL_RELAYS_MAX,
+    ChannelAck,
+    ChannelMessage,
+    ChannelProbe,
+    ChannelPush,
+    StreamId,
+)
 
 RELAY_CANDIDATES = 16
 """The most relays that one probe tries if there is no link to its target."""
@@ -172,7 +179,7 @@ class Links:
             own_stream = self.ensure_stream(target, now_ms)
             own_stream.check_route(now_ms)
             next_hop = self._next_hop(own_stream)
-        self.send(next_hop, replace(frame, via=(*frame.via, self.local)))
+        self.send(next_hop, structs.replace(frame, via=(*frame.via, self.local)))
 
     def forward_to_origin(self, ack: ChannelAck) -> None:
         if not ack.via:
@@ -181,7 +188,7 @@ class Links:
         previous_node = earlier_relays[-1] if earlier_relays else ack.stream.origin
         address = self.live_peers.get(previous_node)
         if address is not None:
-            self.send(address, replace(ack, via=earlier_relays))
+            self.send(address, structs.replace(ack, via=earlier_relays))
 
 
 class StreamReceiver:
@@ -236,8 +243,8 @@ class StreamReceiver:
         if push.sequence != stream.next_sequence:
             return []
         peer = push.stream.origin
-        for topic, count in push.counts:
-            self._subscriptions.set_count(peer, topic, count)
+        for count in push.counts:
+            self._subscriptions.set_count(peer, count.topic, count.subscriber_count)
         if push.ends_snapshot:  # the peer has now sent the counts of all of its topics
             self._subscriptions.mark_complete(peer)
         publications = stream.accept(push)

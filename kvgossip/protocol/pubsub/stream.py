@@ -20,8 +20,15 @@ from typing import NamedTuple
 
 from kvgossip.model.ids import Address
 from kvgossip.model.pubsub import PAYLOAD_BYTES_MAX, Publication, Topic
-from kvgossip.wire.messages import ChannelAck, ChannelProbe, ChannelPush, MessagePart, StreamId, TopicCount
-from kvgossip.wire.schema import CHANNEL_ITEMS_MAX
+from kvgossip.wire.messages import (
+    CHANNEL_ITEMS_MAX,
+    ChannelAck,
+    ChannelProbe,
+    ChannelPush,
+    MessagePart,
+    StreamId,
+    TopicCount,
+)
 
 PUSH_BYTES = 32 << 10
 WINDOW_BYTES = 512 << 10

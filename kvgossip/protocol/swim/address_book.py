@@ -30,8 +30,10 @@ clone makes an ID ambiguous.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import NamedTuple
+
+from msgspec import structs
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Generation, ReplicaId, StartNumber
@@ -125,7 +127,11 @@ class AddressBook:
             self._outbox.send(
                 sender,
                 Hello(
-                    local, receiver=None, has_receiver_report=False, receiver_start=hello.sender.start_number
+                    local,
+                    receiver=None,
+                    has_receiver_report=False,
+                    receiver_start=hello.sender.start_number,
+                    cluster=b"",
                 ),
             )
 
@@ -149,6 +155,7 @@ class AddressBook:
             receiver=None if identity is None else self._prior_view(identity),
             has_receiver_report=handshake.has_peer_report,
             receiver_start=NO_START if identity is None else identity.start_number,
+            cluster=b"",  # the node fills it in
         )
 
     def handle_hello(self, sender: Address, hello: Hello, local: ReplicaInfo) -> bool:
@@ -204,7 +211,7 @@ class AddressBook:
     def _save_view(self, process: ReplicaInfo, *, predecessor: ReplicaInfo) -> ReplicaInfo:
         # The predecessor may have made more writes since it reported its dot counter.
         counter = max(predecessor.counter, self._read_max_counter(process.replica))
-        view = replace(predecessor, counter=counter)
+        view = structs.replace(predecessor, counter=counter)
         self._replicas[process.replica] = _KnownReplica(process, view)
         if len(self._replicas) > REPLICAS_MAX:
             oldest = next(iter(self._replicas))

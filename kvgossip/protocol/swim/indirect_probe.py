@@ -82,7 +82,7 @@ class Pinger:
         self._sequence = (self._sequence + 1) & SEQUENCE_MASK
         if target.suspicion is not None:  # inform the suspect, so that it can refute
             self._outbox.send(target.address, MemberNews(records=(), claims=(claim_about(target),)))
-        self._outbox.send(target.address, Ping(self._sequence, target.member.replica))
+        self._outbox.send(target.address, Ping(self._sequence, target.member.replica, wall_ms=0))
         return self._sequence
 
     def timeout_ms(self, target: TrackedMember) -> int:
@@ -115,7 +115,7 @@ class IndirectProber:
         helpers = [helper.address for helper in self._choose_helpers(probe.target)]
         helpers += self.live_bridges(excluded=[probe.address, *helpers])
         if not helpers:  # retry the direct ping instead
-            self._outbox.send(probe.address, Ping(probe.sequence, probe.target))
+            self._outbox.send(probe.address, Ping(probe.sequence, probe.target, wall_ms=0))
             return
         probe.helpers = tuple(helpers)
         self._ask(helpers, probe)
@@ -231,7 +231,7 @@ class PingRelay:
         """Pass the ack on, and return True, if this node sent its ping as a helper."""
         relayed = self._relayed.pop(ack.sequence, None)
         if relayed is not None:
-            self._outbox.send(relayed.requester, Ack(relayed.sequence, self._table.fingerprint))
+            self._outbox.send(relayed.requester, Ack(relayed.sequence, self._table.fingerprint, wall_ms=0))
         return relayed is not None
 
     def send_due_nacks(self, now_ms: int) -> None:

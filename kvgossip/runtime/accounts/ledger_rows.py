@@ -137,7 +137,7 @@ class LedgerRows:
         rows = (self._rows.get(ChangeId(each)) for each in ask.ids)
         unstored = (each for each, row in zip(ask.ids, rows, strict=True) if row is None or row.dot is None)
         changes = self._page(each for each in self.ids(ask.account) if each not in known)
-        return LedgerTold(ask.number, tuple(unstored), changes)
+        return LedgerTold(ask.number, tuple(unstored), changes, members=(), disk_problem="")
 
     # -- private
 

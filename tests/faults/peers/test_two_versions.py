@@ -17,12 +17,10 @@ pytestmark = pytest.mark.faults
 LATER_MINOR = Mutant(
     name="later-minor",
     path="wire/codec.py",
-    old="packed: bytes = _pack(trim_empty_fields(fields, 1 + _REQUIRED_COUNTS[fields[0]]))\n"
-    "    return packed",
+    old="return _pack(without_empty_tail(all_fields(message), type(message)))",
     new="""if isinstance(message, messages.RootAsk):
-        return msgpack.packb((125, "a message that is not invented yet"))
-    packed: bytes = _pack((*all_fields(message), "a field of a later version", 7))
-    return packed""",
+        return _pack((125, "a message that is not invented yet"))
+    return _pack((*all_fields(message), "a field of a later version", 7))""",
     invariant="P1",
 )
 """Appends two fields to each message, and sends an unknown message instead of ``RootAsk``."""

@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvgossip.config import FEATURES
 from kvgossip.model.digest import entry_digest
 from kvgossip.model.ids import Address
 from kvgossip.node.membership.local_cluster import META_CLUSTER
@@ -52,7 +53,12 @@ def test_foreign_node_at_a_known_address_is_not_mistaken_for_the_member() -> Non
     foreign = ManualReplica("n2", start=22, wall_ms=WALL_MS + 60_000)
     local_id = n1.replica._local_member.replica_info()
     foreign_id = foreign.replica._local_member.replica_info()
-    n1.receive(foreign, messages.Hello(foreign_id, None, False, local_id.start_number, bytes(range(16)), 7))
+    n1.receive(
+        foreign,
+        messages.Hello(
+            foreign_id, None, False, local_id.start_number, bytes(range(16)), 7, features=FEATURES
+        ),
+    )
     assert n1.replica._peers.address_book.replica_at(n2.address) is None
 
 

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
 from kvgossip.config import FEATURES_MIN
 from kvgossip.node.lifecycle.bootstrap_peers import SOURCE_TIMEOUT_MS
@@ -13,7 +14,7 @@ from tests.node.manual_replica import ManualReplica, kv, run, with_tuning
 
 def greet(node, sender, features=FEATURES_MIN - 1):
     hello = sender.replica._peers.handshake._new_hello(node.address)
-    node.receive(sender, replace(hello, features=features))
+    node.receive(sender, structs.replace(hello, features=features))
 
 
 def named(node):

@@ -1,8 +1,7 @@
 """Which responses count toward a poll, and when a quorum read asks and syncs."""
 
-from dataclasses import replace
-
 import pytest
+from msgspec import structs
 
 from kvgossip.errors import EncodingError
 from kvgossip.node.replication.write_acks import AckGoal, Quorum
@@ -36,7 +35,7 @@ def test_response_to_a_closed_poll_is_not_decoded() -> None:
     n1, n2 = two_nodes()
     polls = n1.replica._components.clock_polls
     begin_read(n1)
-    malformed = replace(take_response(n1, n2), clock=b"\xff")
+    malformed = structs.replace(take_response(n1, n2), clock=b"\xff")
     with pytest.raises(EncodingError):
         polls.handle_response(n2.address, malformed, n1.ms)
     n1.advance(100)
@@ -51,7 +50,7 @@ def test_peer_that_sends_no_clock_has_responded_if_it_stays_or_has_synced(
 ) -> None:
     n1, n2 = two_nodes()
     ticket = begin_read(n1)
-    n1.receive(n2, replace(take_response(n1, n2), stays=stays, clock=b""))
+    n1.receive(n2, structs.replace(take_response(n1, n2), stays=stays, clock=b""))
     if is_synced:
         n1.replica._components.clock_polls.handle_received_all(n2.address, n1.ms + 1)
     n1.advance(100)

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
 from kvgossip.config import CLOCK_RANGES_MAX
 from kvgossip.model.causality.node_clock import NodeClock
@@ -37,7 +38,7 @@ class Cluster:
         clock = NodeClock({OLD: old, **({NEW: ((1, self.round_count + 1),)} if is_writing else {})})
         root = RootAnswer(0, fields.pop("root", int(name[1])), 0, fields.pop("clock_hash", int(name[1])))
         told = HandoverTold(1, True, encode_clock(clock), is_vouched=True, gc_horizon_id=INITIAL_HORIZON.id)
-        return root, replace(told, **fields)
+        return root, structs.replace(told, **fields)
 
     def check(self, n2, n3=dict, **options):
         """``n2`` and ``n3`` return the arguments of ``state``, or None to stay silent."""
@@ -60,10 +61,10 @@ class Cluster:
             root, told = self.state(address, **fields)
             if isinstance(request, RootAsk):
                 self.round_count += address == "n2:1"
-                self.node.receive(self.peers[address], replace(root, sequence=request.sequence))
+                self.node.receive(self.peers[address], structs.replace(root, sequence=request.sequence))
             else:
                 self.poll_count += 1
-                self.node.receive(self.peers[address], replace(told, number=request.number))
+                self.node.receive(self.peers[address], structs.replace(told, number=request.number))
 
 
 @pytest.fixture

@@ -1,8 +1,7 @@
 """A read with ``copies`` waits until the node has what enough members had stored when the read began."""
 
-from dataclasses import replace
-
 import pytest
+from msgspec import structs
 
 from kvgossip.config import CLOCK_RANGES_MAX
 from kvgossip.model.causality.dot import Dot, first_counter
@@ -146,7 +145,7 @@ def test_covered_clock_is_no_proof_unless_it_is_vouched_for_and_the_horizon_is_r
     ticket = begin(n1)
     n2.receive(n1, *n1.take_messages())
     (response,) = [m for m in n2.take_messages() if isinstance(m, messages.HandoverTold)]
-    n1.receive(n2, replace(response, **change))
+    n1.receive(n2, structs.replace(response, **change))
     assert ticket not in n1.results
     assert run_until_done([n1, n2], n1, ticket).is_goal_reached == is_exchange_enough
 

@@ -1,8 +1,7 @@
 """A joining node gives up its snapshot for a request that needs it and on a slow link, and only then."""
 
-from dataclasses import replace
-
 import pytest
+from msgspec import structs
 
 from kvgossip.config import Tuning
 from kvgossip.model.causality.dot import Dot
@@ -166,7 +165,7 @@ def test_a_read_cancels_a_snapshot_only_if_the_empty_clock_does_not_count(join: 
     join.replace_third()
     assert (join.read(), join.transfer_count) == (True, 1)
     join.tamper = lambda sent: (
-        replace(sent, is_vouched=False) if isinstance(sent, messages.HandoverTold) else sent
+        structs.replace(sent, is_vouched=False) if isinstance(sent, messages.HandoverTold) else sent
     )
     assert (join.read(), join.transfer_count) == (True, 0)
 
@@ -198,7 +197,7 @@ def test_an_exchange_does_not_spoil_a_snapshot_that_is_offered_late(
         elif isinstance(sent, trigger):
             copy.tamper = lambda message: message
             receiver = copy.new.running._components.snapshot_receiver
-            receiver.handle_hello(copy.source.address, replace(offers[-1], entry_count=1 << 20))
+            receiver.handle_hello(copy.source.address, structs.replace(offers[-1], entry_count=1 << 20))
             receiver.react(copy.new.now(copy.harness.scheduler.now_us))
         return sent
 

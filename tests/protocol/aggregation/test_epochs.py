@@ -21,8 +21,7 @@ from kvgossip.protocol.aggregation.epochs import (
     epoch_ms,
 )
 from kvgossip.protocol.aggregation.push_sum import ACK_TIMEOUT_MS, TRIES_MAX
-from kvgossip.wire.messages import AggregateAnswer, AggregatePush
-from kvgossip.wire.schema import EPOCH_MAX
+from kvgossip.wire.messages import EPOCH_MAX, AggregateAnswer, AggregatePush
 from tests.protocol.aggregation.cluster import Cluster, Node, loads, relative_error, run_epoch
 from tests.suites import long
 

@@ -1,9 +1,9 @@
 """Hash ranges, and their descriptions by fingerprints and row listings."""
 
-from dataclasses import replace
 from itertools import pairwise
 
 import pytest
+from msgspec import structs
 
 from kvgossip.errors import RemoteError
 from kvgossip.protocol.anti_entropy.hash_ranges import (
@@ -158,7 +158,7 @@ def test_row_listing_round_trips(bits: int) -> None:
     assert len(unpack_rows(r, described.rows)) == 5
     [itself] = viewed.compare_listings([described])
     assert (itself.local, itself.remote, itself.unmatched_rows) == ({}, {}, [])
-    [other] = viewed.compare_listings([replace(described, rows=b"")])
+    [other] = viewed.compare_listings([structs.replace(described, rows=b"")])
     assert len(other.unmatched_rows) == 5
     [empty] = view(ExchangePeer(2)).compare_listings([described])
     assert empty.remote == other.local

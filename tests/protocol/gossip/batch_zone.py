@@ -60,7 +60,7 @@ class Node:
             self.repairs.append(sender)
         match message:
             case RumorPush() if self.can_store:
-                self.received.update(key for key, _ in message.entries)
+                self.received.update(entry.key for entry in message.entries)
                 if rumors.handle_push(address, message, now_ms):
                     self.outbox.send(address, RumorAnswer(message.sequence, b"\1" * len(message.entries)))
                     rumors.handle_stored(address, message, now_ms)

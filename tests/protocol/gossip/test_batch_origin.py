@@ -40,7 +40,7 @@ class Writer(Node):
 
 def summarize(sent):
     """Format each push as "a:xy": its peer and its keys."""
-    return [f"{to}:" + "".join(key[1:].decode() for key, _ in push.entries) for to, push in sent]
+    return [f"{to}:" + "".join(entry.key[1:].decode() for entry in push.entries) for to, push in sent]
 
 
 def test_writes_are_coalesced_and_sent_to_every_peer_in_order():
@@ -72,7 +72,7 @@ def test_a_batch_ends_at_its_limits(limit):
 
 def test_superseded_dots_are_sent_with_their_entry():
     sent = Writer("a", batch_rows_max=2).write("wxyz", 0, superseded={3: (DOT,)})
-    assert [[index for index, _ in push.superseded] for _, push in sent] == [[], [1]]
+    assert [[each.item_index for each in push.superseded] for _, push in sent] == [[], [1]]
 
 
 @pytest.mark.parametrize(("coalesce_ms", "next_write_ms"), [(0, 20), (8, 25)])

@@ -1,12 +1,12 @@
 """Routers on a simulated network that loses, duplicates and reorders frames, through the real codec."""
 
 from collections import Counter
-from dataclasses import replace
 from functools import partial
 from itertools import combinations, product
 from random import Random
 
 import pytest
+from msgspec import structs
 
 from kvgossip.model.pubsub import ProcessId, Publication, Topic, TopicKind
 from kvgossip.protocol.pubsub.links import ABANDON_MS, StreamReceiver
@@ -117,7 +117,7 @@ def test_that_check_catches_a_receiver_that_ignores_sequence_numbers(monkeypatch
     handle = StreamReceiver._accept_push
 
     def mutant(receiver, sender, push, incoming):
-        return handle(receiver, sender, replace(push, sequence=incoming.next_sequence), incoming)
+        return handle(receiver, sender, structs.replace(push, sequence=incoming.next_sequence), incoming)
 
     monkeypatch.setattr(StreamReceiver, "_accept_push", mutant)
     with pytest.raises(AssertionError):

@@ -1,8 +1,7 @@
 """The ``Hello`` handshake, and its detection of cloned data directories."""
 
-from dataclasses import replace
-
 import pytest
+from msgspec import structs
 
 from kvgossip.model.ids import Address, Generation, ReplicaId, StartNumber
 from kvgossip.protocol.outbox import Outbox
@@ -91,20 +90,23 @@ def test_next_hello_from_either_side_recovers_from_a_lost_one(lost: int) -> None
 
 def test_repeated_hello_is_not_a_restart() -> None:
     a, b = HandshakeNode("a", identity(1)), HandshakeNode("b", identity(2))
-    assert a.receive(b.address, Hello(b.local, None, False, NO_START))
-    assert not a.receive(b.address, Hello(b.local, a.local, True, a.local.start_number))
+    assert a.receive(b.address, Hello(b.local, None, False, NO_START, b""))
+    assert not a.receive(b.address, Hello(b.local, a.local, True, a.local.start_number, b""))
     assert a.receive(
-        b.address, Hello(replace(b.local, start_number=StartNumber(78)), a.local, True, a.local.start_number)
+        b.address,
+        Hello(
+            structs.replace(b.local, start_number=StartNumber(78)), a.local, True, a.local.start_number, b""
+        ),
     )
-    assert a.receive(b.address, Hello(identity(3), a.local, True, a.local.start_number))
+    assert a.receive(b.address, Hello(identity(3), a.local, True, a.local.start_number, b""))
     assert a.address_book.replica_at(b.address) == 3
 
 
 def test_restarted_peer_must_repeat_the_handshake() -> None:
     a, b = HandshakeNode("a", identity(1)), HandshakeNode("b", identity(2))
-    a.receive(b.address, Hello(b.local, a.local, True, a.local.start_number))
+    a.receive(b.address, Hello(b.local, a.local, True, a.local.start_number, b""))
     assert a.address_book.is_handshake_complete(b.address)
-    a.receive(b.address, Hello(identity(2, generation=2, start=78), None, False, NO_START))
+    a.receive(b.address, Hello(identity(2, generation=2, start=78), None, False, NO_START, b""))
     assert not a.address_book.is_handshake_complete(b.address)
 
 
@@ -131,7 +133,7 @@ def test_new_replica_id_invalidates_all_handshakes() -> None:
     a.local = identity(9)
     a.address_book.handle_new_identity()
     assert not a.has_handshake_with(b)
-    a.receive(b.address, Hello(b.local, identity(1), True, a.local.start_number))
+    a.receive(b.address, Hello(b.local, identity(1), True, a.local.start_number, b""))
     assert not a.has_handshake_with(b), "that was said to the one it used to be"
     a.address_book.greet(b.address, a.local)
     deliver_all(a, b)
@@ -143,7 +145,7 @@ def test_new_replica_id_invalidates_all_handshakes() -> None:
 def test_every_decodable_hello_gets_a_response(start: int, generation: int) -> None:
     a = HandshakeNode("a", identity(1))
     unknown_node = identity(2, generation=generation, start=start, counter=(1 << 64) - 1)
-    assert a.receive(Address("s:1"), Hello(unknown_node, None, False, NO_START))
+    assert a.receive(Address("s:1"), Hello(unknown_node, None, False, NO_START, b""))
     [(to, hello)] = a.sent()
     assert to == "s:1"
     assert hello.receiver == identity(2, generation=0, start=0)
@@ -160,10 +162,10 @@ def peer_view_after(*starts: ReplicaInfo, seen: int = 0) -> ReplicaInfo:
     peer = HandshakeNode("p", identity(9))
     peer.max_counters[starts[0].replica] = seen
     for number, start in enumerate(starts):
-        peer.receive(Address(f"s{number}:1"), Hello(start, None, False, NO_START))
+        peer.receive(Address(f"s{number}:1"), Hello(start, None, False, NO_START, b""))
     peer_view = peer.sent()[-1][1].receiver if len(starts) == 1 else None
     if peer_view is None:
-        peer.receive(Address(f"s{len(starts) - 1}:1"), Hello(starts[-1], None, False, NO_START))
+        peer.receive(Address(f"s{len(starts) - 1}:1"), Hello(starts[-1], None, False, NO_START, b""))
         peer_view = peer.sent()[-1][1].receiver
     assert peer_view is not None
     return peer_view
@@ -202,10 +204,13 @@ def test_view_of_another_replica_does_not_indicate_a_clone() -> None:
 
 def test_node_is_notified_when_its_replica_id_appears_at_another_address() -> None:
     peer = HandshakeNode("p", identity(9))
-    peer.receive(Address("one:1"), Hello(identity(1, start=5), peer.local, True, peer.local.start_number))
+    peer.receive(
+        Address("one:1"), Hello(identity(1, start=5), peer.local, True, peer.local.start_number, b"")
+    )
     peer.sent()
     peer.receive(
-        Address("two:1"), Hello(identity(1, generation=1, start=6), peer.local, True, peer.local.start_number)
+        Address("two:1"),
+        Hello(identity(1, generation=1, start=6), peer.local, True, peer.local.start_number, b""),
     )
     [(to, hello)] = peer.sent()
     assert to == "one:1"
@@ -216,9 +221,11 @@ def test_node_is_notified_when_its_replica_id_appears_at_another_address() -> No
 def test_fabricated_replicas_and_clones_cause_bounded_memory_and_traffic() -> None:
     peer = HandshakeNode("p", identity(9))
     for number in range(REPLICAS_MAX + 100):
-        peer.receive(Address("liar:1"), Hello(identity(1_000 + number), None, False, NO_START))
+        peer.receive(Address("liar:1"), Hello(identity(1_000 + number), None, False, NO_START, b""))
     assert len(peer.sent()) == REPLICAS_MAX + 100
     assert len(peer.address_book._replicas) == REPLICAS_MAX
     for number in range(50):
-        peer.receive(Address(f"liar{number}:1"), Hello(identity(7, start=number + 1), None, False, NO_START))
+        peer.receive(
+            Address(f"liar{number}:1"), Hello(identity(7, start=number + 1), None, False, NO_START, b"")
+        )
     assert len(peer.sent()) <= 50 * (1 + CLONES_GREETED_MAX)

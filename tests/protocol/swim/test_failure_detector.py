@@ -62,12 +62,12 @@ def test_any_frame_of_the_target_or_an_ack_of_a_helper_is_proof_of_life(proof: s
     node.handle_timer(started_ms + TIMEOUT_MS)
     match proof:
         case "ack":
-            node.membership.receive(target, messages.Ack(ping.sequence, 0), started_ms + 900)
+            node.membership.receive(target, messages.Ack(ping.sequence, 0, 0), started_ms + 900)
         case "any frame":
             node.membership.handle_peer_activity(ping.target, started_ms + 900)
         case _:
             helper = next(f"n{i}:1" for i in range(2, 6) if i != ping.target)
-            node.membership.receive(Address(helper), messages.Ack(ping.sequence, 0), started_ms + 900)
+            node.membership.receive(Address(helper), messages.Ack(ping.sequence, 0, 0), started_ms + 900)
     node.handle_timer(started_ms + PROBE_MS)
     assert node.changes() == []
     assert node.membership.failure_detector.failed_count == 0
@@ -76,7 +76,7 @@ def test_any_frame_of_the_target_or_an_ack_of_a_helper_is_proof_of_life(proof: s
 def test_an_ack_of_another_sequence_proves_nothing() -> None:
     node = connected_nodes(1, 2, 3)[0]
     ping, started_ms = begin_probe(node)
-    node.membership.receive(Address("n3:1"), messages.Ack(ping.sequence + 1, 0), started_ms + 1)
+    node.membership.receive(Address("n3:1"), messages.Ack(ping.sequence + 1, 0, 0), started_ms + 1)
     node.handle_timer(started_ms + TIMEOUT_MS)
     node.handle_timer(started_ms + PROBE_MS)
     assert node.changes() == [("suspect", ping.target)]
@@ -107,7 +107,7 @@ def test_a_round_trip_is_measured_by_the_targets_own_ack_only() -> None:
     node = connected_nodes(1, 2, 3)[0]
     ping, started_ms = begin_probe(node)
     helper = Address("n2:1" if ping.target == 3 else "n3:1")
-    node.membership.receive(helper, messages.Ack(ping.sequence, 0), started_ms + 30)
+    node.membership.receive(helper, messages.Ack(ping.sequence, 0, 0), started_ms + 30)
     assert [peer.round_trip_ms for peer in node.table.peers.values()] == [None, None]
     next_ping, later_ms = ping, started_ms
     for now_ms in range(started_ms + 30, 3_000, 10):
@@ -118,7 +118,7 @@ def test_a_round_trip_is_measured_by_the_targets_own_ack_only() -> None:
         if next_ping is not ping:
             break
     node.membership.receive(
-        Address(f"n{next_ping.target}:1"), messages.Ack(next_ping.sequence, 0), later_ms + 7
+        Address(f"n{next_ping.target}:1"), messages.Ack(next_ping.sequence, 0, 0), later_ms + 7
     )
     assert node.table.peers[next_ping.target].round_trip_ms == 7
 
@@ -136,7 +136,7 @@ def test_each_member_is_probed_within_two_passes_and_none_more_than_its_share() 
         for to, message in of_type(node, messages.Ping):
             assert isinstance(message, messages.Ping)
             probed.append(message.target)
-            node.membership.receive(to, messages.Ack(message.sequence, node.table.fingerprint), now_ms)
+            node.membership.receive(to, messages.Ack(message.sequence, node.table.fingerprint, 0), now_ms)
     round_robin = probed[1::2]  # the other half is the successor's, node 2
     assert sorted(round_robin[:19]) == list(range(2, 21)), "the first pass: everybody once"
     assert max(map(round_robin.count, range(2, 21))) <= 2
@@ -179,10 +179,10 @@ def test_ping_to_a_suspect_is_preceded_by_the_suspicion() -> None:
 
 def test_a_ping_for_another_replica_at_this_address_is_not_answered() -> None:
     node = SwimNode(1)
-    node.membership.receive(Address("n2:1"), messages.Ping(5, ReplicaId(9)), 0)
+    node.membership.receive(Address("n2:1"), messages.Ping(5, ReplicaId(9), 0), 0)
     assert node.sent() == []
-    node.membership.receive(Address("n2:1"), messages.Ping(5, ReplicaId(1)), 0)
-    assert node.sent() == [(Address("n2:1"), messages.Ack(5, node.table.fingerprint))]
+    node.membership.receive(Address("n2:1"), messages.Ping(5, ReplicaId(1), 0), 0)
+    assert node.sent() == [(Address("n2:1"), messages.Ack(5, node.table.fingerprint, 0))]
 
 
 # -- acting as a helper
@@ -194,8 +194,10 @@ def test_helper_forwards_the_ack_with_the_requesters_sequence_number() -> None:
     [(to, ping)] = of_type(helper, messages.Ping)
     assert isinstance(ping, messages.Ping)
     assert to == target.address
-    helper.membership.receive(target.address, messages.Ack(ping.sequence, helper.table.fingerprint), 5)
-    assert of_type(helper, messages.Ack) == [(requester.address, messages.Ack(77, helper.table.fingerprint))]
+    helper.membership.receive(target.address, messages.Ack(ping.sequence, helper.table.fingerprint, 0), 5)
+    assert of_type(helper, messages.Ack) == [
+        (requester.address, messages.Ack(77, helper.table.fingerprint, 0))
+    ]
     helper.handle_timer(TIMEOUT_MS)
     assert of_type(helper, messages.Nack) == []
 

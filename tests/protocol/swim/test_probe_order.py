@@ -43,7 +43,7 @@ class Prober:
                     if message.target not in dead:
                         self.membership.handle_peer_activity(message.target, now_ms)
                         fingerprint = self.membership.table.fingerprint
-                        self.membership.receive(to, messages.Ack(message.sequence, fingerprint), now_ms)
+                        self.membership.receive(to, messages.Ack(message.sequence, fingerprint, 0), now_ms)
         return pinged
 
 

@@ -10,7 +10,6 @@ import pytest
 
 from kvgossip.wire import messages
 from kvgossip.wire.handling import Traffic
-from kvgossip.wire.schema import traffic_of
 from tests.runtime.nodes import alive_count
 from tests.service.copies.cells import ALL, Cells
 from tests.service.copies.cluster import NAMES, empty_cluster
@@ -68,7 +67,7 @@ def changes_data(cell):
 
 
 def is_anti_entropy(message):
-    return traffic_of(message) is Traffic.EXCHANGE
+    return message.traffic is Traffic.EXCHANGE
 
 
 def is_replication(message):

@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import permutations
 
+from msgspec import structs
+
 from kvgossip.config import Tuning
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.ids import Key
@@ -41,7 +43,9 @@ def newcomer_is_no_source(seed: int) -> None:
 def older_newcomer_is_no_source(seed: int) -> None:
     """Two nodes join just after their start, with Hellos that do not reveal their copy yet."""
     script = _Bootstrap(seed)
-    script.rewrite = lambda _, sent: replace(sent, incomplete_version=0) if isinstance(sent, Hello) else sent
+    script.rewrite = lambda _, sent: (
+        structs.replace(sent, incomplete_version=0) if isinstance(sent, Hello) else sent
+    )
     _join_together(script, alone_ms=0)
 
 

@@ -5,7 +5,8 @@ Each has two nodes whose gossip is lost, and requires that their journals are co
 """
 
 from collections.abc import Callable, Iterable
-from dataclasses import replace
+
+from msgspec import structs
 
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
@@ -107,7 +108,9 @@ def _garble_changes(_sender: Address, message: Message) -> Message:
     """Reverse the bytes of the changes, so that they name other hashes."""
     if not isinstance(message, Compared):
         return message
-    return replace(message, changes=tuple(replace(each, added=each.added[::-1]) for each in message.changes))
+    return structs.replace(
+        message, changes=tuple(structs.replace(each, added=each.added[::-1]) for each in message.changes)
+    )
 
 
 def _row_count(node: SimNode) -> int:

@@ -4,7 +4,7 @@ The node must stay behind until it has dropped them all, because no peer checks 
 scenario raises ``Violation``.
 """
 
-from dataclasses import replace
+from msgspec import structs
 
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.health import HealthProblem
@@ -35,7 +35,9 @@ def delete_survives_failed_removal(seed: int) -> None:
 def delete_survives_rejected_push(seed: int) -> None:
     """The transfer of large entries breaks off, so the peer cannot check them."""
     script = _Rejoin(seed, value_bytes=LARGE_BYTES)
-    script.rewrite = lambda _, message: replace(message, data=b"") if isinstance(message, Chunk) else message
+    script.rewrite = lambda _, message: (
+        structs.replace(message, data=b"") if isinstance(message, Chunk) else message
+    )
     script.allow_exchanges()
     script.wait("the peer rejects a push", lambda: any(given.rejected_count for given in script.responses()))
     script.rewrite = lambda _, message: message

@@ -19,7 +19,7 @@ from functools import partial
 from random import Random
 from typing import NamedTuple, Protocol
 
-import msgpack
+import msgspec
 
 from kvgossip.model.ids import Address
 from kvgossip.sim.hosts import LAN_DELAY_US
@@ -349,7 +349,7 @@ def _has_room_for_field(frame: bytes) -> bool:
 def _with_extra_field(frame: bytes) -> bytes:
     """Append a field to the message, as a later release might. Piggybacked updates are unchanged."""
     message, updates = decode_frame(frame)
-    packed: bytes = msgpack.packb((*all_fields(message), None))
+    packed = msgspec.msgpack.encode((*all_fields(message), None))
     # A frame is a version byte, the message, and optionally membership updates. ``encode`` gives the updates
     # a version byte of their own, which ``[1:]`` strips.
     return frame[:1] + packed + (b"" if updates is None else encode(updates)[1:])
