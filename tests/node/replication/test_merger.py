@@ -92,7 +92,7 @@ def test_exchange_with_a_rejected_entry_does_not_merge_the_peer_clock() -> None:
     def load_all_corrupt(keys: Sequence[Key]) -> list[messages.InlineEntry | messages.Offer | None]:
         return [load_corrupt(key) for key in keys]
 
-    peer.replica._exchanges._load = load_all_corrupt
+    peer.replica._exchanges._gate._source._load = load_all_corrupt
     peer.replica._exchanges._responder._responses._load = load_all_corrupt
     peer.replica._components.rumors.delivery._load = load_corrupt
     run([node, peer], 30_000)

@@ -6,6 +6,7 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.node.replication import anti_entropy
+from kvgossip.protocol.anti_entropy import scheduler
 from tests.simulation.experiments.harness import Harness
 
 pytestmark = pytest.mark.long
@@ -70,7 +71,8 @@ def test_small_backlogs_of_many_writers_are_sent_once(tuning, duration_ms):
 
 def test_a_few_repaired_entries_are_not_gossiped_after_a_large_partition(tuning, monkeypatch):
     """Scaled down from 64 nodes: a write takes several hops, and every node syncs at the heal."""
-    monkeypatch.setattr(anti_entropy, "JOIN_EXCHANGES_MAX", 5)
+    for module in (anti_entropy, scheduler):
+        monkeypatch.setattr(module, "JOIN_EXCHANGES_MAX", 5)
     harness = Harness(12, seed=1, tuning=replace(tuning, own_fanout=5))
     heal = harness.partition(harness.nodes[:6], harness.nodes[6:])
     keys = [harness.write(node, f"k{node.name}") for node in harness.nodes]

@@ -96,8 +96,8 @@ BOOTSTRAP_MUTANTS = (
     # A source declines the exchanges of a new zone with a newer horizon, and opens none itself.
     Mutant(
         "horizon-of-new-zone-not-requested",
-        "node/replication/anti_entropy.py",
-        "        self.zone_router.handle_newer_horizon(sender)\n",
+        "node/replication/exchange_gate.py",
+        "        self._zone_router.handle_newer_horizon(sender)\n",
         "",
         "BootstrapEnds",
         "new_zone_copies_from_older_horizon",

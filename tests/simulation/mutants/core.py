@@ -543,8 +543,8 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # An anti-entropy exchange continues after a new GC horizon has taken effect.
     Mutant(
         "exchange-outlives-a-frontier",
-        "node/replication/anti_entropy.py",
-        "        if (self._horizon_id, self._latest_id) != current_ids:\n",
+        "node/replication/exchange_gate.py",
+        "        if (self._horizon_id, self.latest_id) != current_ids:\n",
         "        if False:\n",
         "Invariants",
         "comebacks",

@@ -10,7 +10,7 @@ MISSED_HORIZON_MUTANTS = (
     # A responder that is behind accepts an initiator that has not heard of its latest horizon.
     Mutant(
         "unaware-initiator-accepted",
-        "node/replication/anti_entropy.py",
+        "node/replication/exchange_gate.py",
         "elif senders_latest_id < latest.id:",
         "elif senders_latest_id < horizon.id:",
         "HorizonsCoverDeletes",
@@ -19,7 +19,7 @@ MISSED_HORIZON_MUTANTS = (
     # A responder accepts an initiator that is behind a horizon of which the responder has not heard.
     Mutant(
         "unaware-responder-accepts",
-        "node/replication/anti_entropy.py",
+        "node/replication/exchange_gate.py",
         " or senders_latest_id > latest.id:",
         ":",
         "HorizonsCoverDeletes",
@@ -38,7 +38,7 @@ MISSED_HORIZON_MUTANTS = (
     # A responder that is behind answers an unaware initiator with its effective horizon.
     Mutant(
         "effective-horizon-shared",
-        "node/replication/anti_entropy.py",
+        "node/replication/exchange_gate.py",
         "FrontierShare(self._horizon_state.latest.encode())",
         "FrontierShare(self._horizon_state.effective.encode())",
         "Convergence",
@@ -47,9 +47,9 @@ MISSED_HORIZON_MUTANTS = (
     # An exchange goes on although a node has heard of a later horizon.
     Mutant(
         "exchange-outlives-latest-horizon",
-        "node/replication/anti_entropy.py",
-        "if (self._horizon_id, self._latest_id) != current_ids:",
-        "self._latest_id = current_ids[1]\n        if self._horizon_id != current_ids[0]:",
+        "node/replication/exchange_gate.py",
+        "if (self._horizon_id, self.latest_id) != current_ids:",
+        "self.latest_id = current_ids[1]\n        if self._horizon_id != current_ids[0]:",
         "HorizonsCoverDeletes",
         "early_push_overtakes_clock",
     ),
