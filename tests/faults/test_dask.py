@@ -68,6 +68,14 @@ def cluster(tmp_path: Path) -> Iterator[DaskCluster]:
         yield DaskCluster(tmp_path, cleanup, workers=2)
 
 
+def uploaded_archive(cluster: DaskCluster) -> str:
+    """Connect, and return the name of the archive from which a worker imports the simulation."""
+    with open_executor(1, cluster.address) as executor:
+        file = executor.submit(inspect.getfile, package_version).result()
+    (archive,) = re.findall(r"([^/]+\.zip)/tests/simulation/", file)
+    return archive
+
+
 @pytest.mark.extended
 def test_killed_worker_does_not_change_the_results(cluster: DaskCluster) -> None:
     local = [run_case(case).trace for case in CASES]
@@ -83,19 +91,12 @@ def test_the_command_runs_its_seeds_on_the_cluster(
     cluster: DaskCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     options = ["--first", "17", "--seeds", "2", "--windows", "none", "--clients", "0", "--writes", "5"]
+    earlier_upload = uploaded_archive(cluster)
     assert main(["check", *options, "--scheduler", cluster.address]) == 0
     remote = capsys.readouterr().out.splitlines()[:2]
     assert main(["check", *options]) == 0
     assert capsys.readouterr().out.splitlines()[:2] == remote
-
-
-def test_workers_run_the_simulation_that_was_uploaded_last(cluster: DaskCluster) -> None:
-    files = []
-    for _ in range(2):
-        with open_executor(1, cluster.address) as executor:
-            files.append(executor.submit(inspect.getfile, package_version).result())
-    assert all(".zip/tests/simulation/" in file for file in files)
-    assert files[0] != files[1]
+    assert uploaded_archive(cluster) != earlier_upload, "the workers keep an earlier simulation"
 
 
 def test_scheduler_without_workers_is_an_error(tmp_path: Path) -> None:
