@@ -9,6 +9,7 @@ from mimetypes import MimeTypes
 from pathlib import PurePath
 
 PLAIN = "text/plain"
+UTF_8_TEXT = f"{PLAIN}; charset=utf-8"
 _TEXT_EXTENSIONS = frozenset(
     {
         *("bash", "cfg", "cnf", "conf", "config", "env", "gitignore", "hcl", "ini", "list", "lock", "log"),
@@ -38,7 +39,7 @@ def type_of_file(name: str, body: bytes) -> str | None:
     content_type = (
         PLAIN if is_text else _TYPE_OVERRIDES.get(dot + extension) or _builtin_types().get(dot + extension)
     )
-    return f"{PLAIN}; charset=utf-8" if content_type == PLAIN and is_utf_8(body) else content_type
+    return UTF_8_TEXT if content_type == PLAIN and is_utf_8(body) else content_type
 
 
 @cache

@@ -6,29 +6,16 @@ its resource's name and a slash. Other kinds of resources are skipped with a not
 Source: the Kubernetes API reference, ConfigMap v1 and Secret v1.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from kvgossip.config import KEY_BYTES_MAX
-from kvgossip.formats.parsed import (
-    EXPANDED_LIMIT,
-    KEY_LIMIT,
-    REPEATED,
-    Fields,
-    ImportFormatError,
-    ParsedFile,
-    ParsedKey,
-    ReadOptions,
-    Unsupported,
-    key_from_base64,
-    key_from_value,
-    key_location,
-    notice,
-)
+from kvgossip.formats import limits
+from kvgossip.formats.parsed import REPEATED, ImportFormatError, ParsedFile, ParsedKey, ReadOptions, notice
+from kvgossip.formats.tree import JsonLiteral, Table, Unsupported
 
 MANIFEST_KINDS = ("ConfigMap", "ConfigMapList", "List", "Secret", "SecretList")
-
 _DATA_FIELDS = {"ConfigMap": ("binaryData", "data"), "Secret": ("data", "stringData")}
 """For each kind, the field with values in base64 and the one with text."""
 _OTHER_FIELDS = ("apiVersion", "immutable", "kind", "metadata", "type")
@@ -36,30 +23,27 @@ _OTHER_FIELDS = ("apiVersion", "immutable", "kind", "metadata", "type")
 
 class _Resource(NamedTuple):
     kind: str
-    fields: Fields
-    number: int
-    """Its position among the resources of the file, from 1."""
-    prefix: str = ""
-    """What precedes the names of its keys."""
+    fields: Table
+    number: int  # its position in the file, from 1
 
     def metadata(self, name: str) -> str:
         """Return a metadata field, or an empty string if it is missing or too long for a key."""
         metadata = self.fields.get("metadata")
         value = metadata.get(name) if isinstance(metadata, dict) else None
-        text = str(value) if isinstance(value, str | int | float) else ""
-        return text if len(text) <= KEY_BYTES_MAX else ""
+        return str(value) if isinstance(value, str) and len(value) <= KEY_BYTES_MAX else ""
+
+    def entries(self, field: str) -> Table:
+        if isinstance(entries := self.fields.get(field) or Table([]), Table):
+            return entries
+        raise ImportFormatError(f"has a {self} whose {field} is not a mapping of names to values")
 
     @property
     def qualified_name(self) -> str:
         return f"{self.metadata('namespace') or 'default'}/{self.kind.lower()}/{self.metadata('name')}"
 
-    @property
-    def key_count(self) -> int:
-        return sum(map(len, _data(self)))
-
     def __str__(self) -> str:
         name = "/".join(filter(None, (self.metadata("namespace"), self.metadata("name"))))
-        return f"{self.kind[:100]} {name}".rstrip()
+        return f"{self.kind} {name}".rstrip()
 
 
 def is_resource(document: object) -> bool:
@@ -77,46 +61,30 @@ def read_resources(documents: Sequence[object], options: ReadOptions) -> ParsedF
     flat = [item for document in documents for item in _flatten(document, "")]
     resources = [_Resource(kind, fields, number) for number, (kind, fields) in enumerate(flat, start=1)]
     importable = [resource for resource in resources if resource.kind in _DATA_FIELDS]
-    skipped = [resource for resource in resources if resource.kind not in _DATA_FIELDS]
+    skipped = Counter(resource.kind[:100] for resource in resources if resource.kind not in _DATA_FIELDS)
     if skipped and not importable:
         raise ImportFormatError(
-            f"holds a Kubernetes {skipped[0].kind[:100]}: import reads ConfigMaps and Secrets, and the file"
+            f"holds a Kubernetes {next(iter(skipped))}: import reads ConfigMaps and Secrets, and the file"
             " has none. To read its fields as settings, use --input-format"
         )
-    is_single = len(importable) == 1 and any(document is importable[0].fields for document in documents)
-    importable = [item._replace(prefix=_prefix(item, options, is_single=is_single)) for item in importable]
-    KEY_LIMIT.check(sum(resource.key_count for resource in importable), options)
-    EXPANDED_LIMIT.check(sum(resource.key_count * len(resource.prefix) for resource in importable), options)
-    keys, overridden = _merge(importable, options)
     if options.qualify:
         format_name = "a Kubernetes manifest; its keys are prefixed with namespace, kind and name"
-    elif is_single:
-        format_name = f"a Kubernetes {importable[0].kind}"
     else:
-        format_name = (
-            "a list of Kubernetes resources; its keys are prefixed with the name of their ConfigMap or Secret"
-        )
-    kinds = Counter(resource.kind[:100] for resource in skipped)
-    kind_counts = (kind if count == 1 else f"{kind} ({count:,})" for kind, count in kinds.items())
-    notices = [
-        *notice("skipped, because only ConfigMaps and Secrets are imported", kind_counts),
-        *notice(
-            "skipped, because they have no data", (str(item) for item in importable if not any(_data(item)))
-        ),
-        *notice("skipped fields that Kubernetes does not define for the kind", _unknown_fields(importable)),
-        *notice(REPEATED, [*overridden, *_repeated(importable)]),
-        *_shadowed_key_notices(importable),
-    ]
+        format_name = "a list of Kubernetes resources; its keys are prefixed with the name of their resource"
+    is_single = len(importable) == 1 and any(document is importable[0].fields for document in documents)
+    if is_unprefixed := is_single and not options.qualify:
+        format_name = f"a Kubernetes {importable[0].kind}"
+    keys, notices = _merge(importable, options, is_unprefixed=is_unprefixed)
+    kinds = (kind if count == 1 else f"{kind} ({count:,})" for kind, count in skipped.items())
+    notices += notice("skipped, because only ConfigMaps and Secrets are imported", kinds)
     return ParsedFile(format_name, keys, notices)
 
 
-def _flatten(document: object, default_kind: str) -> Iterator[tuple[str, Fields]]:
+def _flatten(document: object, default_kind: str) -> Iterator[tuple[str, Table]]:
     """Expand lists into resources, each with its kind. Items of a ``SecretList`` may omit it."""
-    kind = document.get("kind", default_kind) if isinstance(document, Fields) else None
-    if not (isinstance(document, Fields) and isinstance(kind, str) and kind):
-        raise ImportFormatError(
-            "has a document or an item without a kind, which is not a Kubernetes resource"
-        )
+    kind = document.get("kind", default_kind) if isinstance(document, Table) else None
+    if not (isinstance(document, Table) and isinstance(kind, str) and kind):
+        raise ImportFormatError("has a document or an item without a kind, unlike a Kubernetes resource")
     is_list = kind == "List" or (kind.endswith("List") and "items" in document)
     if document.repeated and (is_list or kind in _DATA_FIELDS or "kind" in document.repeated):
         raise ImportFormatError(
@@ -133,34 +101,44 @@ def _flatten(document: object, default_kind: str) -> Iterator[tuple[str, Fields]
         yield from _flatten(item, kind.removesuffix("List"))
 
 
-def _prefix(resource: _Resource, options: ReadOptions, *, is_single: bool) -> str:
-    if is_single and not options.qualify:
-        return ""
-    if not resource.metadata("name"):
-        raise ImportFormatError(
-            f"lists a {resource.kind} without a name (resource {resource.number}): set its metadata.name"
-        )
-    return f"{resource.qualified_name if options.qualify else resource.metadata('name')}/"
-
-
-def _merge(resources: Sequence[_Resource], options: ReadOptions) -> tuple[list[ParsedKey], list[str]]:
-    """Return the distinct keys, and the names of those that a later resource overrode."""
+def _merge(
+    resources: Sequence[_Resource], options: ReadOptions, *, is_unprefixed: bool
+) -> tuple[list[ParsedKey], list[str]]:
+    """Return the distinct keys, and the notices."""
     merged: dict[str, tuple[ParsedKey, _Resource]] = {}
-    overridden: list[str] = []
+    notices: dict[str, list[str]] = defaultdict(list)
+    key_count = prefix_char_count = 0
     for resource in resources:
-        encoded, texts = _data(resource)
+        prefix = "" if is_unprefixed else _prefix(resource, options)
+        fields = _DATA_FIELDS[resource.kind]
+        encoded, texts = map(resource.entries, fields)
+        key_count += len(encoded) + len(texts)
+        prefix_char_count += (len(encoded) + len(texts)) * len(prefix)
+        limits.KEYS.check(key_count, options)
+        limits.EXPANDED.check(prefix_char_count, options)
+        if not (encoded or texts):
+            notices["skipped, because they have no data"].append(str(resource))
+        unknown = (f"{name} of {resource}" for name in resource.fields if name not in fields + _OTHER_FIELDS)
+        notices["skipped fields that Kubernetes does not define for the kind"] += unknown
+        notices[REPEATED] += (prefix + name for name in encoded.repeated + texts.repeated)
+        shadowed = (prefix + name for name in encoded if name in texts)
+        notices[f"also in {fields[0]}, but the value in {fields[1]} is used"] += shadowed
         for field, value in {**encoded, **texts}.items():  # Kubernetes lets stringData win, too
-            name = resource.prefix + field
-            key = _read_key(name, value, is_base64=field not in texts)
+            key = _read_key(name := prefix + field, value, is_base64=field not in texts)
             earlier, owner = merged.get(name, (key, resource))
-            if earlier.problem:
-                key = earlier
-            elif not key.problem and earlier.fields != key.fields:
+            if not (earlier.problem or key.problem) and earlier.fields != key.fields:
                 if not options.last_wins:
                     raise _conflict(key, owner, resource)
-                overridden.append(name)
-            merged[name] = key, resource
-    return [key for key, _ in merged.values()], overridden
+                notices[REPEATED].append(name)
+            merged[name] = earlier if earlier.problem else key, resource
+    lines = [line for message, names in notices.items() for line in notice(message, names)]
+    return [key for key, _ in merged.values()], lines
+
+
+def _prefix(resource: _Resource, options: ReadOptions) -> str:
+    if not resource.metadata("name"):
+        raise ImportFormatError(f"has a {resource.kind} without a name (resource {resource.number}): add one")
+    return f"{resource.qualified_name if options.qualify else resource.metadata('name')}/"
 
 
 def _conflict(key: ParsedKey, first: _Resource, second: _Resource) -> ImportFormatError:
@@ -176,49 +154,13 @@ def _conflict(key: ParsedKey, first: _Resource, second: _Resource) -> ImportForm
 def _read_key(key: str, value: object, *, is_base64: bool) -> ParsedKey:
     match value:
         case Unsupported(problem):
-            return ParsedKey(key_location(key), {}, problem)
+            return ParsedKey.invalid(key, problem)
+        case JsonLiteral():
+            pass
         case str() if is_base64:
-            return key_from_base64(key, "".join(value.split()))  # base64(1) wraps its output
+            return ParsedKey.from_base64(key, "".join(value.split()))  # base64(1) wraps its output
         case bytes() | None if is_base64:
-            return key_from_base64(key, value)
+            return ParsedKey.from_base64(key, value)
         case str() | bytes():
-            return key_from_value(key, value)
-    return ParsedKey(key_location(key), {}, "its value is not a string; put it in quotes")
-
-
-def _data(resource: _Resource) -> list[Fields]:
-    """Return the resource's base64 entries and its text entries."""
-    sections = []
-    for name in _DATA_FIELDS[resource.kind]:
-        entries = resource.fields.get(name) or Fields([])
-        if not isinstance(entries, Fields):
-            raise ImportFormatError(f"has a {resource} whose {name} is not a mapping of names to values")
-        sections.append(entries)
-    return sections
-
-
-def _unknown_fields(resources: Sequence[_Resource]) -> Iterator[str]:
-    for resource in resources:
-        known = (*_OTHER_FIELDS, *_DATA_FIELDS[resource.kind])
-        label = str(resource)[:100]
-        yield from (f"{name[:100]} of {label}" for name in resource.fields if name not in known)
-
-
-def _repeated(resources: Sequence[_Resource]) -> Iterator[str]:
-    """Yield the keys that a single data field defines more than once with different values."""
-    for resource in resources:
-        encoded, texts = _data(resource)
-        yield from (resource.prefix + name for name in (*encoded.repeated, *texts.repeated))
-
-
-def _shadowed_key_notices(resources: Sequence[_Resource]) -> Iterator[str]:
-    """Name the keys that are in both data fields. The field with text wins, whichever comes first."""
-    for kind, (encoded_field, text_field) in _DATA_FIELDS.items():
-        names: list[str] = []
-        for resource in resources:
-            if resource.kind == kind:
-                encoded, texts = _data(resource)
-                names += [resource.prefix + name for name in encoded if name in texts]
-        yield from notice(
-            f"in both {text_field} and {encoded_field}, and the value in {text_field} is used", names
-        )
+            return ParsedKey.from_value(key, value)
+    return ParsedKey.invalid(key, "its value is not a string; put it in quotes")

@@ -1,14 +1,7 @@
 """Selects the documents of a Spring Boot file, in YAML or properties, that apply to the chosen profiles.
 
-    shop.database: live
-    ---
-    spring.config.activate.on-profile: trial & !eu
-    shop.database: scratch
-
-The second document has a *condition*, and overrides the first only if that holds. A file that would mix such
-documents with others needs ``--profile``. As on Spring's command line, the flag takes precedence over
-``spring.profiles.active``, and the file's profile groups and ``spring.profiles.include`` add to it. The name
-of a cloud platform in ``on-cloud-platform`` counts as a profile.
+A document with a *condition*, such as ``spring.config.activate.on-profile: trial & !eu``, overrides the
+earlier ones only if that holds for the profiles of ``--profile``.
 
 Source: the Spring Boot reference, "Working With Multi-Document Files" and "Profiles".
 """
@@ -17,19 +10,9 @@ import re
 from collections.abc import Iterable, Iterator, Sequence, Set
 from typing import NamedTuple
 
-from kvgossip.formats.parsed import (
-    ImportFormatError,
-    NeedsFlagError,
-    ParsedFile,
-    ParsedKey,
-    ReadOptions,
-    Unsupported,
-    notice,
-)
-from kvgossip.formats.tree import DEPTH_MAX, Flattener, Table, flatten
-
-DOCUMENT_SEPARATOR = re.compile(r"^[#!]---[ \t\f]*+\r?$", re.MULTILINE)
-"""Finds the line between two documents of a properties file."""
+from kvgossip.formats import limits
+from kvgossip.formats.parsed import ImportFormatError, ParsedFile, ParsedKey, ReadOptions, notice
+from kvgossip.formats.tree import Flattener, Table, Unsupported, flatten
 
 _OLD_CONDITION = "spring.profiles"
 """The name of the condition before Spring Boot 2.4."""
@@ -37,7 +20,6 @@ _CONDITION = re.compile(
     r"spring\.(?:profiles|config\.activate\.on[-_]?(?:profile|cloud[-_]?platform))(?:\[\d++\])?",
     re.IGNORECASE,
 )
-_CONDITION_LINE = re.compile(rf"^[ \t\f]*+{_CONDITION.pattern}[ \t=:]", re.IGNORECASE | re.MULTILINE)
 _GROUP = "spring.profiles.group."
 _INCLUDE = "spring.profiles.include"
 _LIST_INDEX = re.compile(r"\[\d++\].*", re.DOTALL)
@@ -62,11 +44,6 @@ def is_condition(name: str) -> bool:
     return _CONDITION.fullmatch(name) is not None
 
 
-def is_properties_with_profiles(text: str) -> bool:
-    """Recognize a file that would otherwise pass for .env, in which the separator is a comment."""
-    return bool(DOCUMENT_SEPARATOR.search(text) and _CONDITION_LINE.search(text))
-
-
 def flatten_documents(
     format_name: str, tables: Sequence[Table], options: ReadOptions, notices: Sequence[str] = ()
 ) -> ParsedFile:
@@ -80,10 +57,9 @@ def flatten_documents(
     listed = "".join(notice("Spring profiles", names))
     if not options.profiles:
         if len(documents) == 1:  # nothing is merged, as in a file such as application-dev.yaml
-            return flatten(
-                format_name, tables, options, [*notices, f"read whole, although it is for {listed}"]
-            )
-        raise NeedsFlagError(
+            notices = [*notices, f"read whole, although it is for {listed}"]
+            return flatten(format_name, tables, options, notices)
+        raise ImportFormatError(
             f"has documents for {listed}. Choose one with --profile NAME, or use --profile default for only"
             " the settings without a profile"
         )
@@ -92,17 +68,15 @@ def flatten_documents(
     is_known = "default" in active or any(name in active for name in names)
     if not is_known and not any(document.conditions for document in selected):
         chosen = ",".join(options.profiles)
-        raise NeedsFlagError(
+        raise ImportFormatError(
             f"has no document for --profile {chosen}, only for {listed}. Correct the name, or add --profile"
             " default to accept the settings without a profile"
         )
     if any(_OLD_CONDITION in document.profile_lists for document in conditional):
         selected.sort(key=lambda document: bool(document.conditions))  # their order did not matter then
     groups = {name for document in documents for name in document.profile_lists}
-    unused = [
-        name for name in options.profiles if name not in {*names, "default"} and _GROUP + name not in groups
-    ]
-    if unused:
+    known = {*names, "default"}
+    if unused := [name for name in options.profiles if name not in known and _GROUP + name not in groups]:
         notices = [*notices, f"has no document for --profile {','.join(unused)}, only for {listed}"]
     flattener = _overlay(selected, options)
     return flattener.result(format_name, [*notices, *_spelling_notice(flattener.keys)])
@@ -130,10 +104,7 @@ def _read_document(table: Table) -> _Document:
                 raise ImportFormatError(f"has an invalid Spring profile at line {line}: {item.problem}")
             if isinstance(item, str):
                 if len(item) > _LIST_CHARS_MAX:
-                    raise ImportFormatError(
-                        f"has more than {_LIST_CHARS_MAX:,} characters of Spring profiles at line {line}:"
-                        " shorten the list"
-                    )
+                    raise ImportFormatError(f"has too many Spring profiles at line {line}: shorten the list")
                 items += filter(None, map(str.strip, item.split(",")))
     return _Document(table, profile_lists, first_line)
 
@@ -177,13 +148,11 @@ def _applies(document: _Document, active: Set[str]) -> bool:
 def _holds(expression: str, active: Set[str], line: int) -> bool:
     """Evaluate an expression such as ``prod & (eu | !us)``. Mixing ``&`` and ``|`` needs parentheses."""
     tokens = ["", ")", *reversed(_TOKEN.findall(expression))]  # a stack, with the end at its bottom
-    invalid = ImportFormatError(
-        f"has an invalid Spring profile expression near line {line}: write it like a & (b | !c)"
-    )
+    invalid = ImportFormatError(f"has an invalid Spring profile near line {line}: write it like a & (b | !c)")
 
     def operand(depth: int) -> bool:
         token = tokens.pop()
-        if depth > DEPTH_MAX or token in ("", ")", "&", "|"):
+        if depth > limits.DEPTH_MAX or token in ("", ")", "&", "|"):
             raise invalid
         if token == "!":
             return not operand(depth + 1)

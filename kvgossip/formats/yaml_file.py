@@ -1,41 +1,26 @@
 """Reads YAML, as a Kubernetes manifest or as nested settings, within limits on depth and alias expansion.
 
-As with PyYAML's ``BaseLoader``, a scalar is first kept as it is written: ``8080``, ``1.10`` and ``yes`` are
-strings, and no tag constructs an object. The values are built here from the parser's events, because the
-loaders have no limits: libyaml's overflows the C stack on deep nesting, and a few hundred bytes of aliases
-can stand for gigabytes ("billion laughs").
+The values are built from PyYAML's events, because its loaders have no limits: libyaml's overflows the C stack
+on deep nesting, and a few hundred bytes of aliases can stand for gigabytes. A manifest keeps every scalar as
+it is written.
 
 In settings, an unquoted scalar is typed only if YAML 1.1 and 1.2 agree about it and no digit is lost. Thus
 ``8080``, ``0.5`` and ``true`` become JSON, whereas ``no``, ``1.10`` and ``0755`` remain text, with a notice.
-
-Sources: YAML 1.1, with its types ``merge`` and ``binary``, which kubectl supports too.
 """
 
 import re
 from base64 import b64decode
 from collections.abc import Iterable, Iterator
 from decimal import Decimal
-from typing import NamedTuple
+from typing import Any
 
 import yaml
 
+from kvgossip.formats import limits
 from kvgossip.formats.kubernetes import MANIFEST_KINDS, is_manifest, read_resources
-from kvgossip.formats.parsed import (
-    EXPANDED_LIMIT,
-    KEY_LIMIT,
-    MAPPING_LIMIT,
-    TABLE_LIMIT,
-    VALUE_LIMIT,
-    ImportFormatError,
-    Limit,
-    ParsedFile,
-    ReadOptions,
-    Unsupported,
-    notice,
-    syntax_advice,
-)
+from kvgossip.formats.parsed import ImportFormatError, ParsedFile, ReadOptions, notice
 from kvgossip.formats.spring_profiles import flatten_documents
-from kvgossip.formats.tree import DEPTH_MAX, AmbiguousText, JsonLiteral, Member, Table
+from kvgossip.formats.tree import AmbiguousText, JsonLiteral, Member, Table, Unsupported
 
 _BOOLEANS = ("true", "True", "TRUE", "false", "False", "FALSE")
 _INTEGER = re.compile(r"0|-?[1-9][0-9]*")
@@ -54,9 +39,24 @@ _AMBIGUOUS = re.compile(
 )
 _NO_BREAK_SPACE_AS_SYNTAX = re.compile(r"(?:[\w.-]++:|-)?\xa0")
 """Matches a scalar that would be a mapping, a list item or indentation if its space were an ordinary one."""
-_NO_BREAK_SPACE = Unsupported(
-    "YAML does not treat a no-break space as a space: replace it with an ordinary one"
-)
+_NO_BREAK_SPACE = Unsupported("to YAML, a no-break space is not a space: replace it with an ordinary one")
+ALIASED_NODES_MAX = 200_000
+ALIASED_CHARS_MAX = 32 << 20
+"""The limit on the total expanded size of all aliases in a file."""
+
+_STANDARD_TAG = "tag:yaml.org,2002:"
+_TEXT_TAGS = {None, "!", f"{_STANDARD_TAG}str", f"{_STANDARD_TAG}timestamp"}
+_TYPE_TAGS = {_STANDARD_TAG + name for name in ("int", "float", "bool")}
+_COLLECTION_TAGS = {None, "!", *(_STANDARD_TAG + name for name in ("map", "seq", "omap", "pairs", "set"))}
+_UNSUPPORTED_TAG = Unsupported("its value has a YAML tag: remove it, or quote a string that starts with !")
+_QUOTED_TEXT = re.compile(r"""(?:, but (?:found|got)|(?<=character) ['"]|(?<=handle) ['"]|(?<=decode) ).*""")
+"""Finds where an error of the pure Python parser repeats the input, which may be part of a value."""
+
+
+class PlainScalar(str):
+    """A scalar that may have a type: it is unquoted, or tagged as a number or boolean."""
+
+    __slots__ = ()
 
 
 def read_yaml_config(text: str, options: ReadOptions) -> ParsedFile:
@@ -70,8 +70,13 @@ def read_yaml_config(text: str, options: ReadOptions) -> ParsedFile:
     if not text.endswith("\n"):  # a final block scalar must not depend on how an editor ends the file
         documents.clear()
         documents = read_yaml(text + "\n", options)
-    settings = [_settings(document) for document in documents]
+    settings = list(map(_with_types, documents))
     documents.clear()
+    if not all(isinstance(document, Table) for document in settings):
+        raise ImportFormatError(
+            "has a YAML document that is not a mapping of the form NAME: VALUE; use --input-format for"
+            " another format, or kvgossip put KEY FILE to store the file as one value"
+        )
     return flatten_documents("YAML", settings, options)
 
 
@@ -89,27 +94,15 @@ def _keys_that_kubectl_reads_differently(text: str, manifest: ParsedFile, option
         kubectl_keys = read_resources(documents, options._replace(last_wins=True)).keys
     except ImportFormatError:  # such as a resource named NULL, of which kubectl reads no key at all
         kubectl_keys = []
-    kubectl_fields = {key.location: key.fields for key in kubectl_keys}
-    valid_keys = (key for key in manifest.keys if not key.problem)
-    return [key.fields["key"] for key in valid_keys if key.fields != kubectl_fields.get(key.location)]
+    kubectl_fields = {key.fields.get("key"): key.fields for key in kubectl_keys}
+    own_fields = (key.fields for key in manifest.keys if not key.problem)
+    return [fields["key"] for fields in own_fields if fields != kubectl_fields.get(fields["key"])]
 
 
-def _settings(document: object) -> Table:
-    settings = _with_types(document)
-    if isinstance(settings, Unsupported):
-        raise ImportFormatError(f"cannot be read as YAML: {settings.problem}")
-    if not isinstance(settings, Table):
-        raise ImportFormatError(
-            "has a YAML document that is not a mapping of the form NAME: VALUE; use --input-format for"
-            " another format, or kvgossip put KEY FILE to store the file as one value"
-        )
-    return settings
-
-
-def _with_types(value: object) -> object:
+def _with_types(value: object) -> Any:
     match value:
         case Table():
-            return Table([_typed_member(member) for member in value.members])
+            return Table([_typed_member(*member) for member in value.members])
         case list():
             return [_with_types(item) for item in value]
         case PlainScalar():
@@ -117,9 +110,9 @@ def _with_types(value: object) -> object:
     return value
 
 
-def _typed_member(member: Member) -> Member:
-    has_no_break_space = member.name != member.name.strip("\xa0")
-    return member._replace(value=_NO_BREAK_SPACE if has_no_break_space else _with_types(member.value))
+def _typed_member(name: str, value: object, line: int) -> Member:
+    has_no_break_space = name != name.strip("\xa0")
+    return Member(name, _NO_BREAK_SPACE if has_no_break_space else _with_types(value), line)
 
 
 def _typed_scalar(text: str) -> object:
@@ -135,38 +128,12 @@ def _typed_scalar(text: str) -> object:
     return AmbiguousText(text) if _AMBIGUOUS.fullmatch(text) else text
 
 
-# -- building documents from the parser's events
-
-
-ALIASED_NODES_MAX = 200_000
-ALIASED_CHARS_MAX = 32 << 20
-"""The limit on the total expanded size of all aliases in a file."""
-
-_STANDARD_TAG = "tag:yaml.org,2002:"
-_TEXT_TAGS = {None, "!", f"{_STANDARD_TAG}str", f"{_STANDARD_TAG}timestamp"}
-_TYPE_TAGS = {_STANDARD_TAG + name for name in ("int", "float", "bool")}
-_COLLECTION_TAGS = {None, "!", *(_STANDARD_TAG + name for name in ("map", "seq", "omap", "pairs", "set"))}
-_UNSUPPORTED_TAG = Unsupported(
-    "its value has a YAML tag: put a string that starts with ! in quotes, or replace the tag with its result"
-)
-_TAG_DIRECTIVE_LIMIT = Limit(10_000, "%TAG directives")
-"""libyaml compares each directive with all earlier ones."""
-_QUOTED_TEXT = re.compile(r"""(?:, but (?:found|got)|(?<=character) ['"]|(?<=handle) ['"]|(?<=decode) ).*""")
-"""Finds where an error of the pure Python parser repeats the input, which may be part of a value."""
-
-
-class PlainScalar(str):
-    """A scalar that may have a type: it is unquoted, or tagged as a number or boolean."""
-
-    __slots__ = ()
-
-
 def read_yaml(text: str, options: ReadOptions, *, like_kubectl: bool = False) -> list[object]:
     """Return the non-empty documents. Raises ``ImportFormatError``.
 
     With ``like_kubectl``, a ``<<`` overrides the keys before it, and ``Null`` and ``NULL`` are None.
     """
-    _TAG_DIRECTIVE_LIMIT.check(text.count("%TAG"), options)
+    limits.TAG_DIRECTIVES.check(text.count("%TAG"), options)
 
     def read_with(loader: type[yaml.BaseLoader]) -> list[object]:
         return list(_Builder(yaml.parse(text, loader), options, like_kubectl=like_kubectl).documents())
@@ -182,9 +149,7 @@ def read_yaml(text: str, options: ReadOptions, *, like_kubectl: bool = False) ->
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark
         location = f" at line {mark.line + 1}, column {mark.column + 1}" if mark else ""
-        advice = syntax_advice(text, mark.line + 1) if mark else ""
-        if not advice and "{{" in text:
-            advice = "; render a Helm chart with helm template first"
+        advice = "; render a Helm chart with helm template first" if "{{" in text else ""
         if not advice and "\n\t" in text:
             advice = "; indent with spaces instead of tabs"
         problem = _QUOTED_TEXT.sub("", str(error.problem))
@@ -199,16 +164,6 @@ class _LenientLoader(yaml.BaseLoader):
     NON_PRINTABLE = re.compile("\0")  # type: ignore[misc]
 
 
-class _Anchored(NamedTuple):
-    """A value with an anchor, and its size with all aliases expanded."""
-
-    value: object
-    node_count: int
-    char_count: int
-    height: int
-    """The number of nesting levels below the value. An alias adds them to the depth at which it appears."""
-
-
 class _Builder:
     """Builds values from events. An alias shares the value of its anchor, and counts as a copy of it."""
 
@@ -216,49 +171,45 @@ class _Builder:
         self._options = options
         self._like_kubectl = like_kubectl
         self._events = events
-        self._anchors: dict[str, _Anchored] = {}
-        self._node_count = self._char_count = self._deepest = 0
+        self._anchors: dict[str, object] = {}
+        self._value_count = self._mapping_count = self._tag_char_count = 0
         self._aliased_node_count = self._aliased_char_count = 0
-        self._name_count = self._mapping_count = self._tag_char_count = 0
 
     def documents(self) -> Iterator[object]:
         starts = (event for event in self._events if isinstance(event, yaml.DocumentStartEvent))
         for count, _ in enumerate(starts, start=1):
-            TABLE_LIMIT.check(count, self._options)
+            limits.TABLES.check(count, self._options)
             self._anchors.clear()
             if document := self._build(next(self._events), 0):
                 yield document
 
     def _build(self, event: yaml.Event, depth: int) -> object:
-        """Build the value that starts with ``event``.
-
-        The counts of YAML nodes and characters are running totals, so their growth during this call is the
-        expanded size of the value. ``_deepest`` is reset here to measure the value's height in the same way.
-        """
+        """Build the value that starts with ``event``."""
+        limits.check_depth(depth)
+        self._value_count += 1
+        limits.VALUES.check(self._value_count, self._options)
         if isinstance(event, yaml.AliasEvent):
-            return self._resolve(event, depth)
-        node_count, char_count, deepest = self._node_count, self._char_count, self._deepest
-        self._node_count += 1
-        VALUE_LIMIT.check(self._node_count - self._name_count, self._options)
+            if event.anchor not in self._anchors:
+                raise ImportFormatError(
+                    f"has an alias at line {_line(event)}, but no complete value with that anchor before it:"
+                    " put a string that starts with * in quotes"
+                )
+            self._count_copy(self._anchors[event.anchor], depth)
+            return self._anchors[event.anchor]
         if tag := getattr(event, "tag", None):  # a %TAG directive can expand it
             self._tag_char_count += len(tag)
-            EXPANDED_LIMIT.check(self._tag_char_count, self._options)
-        self._deepest = _checked_depth(depth, event)
+            limits.EXPANDED.check(self._tag_char_count, self._options)
         value: object
         if isinstance(event, yaml.ScalarEvent):
-            self._char_count += len(event.value)
             value = _scalar(event, like_kubectl=self._like_kubectl)
         elif isinstance(event, yaml.SequenceStartEvent):
             value = [self._build(item, depth + 1) for item in self._until_end()]
         else:
             value = self._mapping(depth + 1)
-        if isinstance(event, yaml.CollectionStartEvent) and event.tag not in _COLLECTION_TAGS:
+        if isinstance(event, yaml.CollectionStartEvent) and tag not in _COLLECTION_TAGS:
             value = _UNSUPPORTED_TAG
-        if isinstance(event, yaml.NodeEvent) and event.anchor is not None:
-            self._anchors[event.anchor] = _Anchored(
-                value, self._node_count - node_count, self._char_count - char_count, self._deepest - depth
-            )
-        self._deepest = max(deepest, self._deepest)
+        if anchor := getattr(event, "anchor", None):
+            self._anchors[anchor] = value
         return value
 
     def _until_end(self) -> Iterator[yaml.Event]:
@@ -268,20 +219,15 @@ class _Builder:
     def _mapping(self, depth: int) -> Table:
         """Build a mapping. Its own keys take precedence over those merged in with ``<<``."""
         self._mapping_count += 1
-        MAPPING_LIMIT.check(self._mapping_count, self._options)
+        limits.MAPPINGS.check(self._mapping_count, self._options)
         own: list[Member] = []
-        merged: dict[str, Member] = {}
+        merged: list[Member] = own if self._like_kubectl else []
         for event in self._until_end():
-            self._name_count += 1
-            KEY_LIMIT.check(len(own), self._options)
-            key, value = self._build(event, depth), self._build(next(self._events), depth)
-            line = _line_number(event)
+            self._value_count -= 1  # a name is not a value
+            limits.KEYS.check(len(own), self._options)
+            key, value, line = self._build(event, depth), self._build(next(self._events), depth), _line(event)
             if isinstance(event, yaml.ScalarEvent) and event.value == "<<" and _is_plain(event):
-                for member in _members_to_merge(value, event):
-                    if self._like_kubectl:
-                        own.append(member)
-                    else:
-                        merged.setdefault(member.name, member)
+                merged += _members_to_merge(value, line)
             elif isinstance(key, str):
                 own.append(Member(str(key), value, line))
             elif isinstance(event, yaml.ScalarEvent):
@@ -289,38 +235,35 @@ class _Builder:
             else:  # such as {{ .Values.x }}, which is harmless in a part that is not imported
                 problem = "its name is not a string; if it is a {{ template }}, render or quote it"
                 own.append(Member(f"at line {line}", Unsupported(problem), line))
-        last_members = {member.name: member for member in own}
+        winners = {member.name: member for member in own}
         if self._like_kubectl:
-            return Table(list(last_members.values()))
-        return Table(own + [member for name, member in merged.items() if name not in last_members])
+            return Table(list(winners.values()))
+        own_count = len(winners)
+        for member in merged:
+            winners.setdefault(member.name, member)
+        return Table(own + list(winners.values())[own_count:])
 
-    def _resolve(self, event: yaml.AliasEvent, depth: int) -> object:
-        """Return the value of an alias, and charge its expanded size against the limits."""
-        anchored = self._anchors.get(str(event.anchor))
-        if anchored is None:
-            raise ImportFormatError(
-                f"has an alias at {_line(event)}, but no complete value with that anchor"
-                " before it: put a string that starts with * in quotes"
-            )
-        self._deepest = max(self._deepest, _checked_depth(depth + anchored.height, event))
-        self._node_count += anchored.node_count
-        self._char_count += anchored.char_count
-        self._aliased_node_count += anchored.node_count
-        self._aliased_char_count += anchored.char_count
+    def _count_copy(self, value: object, depth: int) -> None:
+        limits.check_depth(depth)
+        self._aliased_node_count += 1
+        self._aliased_char_count += len(value) if isinstance(value, str | bytes) else 0
         if self._aliased_node_count > ALIASED_NODES_MAX or self._aliased_char_count > ALIASED_CHARS_MAX:
             raise ImportFormatError(
                 f"has YAML aliases that expand to more than {ALIASED_NODES_MAX:,} values or"
-                f" {ALIASED_CHARS_MAX:,} characters by {_line(event)}: import it in parts"
+                f" {ALIASED_CHARS_MAX:,} characters: import it in parts"
             )
-        return anchored.value
+        if isinstance(value, Table):
+            value = [part for member in value.members for part in (member.name, member.value)]
+        for item in value if isinstance(value, list) else ():
+            self._count_copy(item, depth + 1)
 
 
-def _members_to_merge(value: object, event: yaml.Event) -> Iterable[Member]:
+def _members_to_merge(value: object, line: int) -> Iterable[Member]:
     """Return what one ``<<`` adds. In a list of mappings, the earlier ones take precedence."""
     members: dict[str, Member] = {}
     for source in value if isinstance(value, list) else [value]:
         if not isinstance(source, Table):
-            raise ImportFormatError(f"is not valid YAML at {_line(event)}: << needs a mapping")
+            raise ImportFormatError(f"is not valid YAML at line {line}: << needs a mapping")
         members |= {member.name: member for member in source.members if member.name not in members}
     return members.values()
 
@@ -345,17 +288,5 @@ def _is_plain(event: yaml.ScalarEvent) -> bool:
     return event.tag is None and not event.style
 
 
-def _checked_depth(depth: int, event: yaml.Event) -> int:
-    if depth > DEPTH_MAX:
-        raise ImportFormatError(
-            f"is YAML that is nested more than {DEPTH_MAX} levels deep at {_line(event)}: remove that part"
-        )
-    return depth
-
-
-def _line(event: yaml.Event) -> str:
-    return f"line {_line_number(event)}"
-
-
-def _line_number(event: yaml.Event) -> int:
+def _line(event: yaml.Event) -> int:
     return event.start_mark.line + 1 if event.start_mark else 1

@@ -14,10 +14,11 @@ a secret in a rolling restart.
 import os
 import re
 from base64 import b64encode
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
+from codecs import BOM_UTF8
 from collections.abc import Iterator
 from pathlib import Path
 
+from kvgossip.decoding import decode_text
 from kvgossip.errors import LocalError
 from kvgossip.model.cluster_identity import SECRET_BYTES_MIN
 
@@ -87,23 +88,18 @@ def read_secret_file(path: Path) -> bytes:
 
 def parse_secrets(raw: bytes) -> tuple[bytes, ...]:
     """Parse the content of a secret file. Raises ``SecretFileError``."""
-    for text in _decodings(raw):
-        lines = [line.removeprefix(BOM_UTF8).strip() for line in text.splitlines()]
-        if next(filter(None, lines), None) == LIST_HEADER:
-            return tuple(dict.fromkeys((*_parse_list(text), *_find_split_secret(text))))
+    # Keys derive from these bytes. A secret may be binary or span lines, and a UTF-32 file is never a list.
+    is_kept = LIST_HEADER in raw or b"\0\0" in raw[:4]
+    text = raw if is_kept else decode_text(raw, "ignore", keeps_line_ends=True).encode()
+    lines = [line.removeprefix(BOM_UTF8).strip() for line in text.splitlines()]
+    if next(filter(None, lines), None) == LIST_HEADER:
+        return tuple(dict.fromkeys((*_parse_list(text), *_find_split_secret(text))))
     if len(raw) > SECRET_BYTES_MAX:
         raise SecretFileError(f"has more than {SECRET_BYTES_MAX} bytes")
     secret = raw.strip()
     if len(secret) < SECRET_BYTES_MIN:
         raise SecretFileError(f"has {len(secret)} bytes: at least {SECRET_BYTES_MIN} are needed")
     return (secret,)
-
-
-def _decodings(raw: bytes) -> Iterator[bytes]:
-    """Yield ``raw`` interpreted as UTF-8, UTF-16LE and UTF-16BE, each encoded as UTF-8."""
-    yield raw
-    for bom, encoding in ((BOM_UTF16_LE, "utf-16-le"), (BOM_UTF16_BE, "utf-16-be")):
-        yield raw.removeprefix(bom).decode(encoding, "ignore").encode()
 
 
 def _find_split_secret(text: bytes) -> list[bytes]:

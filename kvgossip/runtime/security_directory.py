@@ -18,6 +18,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from threading import Event
 
+from kvgossip.decoding import decode_pem, decode_text
 from kvgossip.runtime.addresses.address_discovery import interface_addresses, read_stabilities
 from kvgossip.runtime.addresses.canonical_name import look_up_canonical_name
 from kvgossip.runtime.addresses.endpoint import Endpoint
@@ -57,9 +58,10 @@ def read_shared_files(data_dir: Path) -> dict[str, str]:
     """
     if not (data_dir / CA_CERT).exists():
         return {}
-    files = {name: (data_dir / name).read_text(errors="replace") for name in (CA_KEY, CA_CERT)}
+    files = {name: decode_text((data_dir / name).read_bytes(), "replace") for name in (CA_KEY, CA_CERT)}
     with suppress(FileNotFoundError):
-        accounts, marker, _ = (data_dir / ACCOUNTS).read_text(errors="replace").partition(f"\n{REPLICATE}\n")
+        text = decode_text((data_dir / ACCOUNTS).read_bytes(), "replace")
+        accounts, marker, _ = text.partition(f"\n{REPLICATE}\n")
         if marker:
             files[ACCOUNTS] = accounts + marker
     return files
@@ -90,10 +92,10 @@ def ensure_certificate(data_dir: Path, names: Iterable[str], now: datetime) -> N
     or ``IssuanceError``.
     """
     wanted = _valid_names(names)
-    authority = CertificateAuthority.load((data_dir / CA_CERT).read_bytes(), (data_dir / CA_KEY).read_bytes())
+    authority = CertificateAuthority.load(_read_pem(data_dir / CA_CERT), _read_pem(data_dir / CA_KEY))
     key = _load_or_create_key(data_dir / NODE_KEY)
     with suppress(FileNotFoundError, IssuanceError):
-        current = load_certificate((data_dir / NODE_CERT).read_bytes())
+        current = load_certificate(_read_pem(data_dir / NODE_CERT))
         ends_with_ca = current.not_valid_after_utc == authority.certificate.not_valid_after_utc
         if (
             current.not_valid_before_utc <= now
@@ -143,9 +145,13 @@ def _valid_names(names: Iterable[str]) -> list[str]:
     return list(dict.fromkeys(valid))
 
 
+def _read_pem(path: Path) -> bytes:
+    return decode_pem(path.read_bytes())
+
+
 def _load_or_create_key(path: Path) -> PrivateKey:
     with suppress(FileNotFoundError, IssuanceError):
-        return load_key(path.read_bytes())
+        return load_key(_read_pem(path))
     key = make_key()
     write_atomically(path, key_to_pem(key))
     return key

@@ -8,7 +8,6 @@ which its links point.
 """
 
 import os
-import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from fcntl import LOCK_EX, flock
@@ -134,13 +133,3 @@ def _signature_of(path: Path) -> tuple[int, int, int] | None:
     except OSError:
         return None
     return info.st_ino, info.st_size, info.st_mtime_ns
-
-
-_CARRIAGE_RETURNS = re.compile(rb"\r+\n?")
-
-
-def replace_lone_cr(content: bytes) -> bytes:
-    """Convert lone CR line endings, which some macOS programs still write, to LF. CRLF is kept."""
-    return _CARRIAGE_RETURNS.sub(
-        lambda run: run[0] if run[0].endswith(b"\n") else b"\n" * len(run[0]), content
-    )

@@ -133,7 +133,7 @@ def test_every_truncated_file_is_refused(file: Path) -> None:
     ("content", "reason"),
     [
         (TOKEN.encode(), "is not a credentials file"),
-        (f'token = "{TOKEN}"'.encode("utf-16"), "save it as UTF-8"),
+        (f'token = "{TOKEN}ü"'.encode("latin-1"), "save it as UTF-8"),
         (f'url = "n1:1"\ntoken = "{TOKEN} x"'.encode(), "more than one word"),
         (f'url = "n1:1"\ntokn = "{TOKEN}"'.encode(), "may hold only the strings"),
         (f'url = 1\ntoken = "{TOKEN}"'.encode(), "may hold only the strings"),

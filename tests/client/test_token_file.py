@@ -66,7 +66,7 @@ def test_no_request_fails_or_is_applied_twice(connect, site):
 def test_a_revoked_token_fails_until_the_file_has_a_valid_one(connect, site):
     kv = connect(site.url)
     site.revoke()
-    for content in (b"old", b"", None, b"two words", "new".encode("utf-16"), b"ne"):
+    for content in (b"old", b"", None, b"two words", b"new\xfc", b"ne"):
         site.file.unlink(missing_ok=True)
         if content is not None:
             site.file.write_bytes(content)

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.terminal.output import escape
 from kvgossip.config import VALUE_BYTES_MAX
-from kvgossip.formats import parsed
+from kvgossip.formats import limits
 from tests.formats.reading import ENCODINGS, assert_values, read
 from tests.hypothesis_inputs import examples
 
@@ -55,17 +55,19 @@ def test_keys_do_not_depend_on_how_the_file_was_saved(name: str) -> None:
 @pytest.mark.parametrize(
     ("name", "content", "expected"),
     [
-        ("stdin", *SAMPLES["a.yml"]),
         ("stdin", *SAMPLES["a.json"]),
-        ("stdin", *SAMPLES["a.toml"]),
-        ("stdin", *SAMPLES["a.ini"]),
-        ("stdin", "script: |\n  A=1\n  [b]\n", {"script": "A=1\n[b]\n"}),
-        ("stdin", 'A="\n[b]\n"\nDIR=C:\\\\a\\\n', {"A": "\n[b]\n", "DIR": "C:\\\\a\\"}),
+        ("a.yaml", "script: |\n  A=1\n  [b]\n", {"script": "A=1\n[b]\n"}),
+        ("a.env", 'A="\n[b]\n"\nDIR=C:\\\\a\\\n', {"A": "\n[b]\n", "DIR": "C:\\\\a\\"}),
         ("stdin", '{"items": [1], "cursor": null}', {"items": [1], "cursor": None}),
         ("stdin", '{"header": {"revision": 1}, "kvs": [1]}', {"header/revision": 1, "kvs": [1]}),
         ("a.cfg", 'export A="b"\n', {"A": "b"}),
-        (".env.yaml", "A=1\nB=2\n", {"A": "1", "B": "2"}),
-        ("a.json", "A=1\n", {"A": "1"}),
+        ("a.cfg", "a='x'\nb.c=y # z\n", {"a": "x", "b.c": "y"}),
+        ("a.cfg", "; a comment\na = 'x'\n", {"a": "'x'"}),
+        ("a.json", '{"a": 1.10, "b": false, "c": "1"}', {"a": 1.1, "b": False, "c": "1"}),
+        ("a.yaml", "a: 80\nb: True\nc:\nd.json: '[1]'\n", {"a": 80, "b": True, "c": None, "d.json": "[1]"}),
+        ("a.toml", "a = 1_000\nb.c = true\n", {"a": 1000, "b/c": True}),
+        ("a.toml", "a = [\n[1.5, 2],\n[3.5]\n]\n'b.=' = '#'\n", {"a": [[1.5, 2], [3.5]], "b.=": "#"}),
+        ("a.properties", "# a\\\nb=\\\n  \\\n  c\\\n\nd=e", {"b": "c", "d": "e"}),
         ("a.toml", "", {}),
         (
             "a.json",
@@ -99,16 +101,17 @@ def test_ambiguous_yaml_scalar_stays_text_with_a_notice(text: str) -> None:
     assert file.notices == ["stored as text, exactly as written, and not as a number or boolean: a, b"]
 
 
-def test_flat_json_is_typed_only_on_request() -> None:
-    assert_values(read("a.json", '{"a": 1.10, "b": false}'), {"a": "1.10", "b": "false"})
-    assert_values(read("a.json", '{"a": 1.10, "b": false}', typed=True), {"a": 1.1, "b": False})
+@pytest.mark.parametrize("name", ["a.json", "a.toml"])
+def test_numbers_keep_their_digits(name: str) -> None:
+    (key,) = read(name, '{"a": 1.10}' if name == "a.json" else "a = 1.10").keys
+    assert key.values[0].body == b"1.10"
 
 
 @pytest.mark.parametrize(("file_format", "dump"), [("json", json.dumps), ("yaml", yaml.safe_dump)])
 def test_resource_without_data_is_read_as_settings_on_request(file_format: str, dump) -> None:
     settings = {"apiVersion": "v1", "kind": "KubeletConfiguration", "clusterDNS": ["a"]}
     with pytest.raises(CommandError, match="use --input-format"):
-        read("stdin", dump(settings))
+        read(f"a.{file_format}", dump(settings))
     assert_values(read("stdin", dump(settings), explicit_format=file_format), settings)
     config_map = {"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": "b"}}
     assert_values(read("stdin", dump(config_map), explicit_format=file_format), {"a": "b"})
@@ -140,8 +143,9 @@ def test_a_list_round_trips(value: object) -> None:
         ("a.ini", "[a]\nb = x\n[a]\nb = y\n"),
     ],
 )
-def test_collision_names_both_lines(name: str, content: str) -> None:
-    with pytest.raises(CommandError, match=f"{name} gives the key a/b different values at line 2 and line 4"):
+def test_collision_names_the_key(name: str, content: str) -> None:
+    lines = "" if name in ("a.json", "a.toml") else " at line 2 and line 4"  # their parsers have no positions
+    with pytest.raises(CommandError, match=f"{name} gives the key a/b different values{lines}, so"):
         read(name, content)
     assert_values(read(name, content, last_wins=True), {"a/b": "y"})
 
@@ -152,14 +156,17 @@ def test_collision_names_both_lines(name: str, content: str) -> None:
         ('[a]\nb = "x"\n', "toml", {"a/b": "x"}),
         ('[a]\nb = "x"\nc = y\n', "ini", {"a/b": '"x"', "a/c": "y"}),
         ("\na=b\\:c\n", "properties", {"a": "b:c"}),
+        ("[[a]]\nb = 1\n", "toml", {"a": [{"b": 1}]}),
+        ("{a: 1}", "yaml", {"a": 1}),
+        ("apiVersion: v1\nkind: ConfigMap\ndata: {a: 1}\n", "yaml", {"a": "1"}),
         ("\na=b\\:c\n", "env", {"a": "b\\:c"}),
         ("\na: &b x\nc: *b\n", "yaml", {"a": "x", "c": "x"}),
         ('\na = "\\u00e9"\n', "toml", {"a": "é"}),
     ],
 )
-def test_ambiguous_format_needs_the_flag(content: str, file_format: str, expected: dict[str, object]) -> None:
-    with pytest.raises(CommandError, match=f"ambiguous format.* line 2.*--input-format {file_format}"):
-        read("stdin", content, typed=True)
+def test_unnamed_format_needs_the_flag(content: str, file_format: str, expected: dict[str, object]) -> None:
+    with pytest.raises(CommandError, match=f"is neither JSON.*--input-format.*{file_format}"):
+        read("stdin", content)
     assert_values(read("stdin", content, explicit_format=file_format), expected)
 
 
@@ -169,10 +176,8 @@ def test_ambiguous_format_needs_the_flag(content: str, file_format: str, expecte
         ("a.ini", '[a]\nb = "x"\n', "part of the value: a/b"),
         ("a.ini", "[a]\nb = x ; y\n", "is kept: a/b"),
         ("a.ini", "b = x ; y\n", "--ini-dialect php"),
-        ("php.ini", "a = 1\nb = x ; y\n", "as in PHP: b"),
         ("a.ini", "[a]\nb = x\n  c = y\n", "continues the previous value"),
         ("a.ini", "[DEFAULT]\nb = x\n[a]\n", "other sections: DEFAULT/b"),
-        ("a.json", '{"a": 1, "b": "1"}', "--typed: a"),
         ("a.properties", "a=1\na=2\n", "the last value is used: a"),
         ("my.cnf", "[a]\nb = 1\n!includedir conf.d\n", "not read: conf.d"),
         ("a.properties", "a=C:\\\\temp\nb=C:\\temp\n", "in a path: b"),
@@ -196,14 +201,24 @@ REJECTED = {
     "types.yaml": ("a: 1\na: '1'\n", "different values"),
     "long-key.yaml": (f"{'a' * 600}:\n  {'b' * 600}: 1\n", "line 2, key aaa"),
     "comment.json": ('{/* a\nb */ "a" 1}', "line 2, column 10: Expecting ':'"),
-    "open-comment.json": ('{\n/* a\n"a": 1}', "line 2, column 1: the comment is not closed"),
+    "open-comment.json": ('{\n/* a\n"a": 1}', "not valid JSON at line 2, column 1"),
     "comma.json": ('{"a": [,]}', "line 1, column 8"),
-    "empty.json": ("", "is empty, which is not valid JSON"),
-    "cloud.cfg": ("a:\n  host: x\n", "ini and yaml files differ at line 2"),
+    "empty.json": ("", "not valid JSON: write {} for no keys"),
+    "cloud.cfg": ("a:\n  host: x\n", "is nested at line 2, unlike .env: use --input-format yaml"),
     "only-comment.json": ("// a\n", "has only comments"),
     "scalar.json": ("1", "a single JSON value"),
     "json-list": ('["a"]\n', "is a JSON list"),
-    "large.json": (json.dumps({"a": ["x" * VALUE_BYTES_MAX]}), "line 1, key a: the value is"),
+    "json.ini": ('{"a": 1}', "not valid INI at line 1"),
+    "tab.yaml": ("a:\n\tb: 1\n", "indent with spaces"),
+    "quote.toml": ("a = “b”", "typographic quotes with straight ones at line 1"),
+    "env.json": ("A=1\n", "not valid JSON at line 1"),
+    "env.yaml": ("A=1\n", "not a mapping"),
+    "env.toml": ("A=x\n", "not valid TOML"),
+    "twice.json": ('{"a": 1, "a": 2}', "--last-wins"),
+    "json.properties": ('{\n"a": 1\n}', "no property at line 1"),
+    "export.properties": ("a=\\\n 1\nexport A=x\n", "no property at line 3"),
+    "number.json": ('{"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": 1}}', "is not a string"),
+    "large.json": (json.dumps({"a": ["x" * VALUE_BYTES_MAX]}), "key a: the value is"),
     "deep.json": ('{"a":' * 300 + "1" + "}" * 300, "200 levels"),
     "deep.toml": ("a = " + "[" * 10_000, "200 levels"),
     "dotted.toml": ("a." * 10_000 + "a = 1", "200 levels"),
@@ -212,20 +227,18 @@ REJECTED = {
     "conflict.ini": ("[a]\n<<<<<<< HEAD\n", "not valid INI at line 2"),
     "indent.ini": ("[a]\nb\n  c\n", "not valid INI at line 3"),
     "conflict.properties": ("a=1\n<<<<<<< HEAD\n", "merge conflict at line 2"),
-    "section.properties": ("a=1\n[b]\n", "section at line 2"),
+    "section.properties": ("a=1\n[b]\n", "no property at line 2"),
     "escape.properties": ("a=1\nb=C:\\users\n", "digits at line 2"),
-    "section.env": ("a=1\n[b]\na=2\n", "ambiguous format"),
+    "section.env": ("a=1\n[b]\na=2\n", "line 2: it is a section header"),
     "nested.env": ("a:\n  b: 1\n", "is nested at line 2"),
 }
-VALID_AS_ENV = {"space.yaml", "types.yaml", "dotted.toml", "twice.toml", "escape.properties"}
-"""Without ``--typed``, ``import`` reads these files as .env (``test_flat_files.py``)."""
 
 
 @pytest.mark.parametrize("name", REJECTED)
 def test_invalid_file_is_rejected_with_its_cause(name: str, capsys: Captured) -> None:
     content, message = REJECTED[name]
     with pytest.raises(CommandError, match=name) as raised:
-        read(name, content, typed=name in VALID_AS_ENV)
+        read(name, content)
     assert message in capsys.readouterr().err + str(raised.value)
 
 
@@ -262,7 +275,7 @@ def test_ini_dialect_removes_quotes_and_comments(dialect: str, written: str, val
     text = f"; it's\n[s]\nk = {written}\n  bare\n"
     expected = {"s/k": value, "s/bare": ""}
     for content in (text, text.replace("\n", "\r\n")):
-        assert_values(read("stdin", content, ini_dialect=dialect), expected)
+        assert_values(read("a.ini", content, ini_dialect=dialect), expected)
         assert_values(read({"php": "etc/php.ini", "mysql": "my.cnf"}[dialect], content), expected)
 
 
@@ -275,7 +288,6 @@ def test_ini_dialect_is_detected_only_where_it_is_certain() -> None:
         read("php.ini", "[a]\nb = it's\n", ini_dialect="php")
 
 
-@pytest.mark.parametrize("file_name", ["a.ini", "stdin"])
 @pytest.mark.parametrize(
     ("section", "name"),
     [
@@ -283,26 +295,24 @@ def test_ini_dialect_is_detected_only_where_it_is_certain() -> None:
         *(("mysqld", name) for name in ("replicate-do-db", "binlog_ignore_db", "loose-plugin-load-add")),
     ],
 )
-def test_repeated_option_that_accumulates_is_a_list(file_name: str, section: str, name: str) -> None:
+def test_repeated_option_that_accumulates_is_a_list(section: str, name: str) -> None:
     text, key = f"[{section}]\n{name}=a\n", f"{section}/{name}"
-    assert_values(read(file_name, f"{text}{name}=a\n"), {key: "a"})
-    assert_values(read(file_name, f'{text}{name}="b"\n'), {key: ["a", "b"]})
+    assert_values(read("a.ini", f"{text}{name}=a\n"), {key: "a"})
+    assert_values(read("a.ini", f'{text}{name}="b"\n'), {key: ["a", "b"]})
     last = read("a.ini", f"{text}{name}=b\n", last_wins=True)
     assert_values(last, {key: "b"})
-    assert f"{key} at line 2" in last.notices[0]
+    assert last.notices == [f"defined more than once, and the last value is used: {key}"]
     with pytest.raises(CommandError, match="different values"):
-        read(file_name, f"{text}port=1\nport=2\n")
+        read("a.ini", f"{text}port=1\nport=2\n")
 
 
-def test_section_decides_the_dialect_of_an_otherwise_ambiguous_file() -> None:
-    assert_values(read("php.ini-production", '[PHP]\na = "b"\nc = Off\n'), {"PHP/a": "b", "PHP/c": "Off"})
-    assert_values(read("stdin", "[mysqld]\nport = 1\n"), {"mysqld/port": 1})
+def test_section_decides_the_dialect_of_a_file_without_an_extension() -> None:
+    file = read("php.ini-production", '[PHP]\na = "b"\nc = Off\n', explicit_format="ini")
+    assert_values(file, {"PHP/a": "b", "PHP/c": "Off"})
 
 
-def test_only_a_dialect_that_can_read_the_file_is_suggested() -> None:
-    with pytest.raises(CommandError, match=r"line 2: expected \[SECTION\] or NAME = VALUE$"):
-        read("a.cnf", "[client]\npassword X # x\n[mysqld]\n")
-    with pytest.raises(CommandError, match=r"VALUE; use --ini-dialect mysql$"):
+def test_invalid_plain_file_names_the_dialects() -> None:
+    with pytest.raises(CommandError, match=r"line 2: expected .*--ini-dialect mysql$"):
         read("a.cnf", "[client]\nquick # x\n")
 
 
@@ -312,14 +322,14 @@ SPRING_FILES = {
     "old.yaml": "spring: {profiles: [dev, test]}\ndb: {url: scratch}\n---\ndb: {url: live}\n",
     "a.properties": "db/url=live\n#---\nspring.config.activate.on-profile=test\ndb/url=scratch\n",
     "comment.properties": "db/url=live\n! a\n!---\nspring.profiles=test\n# b\n#---\ndb/url=scratch\n",
-    "stdin": "db/url=live\r\n#---\r\nspring.config.activate.onProfile[0]=test\r\ndb/url=scratch\r\n",
+    "dos.properties": "db/url=live\r\n#---\r\nspring.config.activate.onProfile[0]=test\r\ndb/url=scratch\r\n",
 }
 
 
 @pytest.mark.parametrize("name", SPRING_FILES)
 def test_spring_profile_must_be_chosen(name: str) -> None:
     text = SPRING_FILES[name]
-    for options in ({}, {"typed": True}, {"last_wins": True}):
+    for options in ({}, {"last_wins": True}):
         with pytest.raises(CommandError, match=r"test\. Choose one with --profile"):
             read(name, text, **options)
     others = {"db/pool": 5, "spring.profiles.active": "test"} if name == "a.yaml" else {}
@@ -340,15 +350,6 @@ def test_override_with_another_spelling_gets_a_notice() -> None:
     text = "max-size=1\nb=1\n#---\nspring.profiles=prod\nmaxSize=2\nb=2\n"
     (notice,) = read("a.properties", text, profiles=("prod",)).notices
     assert notice.endswith(": max-size and maxSize")
-
-
-def test_properties_with_profiles_are_not_read_as_env() -> None:
-    text = "A=1\n#---\nspring.profiles=test\nA=2\n"
-    for name in ("a.properties", "stdin"):
-        with pytest.raises(CommandError, match="--profile"):
-            read(name, text)
-        with pytest.raises(CommandError, match="hexadecimal digits"):
-            read(name, text + "B=C:\\users\n")
 
 
 @pytest.mark.parametrize(
@@ -399,7 +400,7 @@ def test_file_of_one_profile_is_read_whole() -> None:
 )
 def test_message_has_no_value_or_control_character(name: str, content: str, capsys: Captured) -> None:
     try:
-        (message,) = read(name, content, typed=True).notices
+        (message,) = read(name, content).notices
     except CommandError as error:
         message = escape(str(error)) + capsys.readouterr().err
     assert "Secret" not in message
@@ -407,13 +408,13 @@ def test_message_has_no_value_or_control_character(name: str, content: str, caps
 
 
 SMALL_LIMITS = [
-    (parsed.SIZE_LIMIT, 1_500),
-    (parsed.LINE_LIMIT, 100),
-    (parsed.KEY_LIMIT, 20),
-    (parsed.VALUE_LIMIT, 100),
-    (parsed.MAPPING_LIMIT, 40),
-    (parsed.TABLE_LIMIT, 20),
-    (parsed.EXPANDED_LIMIT, 1_000),
+    (limits.SIZE, 1_500),
+    (limits.LINES, 100),
+    (limits.KEYS, 20),
+    (limits.VALUES, 100),
+    (limits.MAPPINGS, 40),
+    (limits.TABLES, 20),
+    (limits.EXPANDED, 1_000),
 ]
 
 
@@ -421,7 +422,7 @@ SMALL_LIMITS = [
     ("name", "content", "unit"),
     [
         ("a.env", "A=" + "x" * 2_000, "bytes"),
-        ("a.env", "A=1" + "\n" * 2_000, "lines"),
+        ("a.env", "A=1" + "\n" * 200, "lines"),
         ("a.env", 'A="1" ' * 30, "settings"),
         ("a.ini", "[a]\n" + "b=1\n" * 30, "settings"),
         ("php.ini", "b=1\n" * 30, "settings"),
@@ -451,13 +452,24 @@ def test_limit_names_the_flag_that_lifts_it(
 
 
 def test_commas_in_json_strings_do_not_count_as_values(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(parsed.VALUE_LIMIT, "maximum", 10)
+    monkeypatch.setattr(limits.VALUES, "maximum", 10)
     assert_values(read("a.json", json.dumps({"a": '",' * 50})), {"a": '",' * 50})
 
 
-def test_long_section_name_is_not_copied_for_every_key() -> None:
-    with pytest.raises(CommandError, match="section name before line 2"):
-        read("a.ini", f"[{'s' * 2_000}]\na=1\n")
+def test_long_section_name_is_not_copied_for_every_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits.EXPANDED, "maximum", 10_000)
+    with pytest.raises(CommandError, match="2 of 2 keys are invalid"):
+        read("a.ini", f"[{'s' * 20_000}]\na=1\nb=2\n")
+
+
+@pytest.mark.parametrize("name", ["a.json", "a.yaml", "a.toml"])
+def test_nesting_is_limited_to_200_levels(name: str) -> None:
+    def nested(depth: int) -> str:
+        return ("a = %s" if name == "a.toml" else '{"a": %s}') % ("[" * depth + "]" * depth)
+
+    assert read(name, nested(200)).keys
+    with pytest.raises(CommandError, match="200 levels"):
+        read(name, nested(201))
 
 
 @pytest.mark.long
@@ -465,7 +477,7 @@ def test_long_lines_take_linear_time() -> None:
     """With quadratic parsers, each of these files takes many minutes."""
     with pytest.raises(CommandError, match="line 2"):
         read("a.ini", f"[a]\nb{' ' * 500_000}c\n")
-    assert_values(read("a.properties", "a=\\\n" + " b,\\\n" * 200_000, typed=True), {"a": "b," * 200_000})
+    assert_values(read("a.properties", "a=\\\n" + " b,\\\n" * 200_000), {"a": "b," * 200_000})
 
 
 def test_lack_of_memory_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,14 +1,11 @@
 """Recognition of the native format, and the notice for a line that may be settings instead."""
 
-from io import BytesIO
-
 import pytest
 
 from kvgossip.api.batches.shorthand_line import ShorthandLine
 from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.formats.detect import parse_foreign_format
-from kvgossip.formats.json_file import EXPORT_FIELDS, READ_AS_ONE_KEY
-from kvgossip.formats.parsed import FORMATS, NativeFile, ReadOptions
+from kvgossip.formats.own_output import EXPORT_FIELDS, READ_AS_ONE_KEY
+from kvgossip.formats.parsed import FORMATS
 from tests.formats.reading import read
 
 AMBIGUOUS = b'{"key": "a", "value": "b"}'
@@ -18,8 +15,8 @@ def test_export_fields_are_those_of_a_batch_line() -> None:
     assert set(ShorthandLine.__struct_encode_fields__) == EXPORT_FIELDS
 
 
-def test_notice_is_returned_and_only_the_cli_prints_it(capsys: pytest.CaptureFixture[str]) -> None:
-    assert parse_foreign_format(BytesIO(AMBIGUOUS), "a.json", ReadOptions()) == NativeFile([READ_AS_ONE_KEY])
+def test_ambiguous_line_gets_a_notice_in_a_configuration_file(capsys: pytest.CaptureFixture[str]) -> None:
+    assert read("stdin", AMBIGUOUS) is None
     assert capsys.readouterr() == ("", "")
     assert read("a.json", AMBIGUOUS) is None
     assert capsys.readouterr() == ("", f"kvgossip: a.json: {READ_AS_ONE_KEY}\n")

@@ -16,6 +16,7 @@ Lines are parsed by the node's own batch parser, so that a line that is valid he
 import json
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from io import SEEK_END
 from itertools import groupby
 from operator import itemgetter
@@ -30,11 +31,13 @@ from kvgossip.api.batches.operation import Put, Touch, checked_expiry, to_write
 from kvgossip.api.batches.shorthand_line import Expiries, ShorthandLine, as_put, has_text_siblings
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.cli.data.key_writer import CollectionTtls, KeyValues, collection_expiry_ms
+from kvgossip.cli.files.text_lines import TextLine, read_text_lines
 from kvgossip.cli.terminal.exit_code import CommandError
+from kvgossip.decoding import DecodingError
 from kvgossip.errors import KvGossipError, LocalError
-from kvgossip.formats.json_file import problem_detail
+from kvgossip.formats.own_output import problem_detail
+from kvgossip.formats.parsed import ImportFormatError
 from kvgossip.formats.text import pluralize
-from kvgossip.formats.text_lines import TextFileError, TextLine, read_text_lines
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, collection_of, is_collection_key, is_element, kind_of, make_key
 
@@ -130,10 +133,17 @@ def _lines(file: IO[bytes], name: str) -> Iterator[TextLine]:
 
 def text_lines(file: IO[bytes], name: str) -> Iterator[TextLine]:
     """Like ``read_text_lines``, but raises ``CommandError``."""
+    with naming_file(name):
+        yield from read_text_lines(file)
+
+
+@contextmanager
+def naming_file(name: str) -> Iterator[None]:
+    """Convert the errors of a reader to a ``CommandError`` that names the file."""
     try:
-        yield from read_text_lines(file, name)
-    except TextFileError as error:
-        raise CommandError(str(error)) from None
+        yield
+    except (DecodingError, ImportFormatError) as error:
+        raise CommandError(f"{name} {error}") from None
 
 
 def read_line(line: TextLine, now_ms: int) -> ParsedLine:

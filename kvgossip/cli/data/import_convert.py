@@ -7,27 +7,27 @@ every format. ``diff`` compares the same lines, and ``apply`` gets them as keys 
 import json
 import os
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from io import SEEK_END
 from tempfile import TemporaryFile
 from typing import IO, NamedTuple
 
-from kvgossip.cli.data.export_format import REPORTED_ERRORS_MAX, InvalidLineError, read_line, text_lines
+from kvgossip.cli.data.export_format import (
+    REPORTED_ERRORS_MAX,
+    InvalidLineError,
+    naming_file,
+    read_line,
+    text_lines,
+)
+from kvgossip.cli.files.text_lines import TextLine, read_content, read_text_lines
 from kvgossip.cli.remote.batches import encode_operation
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.terminal.output import print_note
-from kvgossip.formats.detect import parse_foreign_format
-from kvgossip.formats.parsed import (
-    LONE_SURROGATE,
-    ImportFormatError,
-    NativeFile,
-    ParsedFile,
-    ParsedKey,
-    ReadOptions,
-)
+from kvgossip.formats.detect import is_native, parse_foreign
+from kvgossip.formats.own_output import READ_AS_ONE_KEY, describes_one_key, may_be_settings
+from kvgossip.formats.parsed import LONE_SURROGATE, ParsedFile, ParsedKey, ReadOptions, format_of_name
 from kvgossip.formats.text import pluralize
-from kvgossip.formats.text_lines import TextFileError, TextLine
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.database_names import prepend_prefix
 from kvgossip.model.ids import Key, Kind, kind_of
@@ -44,12 +44,6 @@ class FileKeys(NamedTuple):
     keys: list[FileKey]
     """Distinct keys, in sorted order."""
     notices: Sequence[str]
-
-
-class SortedExport(NamedTuple):
-    lines: IO[bytes]
-    typed_values: Mapping[Key, tuple[Value, ...]]
-    """If ``lines`` has a flat file as text, the values that ``apply`` stores instead."""
 
 
 def read_file_keys(file: IO[bytes], name: str, prefix: str, options: ReadOptions) -> FileKeys | None:
@@ -88,38 +82,33 @@ def as_export_lines(file: IO[bytes], name: str, prefix: str, options: ReadOption
 
 
 @contextmanager
-def as_sorted_export(file: IO[bytes], name: str, prefix: str, options: ReadOptions) -> Iterator[SortedExport]:
+def as_sorted_export(file: IO[bytes], name: str, prefix: str, options: ReadOptions) -> Iterator[IO[bytes]]:
     """Like ``as_export_lines``, but sorts the converted keys, and leaves a kvgossip export as it is."""
     parsed = _parse_foreign(file, name, options)
     if parsed is None:
-        yield SortedExport(file, {})
+        yield file
         return
     with TemporaryFile() as lines:
         _write(parsed, name, prefix, lines, sort=True)
-        typed_keys = _validated_keys(parsed._replace(keys=parsed.typed_keys), name, prefix)
-        yield SortedExport(lines, {file_key.key: file_key.values for _, file_key in typed_keys})
+        yield lines
 
 
 def _parse_foreign(file: IO[bytes], name: str, options: ReadOptions) -> ParsedFile | None:
-    """Parse a foreign file. For a native one, print its notices and return None.
-
-    Raises ``CommandError``.
-    """
-    try:
-        parsed = parse_foreign_format(file, name, options)
-    except ImportFormatError as error:
-        raise CommandError(f"{name} {error}") from None
-    except TextFileError as error:
-        raise CommandError(str(error)) from None
-    except MemoryError:
-        parsed = None  # the traceback holds the parser's data until this block ends
-    if parsed is None:
-        raise CommandError(f"{name} needs more memory than this process may use: split it")
-    if isinstance(parsed, NativeFile):
-        for notice in parsed.notices:
-            print_note(f"{name}: {notice}")
+    """Parse a foreign file, or return None for a native one. Raises ``CommandError``."""
+    has_format = bool(options.explicit_format or format_of_name(name))
+    with suppress(MemoryError), naming_file(name):  # the traceback holds the parser's data until this ends
+        lines = (line.text for line in read_text_lines(file, splits_long_lines=True))
+        first, second = next(lines, b""), next(lines, b"")
+        if not first and (file.seek(0, SEEK_END) or not has_format):
+            return None  # an export without keys is one blank line, and its reader rejects zero bytes
+        if not is_native(first, second, options):
+            return parse_foreign(read_content(file, options), name, options)
+        if has_format and not second:
+            with suppress(ValueError, RecursionError):
+                if describes_one_key(fields := json.loads(first)) and may_be_settings(fields):
+                    print_note(f"{name}: {READ_AS_ONE_KEY}")
         return None
-    return parsed
+    raise CommandError(f"{name} needs more memory than this process may use: split it")
 
 
 def _write(parsed: ParsedFile, name: str, prefix: str, lines: IO[bytes], *, sort: bool) -> None:

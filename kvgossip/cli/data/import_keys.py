@@ -19,7 +19,8 @@ def add_command(commands: Commands) -> None:
         description="FILE can be a kvgossip export, the output of get -o json, an export from Consul (consul"
         " kv export) or etcd (etcdctl get --prefix '' -w json), Kubernetes ConfigMaps and Secrets, or a"
         " configuration file: YAML, JSON, TOML, INI, Java properties or .env. Nesting becomes a path, such as"
-        " primary/host. The detected format is printed. Keys that already have the right value are not"
+        " primary/host. Anything but an export or JSON needs an extension or --input-format."
+        " Keys that already have the right value are not"
         " written again, so an interrupted import can be repeated. If any part of FILE is invalid, nothing"
         " is written. If an mv key has values on the node that FILE lacks, the key is skipped and the exit"
         " code is 6, unless --siblings says what to do. In place of FILE, a URL of the form"
@@ -51,6 +52,7 @@ def add_command(commands: Commands) -> None:
         help="for mv keys, keep the values that only the node has, or replace them with those in FILE",
     )
     add_read_options(parser)
+    parser.add_argument("--typed", action="store_true", help=argparse.SUPPRESS)  # scripts for 0.16.0 pass it
     add_format(parser, "with --dry-run, json prints the changes as an array (default: plain)")
     add_url(parser)
 
@@ -89,7 +91,6 @@ def _run_for_redis(arguments: argparse.Namespace, preview: Listing | None) -> Ex
     file_only_flags = {
         "--siblings": arguments.siblings,
         "--input-format": arguments.input_format,
-        "--typed": arguments.typed,
         "--qualify": arguments.qualify,
         "--last-wins": arguments.last_wins,
         "--profile": arguments.profiles,

@@ -12,7 +12,7 @@ from enum import Enum
 from pathlib import Path
 
 from kvgossip.cli.terminal.exit_code import usage_error
-from kvgossip.client.nodes.text_encoding import utf8_start_offset
+from kvgossip.decoding import DecodingError, decode_text
 
 FILE_BYTES_MAX = 1 << 20
 _TYPOGRAPHIC_CHARS = "\u00a0\u2018\u2019\u201c\u201d\u201e"
@@ -24,20 +24,16 @@ def read_config_file(file: Path) -> dict[tuple[str, ...], object]:
 
     Raises ``CommandError`` if the file is unreadable, too large, or not valid TOML.
     """
-    from kvgossip.security.files import replace_lone_cr
-
     try:
         with file.open("rb") as opened:
             content = opened.read(FILE_BYTES_MAX + 1)
         if len(content) > FILE_BYTES_MAX:
             raise usage_error(f"{file} exceeds the limit of {FILE_BYTES_MAX:,} bytes for a settings file")
-        text = replace_lone_cr(content[utf8_start_offset(file, content) :]).decode()
+        text = decode_text(content)
     except OSError as error:
         raise usage_error(f"{file} cannot be read: {error.strerror}") from None
-    except UnicodeDecodeError:
-        raise usage_error(
-            f"{file} is not valid TOML because it is not encoded in UTF-8; save it as UTF-8"
-        ) from None
+    except DecodingError as error:
+        raise usage_error(f"{file} {error}") from None
     try:
         document = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:

@@ -6,26 +6,13 @@ from kvgossip.cli.flags.arguments import Extend, comma_separated
 from kvgossip.formats.parsed import FORMATS, INI_DIALECTS, ReadOptions
 
 
-def add_read_options(parser: argparse.ArgumentParser, *, is_typed_by_default: bool = False) -> None:
+def add_read_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--input-format",
         choices=FORMATS,
         metavar="FORMAT",
-        help=f"the format of a configuration file: {', '.join(FORMATS)} (default: detected from its"
-        " extension or content)",
+        help=f"the format of a configuration file: {', '.join(FORMATS)} (default: its extension, or JSON)",
     )
-    if is_typed_by_default:
-        parser.add_argument(
-            "--untyped",
-            action="store_true",
-            help="read the numbers and booleans of a flat file as text, as import does",
-        )
-    else:
-        parser.add_argument(
-            "--typed",
-            action="store_true",
-            help="read the numbers and booleans of a flat file as JSON values, as apply does, not as text",
-        )
     parser.add_argument(
         "--qualify",
         action="store_true",
@@ -77,7 +64,6 @@ def read_options(arguments: argparse.Namespace) -> ReadOptions:
         qualify=arguments.qualify,
         last_wins=arguments.last_wins,
         explicit_format=arguments.input_format,
-        typed=arguments.typed if "typed" in arguments else not arguments.untyped,
         expects_settings=arguments.input_format is not None,
         profiles=tuple(arguments.profiles or ()),
         ini_dialect=arguments.ini_dialect,

@@ -27,10 +27,12 @@ from pathlib import Path
 from shlex import quote
 from typing import IO
 
+from kvgossip.cli.data.export_format import naming_file, text_lines
 from kvgossip.cli.data.import_convert import FileKey, read_file_keys
 from kvgossip.cli.data.key_writer import Values
 from kvgossip.cli.data.reconcile import KeyState
 from kvgossip.cli.files.input_file import open_input, seekable
+from kvgossip.cli.files.text_lines import read_content
 from kvgossip.cli.remote.batches import display_name
 from kvgossip.cli.remote.client import key_target
 from kvgossip.cli.remote.current_values import CurrentValues
@@ -38,11 +40,11 @@ from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.terminal.output import print_note
 from kvgossip.client.values import JSON
 from kvgossip.config import VALUE_BYTES_MAX
+from kvgossip.decoding import decode_text
 from kvgossip.errors import KvGossipError
-from kvgossip.formats.content_type import PLAIN, is_utf_8, type_of_file
-from kvgossip.formats.env_file import ENV_FORMAT_NAME, split_statements
+from kvgossip.formats.content_type import UTF_8_TEXT, is_utf_8, type_of_file
+from kvgossip.formats.env_file import ENV_FORMAT_NAME, bare_names
 from kvgossip.formats.parsed import ReadOptions, format_of_name, notice
-from kvgossip.formats.text_lines import TextFileError, read_first_two_lines, read_text
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
 from kvgossip.model.ids import Key, Kind, kind_of, make_key, name_of
 
@@ -242,7 +244,7 @@ class SourceFiles:
         with open_input(path) as opened, seekable(opened) as file:
             parsed = read_file_keys(file, name, prefix, self._options)
             # There is no result for a blank file or an export.
-            if parsed is None and any(read_first_two_lines(file, name)):
+            if parsed is None and any(text_lines(file, name)):
                 raise CommandError(f"{name} looks like a kvgossip export: load it with kvgossip import")
             is_env_file = parsed is not None and parsed.format_name == ENV_FORMAT_NAME
             inherited = {prefix + variable for variable in _bare_names(file, name)} if is_env_file else set()
@@ -323,16 +325,8 @@ def _unreadable(problem: str, relative: Path) -> CommandError:
 
 
 def _bare_names(file: IO[bytes], name: str) -> list[str]:
-    """Return the variables for which an .env file gives no value, so that the environment supplies it."""
-    try:
-        text = read_text(file, name)
-    except TextFileError as error:
-        raise CommandError(str(error)) from None
-    return [
-        statement.name
-        for statement in split_statements(text)
-        if (statement.single_quoted, statement.double_quoted, statement.unquoted) == (None, None, None)
-    ]
+    with naming_file(name):
+        return bare_names(decode_text(read_content(file, ReadOptions(allows_large=True))))
 
 
 def _parents(key: Key) -> Iterator[Key]:
@@ -345,5 +339,5 @@ def _content_type(path: Path, body: bytes) -> str:
     """Return the type as ``Value`` stores it, where the default type is the empty string."""
     content_type = type_of_file(path.name, body)
     if content_type is None:
-        return f"{PLAIN}; charset=utf-8" if is_utf_8(body) else ""
+        return UTF_8_TEXT if is_utf_8(body) else ""
     return "" if content_type == DEFAULT_CONTENT_TYPE else content_type

@@ -21,7 +21,8 @@ from kvgossip.client.errors import SettingError
 from kvgossip.client.fork_guard import ForkGuard
 from kvgossip.client.nodes.credentials_file import CredentialsFile
 from kvgossip.client.nodes.node_url import NodeUrl, parse_urls
-from kvgossip.client.nodes.text_encoding import read_setting_file, utf8_start_offset
+from kvgossip.client.nodes.setting_files import read_setting_file, read_setting_text
+from kvgossip.decoding import decode_pem
 
 TOKEN_VARIABLE = "KVGOSSIP_TOKEN"
 """The environment variable for the token.
@@ -35,8 +36,6 @@ _BLOCK = rb"(-----BEGIN (TRUSTED |X509 |)CERTIFICATE-----%b([^-]*)-----END \2CER
 _CERTIFICATE = rb"(?:^|(?<=[\r\n])|(?<=-----))(?:\xef\xbb\xbf)?[ \t]*" + _BLOCK % rb"(?=[ \t]*[\r\n]|\s*MI)"
 """A block that starts a line or follows another block, and so is not part of a comment."""
 _EMBEDDED_CERTIFICATE = _BLOCK % b""
-_DER_PREFIX = b"\x30\x82"
-"""The first bytes of a certificate in binary (DER) form."""
 
 _UNKNOWN_AUTHORITY, _NAME_MISMATCH = (2, 18, 19, 20, 21), (62, 64)
 _NOT_YET_VALID, _EXPIRED = 9, 10
@@ -151,7 +150,7 @@ class ClientCredentials:
         """Return the content that ``ca_file`` stands for, or None without one. Raises ``SettingError``."""
         if self._ca_source is not None:
             return self._ca_source.ca.encode()
-        return None if self.ca_file is None else read_setting_file(self.ca_file, "ca-file", CA_FILE_BYTES_MAX)
+        return None if self.ca_file is None else _read_certificates(self.ca_file, "ca-file")
 
     @property
     def tls_context(self) -> ssl.SSLContext:
@@ -172,7 +171,7 @@ class ClientCredentials:
             setting = "ca-file" if self._ca_source is None else "credentials-file"
             context = _context_from_file(setting, self.ca_file, self.read_ca() or b"")
         elif self._pinned_certificate is not None:
-            content = read_setting_file(self._pinned_certificate, "tls-cert", CA_FILE_BYTES_MAX)
+            content = _read_certificates(self._pinned_certificate, "tls-cert")
             context = _context_from_file("tls-cert", self._pinned_certificate, content, leaf_only=True)
             context.check_hostname = False
         else:
@@ -234,8 +233,7 @@ def find_token(file: Path | None, environment_value: str) -> str | None:
     """
     text, source = environment_value.strip(), TOKEN_VARIABLE
     if file is not None:
-        content = read_setting_file(file, "token-file")
-        text, source = content[utf8_start_offset(file, content) :].decode(errors="replace").strip(), str(file)
+        text, source = read_setting_text(file, "token-file").strip(), str(file)
         if not text:
             raise SettingError(f"{file} is empty; it must contain a token")
     return _check_token(text, source)
@@ -248,6 +246,10 @@ def _check_token(text: str, source: str) -> str | None:
     return text or None
 
 
+def _read_certificates(file: Path, setting: str) -> bytes:
+    return decode_pem(read_setting_file(file, setting, CA_FILE_BYTES_MAX))
+
+
 def _context_from_file(
     setting: str, file: Path, content: bytes, *, leaf_only: bool = False
 ) -> ssl.SSLContext:
@@ -256,8 +258,6 @@ def _context_from_file(
     With ``leaf_only``, only the first certificate is trusted, and not the CA chain that follows it.
     """
     blocks = re.findall(_CERTIFICATE, content) or re.findall(_EMBEDDED_CERTIFICATE, content)
-    if not blocks and not content.startswith(_DER_PREFIX):
-        utf8_start_offset(file, content)  # raises a specific error for UTF-16
     try:
         if not blocks:
             context = _context_from_der([content])

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kvgossip.client.errors import SettingError
-from kvgossip.client.nodes.text_encoding import read_setting_file, utf8_start_offset
+from kvgossip.client.nodes.setting_files import read_setting_text
 
 CREDENTIALS_VARIABLE = "KVGOSSIP_CREDENTIALS_FILE"
 _KEYS = ("account", "url", "token", "ca")
@@ -32,10 +32,10 @@ class CredentialsFile(NamedTuple):
         """Raises ``SettingError``, whose message never contains the token."""
         import tomllib
 
-        content = read_setting_file(path, "credentials-file")
+        text = read_setting_text(path, "credentials-file")
         try:
-            document = tomllib.loads("\n".join(_lines(content[utf8_start_offset(path, content) :])))
-        except (UnicodeDecodeError, tomllib.TOMLDecodeError, RecursionError):
+            document = tomllib.loads(text)
+        except (tomllib.TOMLDecodeError, RecursionError):
             raise SettingError(f"{path} is not a credentials file, or is truncated: {_REMEDY}") from None
         for key, value in document.items():
             if key not in _KEYS or not isinstance(value, str):
@@ -54,7 +54,3 @@ class CredentialsFile(NamedTuple):
             f'token = "{self.token}"',  # last, so that a truncated file is refused
         ]
         return "".join(f"{line}\n" for line in lines).encode()
-
-
-def _lines(content: bytes) -> list[str]:
-    return [line.decode() for line in content.splitlines()]

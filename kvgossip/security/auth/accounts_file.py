@@ -25,13 +25,13 @@ must have been parsed from the text that is edited.
 """
 
 import json
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from shlex import quote
 from typing import Any, NamedTuple
 
+from kvgossip.decoding import DecodingError, decode_text
 from kvgossip.errors import LocalError
 from kvgossip.model.permissions import Action, InvalidPermissionError, Permission, Permissions
 from kvgossip.security.auth.password_hash import (
@@ -41,7 +41,6 @@ from kvgossip.security.auth.password_hash import (
     credential_id,
     normalize_nfc,
 )
-from kvgossip.security.files import replace_lone_cr
 
 FILE_BYTES_MAX = 16 << 20
 ACCOUNTS_MAX = 20_000
@@ -134,7 +133,7 @@ def read_accounts(
 
 
 def read_text(path: Path) -> str:
-    """Return the text without a BOM, and with LF or CRLF line endings. Raises ``AccountsError``."""
+    """Return the text, with CRLF if the file has it, so that edits keep it. Raises ``AccountsError``."""
     try:
         with path.open("rb") as file:
             content = file.read(FILE_BYTES_MAX + 1)
@@ -146,16 +145,10 @@ def read_text(path: Path) -> str:
         raise AccountsUnreadableError(f"accounts {path} cannot be read: {error.strerror}{remedy}") from None
     if len(content) > FILE_BYTES_MAX:
         raise AccountsError(f"accounts {path} has more than {FILE_BYTES_MAX:,} bytes, the limit")
-    if content.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) or 0 in content[:4]:
-        raise AccountsError(f"accounts {path} is UTF-16: save it as UTF-8")
-    content = replace_lone_cr(content)
     try:
-        return content.removeprefix(BOM_UTF8).decode()
-    except UnicodeDecodeError as error:
-        line_number = content.count(b"\n", 0, error.start) + 1
-        raise AccountsError(
-            f"accounts {path}, line {line_number} is not UTF-8: save the file as UTF-8"
-        ) from None
+        return decode_text(content).replace("\n", "\r\n" if b"\r\n" in content else "\n")
+    except DecodingError as error:
+        raise AccountsError(f"accounts {path} {error}") from None
 
 
 def parse_accounts(text: str, path: Path) -> dict[str, AccountDefinition]:

@@ -20,7 +20,7 @@ def pipe_path(data: bytes) -> Iterator[str]:
         try:
             os.set_blocking(writer, False)
             if os.write(writer, data) < len(data):
-                raise OSError(EFBIG, "it is too large to convert: save it with LF line endings")
+                raise OSError(EFBIG, "it is too large to convert: save it as UTF-8 with LF line endings")
         finally:
             os.close(writer)
         yield f"{FD_DIRECTORY}/{reader}"

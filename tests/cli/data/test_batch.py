@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.data.batch import with_lf_line_ends
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
@@ -62,13 +61,15 @@ def test_byte_order_mark_is_skipped(server: RunningServer, capfd: Captured, tmp_
     assert statuses(capfd.readouterr().out) == [201]
 
 
-def test_utf_16_batch_is_rejected_before_it_is_sent(
+def test_undecodable_batch_ends_with_its_cause(
     server: RunningServer, capfd: Captured, tmp_path: Path
 ) -> None:
     file = tmp_path / "operations"
-    file.write_text(put("batch/wide"), "utf-16")
+    file.write_bytes(f"{put('batch/wide')}\n".encode("utf-16") + b"x")
     assert run(server, file) == ExitCode.USAGE
-    assert f"{file} is UTF-16: save it as UTF-8" in capfd.readouterr().err
+    out, err = capfd.readouterr()
+    assert statuses(out) == [201]
+    assert f"{file} is not valid UTF-16-LE; save it as UTF-8" in err
 
 
 def test_results_arrive_while_stdin_is_still_open(server: RunningServer) -> None:
@@ -127,7 +128,3 @@ def test_lines_may_end_with_cr(server: RunningServer, capfd: Captured, tmp_path:
     file.write_bytes(f"{put('cr/a')}\r{put('cr/b')}\r".encode())
     assert run(server, file) == ExitCode.OK
     assert statuses(capfd.readouterr().out) == [201, 201]
-
-
-def test_a_crlf_that_is_split_between_reads_is_one_line_end() -> None:
-    assert list(with_lf_line_ends([b"a\r", b"\n", b"\nb\r", b"\nc\r\n"])) == [b"a\n", b"\nb\n", b"c\n"]

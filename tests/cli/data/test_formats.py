@@ -22,19 +22,23 @@ from tests.node_fixtures import server_per_test
 Captured = pytest.CaptureFixture[str]
 RunImport = Callable[..., int]
 TEXT = "text/plain; charset=utf-8"
+AS_ENV = ("--input-format", "env")
 
 
 server = server_per_test
 
 
-@pytest.fixture
-def run_import(tmp_path: Path) -> RunImport:
+def import_as(file: Path) -> RunImport:
     def run_import(server: RunningServer, content: str | bytes, *argv: str) -> int:
-        file = tmp_path / "file"
         file.write_bytes(content.encode() if isinstance(content, str) else content)
         return main(["import", str(file), "--url", f"http://127.0.0.1:{server.port}", *argv])
 
     return run_import
+
+
+@pytest.fixture
+def run_import(tmp_path: Path) -> RunImport:
+    return import_as(tmp_path / "file")
 
 
 def stored_values(server: RunningServer) -> dict[str, str]:
@@ -135,7 +139,7 @@ FILES = {
         {"web/PORT": "8080", "web/nginx.conf": "a;\nb;\n", "web/extra": "x", "login/user": "ada"},
     ),
     "a file of environment variables": (ENV, ENV_VALUES),
-    "flat JSON": (FLAT, FLAT_VALUES),
+    "JSON": (FLAT, FLAT_VALUES),
     "an empty list": ("[]\n", {}),
 }
 
@@ -146,31 +150,32 @@ def test_format_is_detected_reported_and_imported(
     server: RunningServer, run_import: RunImport, capsys: Captured, case: str
 ) -> None:
     content, keys = FILES[case]
-    assert run_import(server, content, "--dry-run") == ExitCode.OK
+    flags = AS_ENV if content is ENV else ()
+    assert run_import(server, content, *flags, "--dry-run") == ExitCode.OK
     out, err = capsys.readouterr()
     assert f"file is {case}" in err.splitlines()[0]
     assert len(out.splitlines()) == len(keys)
     assert stored_values(server) == {}
-    assert run_import(server, content) == ExitCode.OK
+    assert run_import(server, content, *flags) == ExitCode.OK
     assert stored_values(server) == keys
 
 
 def test_a_config_map_may_be_yaml(server: RunningServer, run_import: RunImport, capsys: Captured) -> None:
     """As ``kubectl get -o yaml`` writes it."""
     content = yaml.safe_dump(CONFIG_MAP, default_flow_style=False)
-    assert run_import(server, content) == ExitCode.OK
+    assert run_import(server, content, "--input-format", "yaml") == ExitCode.OK
     assert "file is a Kubernetes ConfigMap" in capsys.readouterr().err
     assert stored_values(server) == FILES["a Kubernetes ConfigMap"][1]
 
 
 @pytest.mark.sampled(4)
 @pytest.mark.parametrize("variant", ENCODINGS)
-@pytest.mark.parametrize("case", ["a Consul export", "a file of environment variables", "flat JSON"])
+@pytest.mark.parametrize("case", ["a Consul export", "a file of environment variables", "JSON"])
 def test_common_encodings_and_line_endings_are_accepted(
     server: RunningServer, run_import: RunImport, case: str, variant: str
 ) -> None:
     content, keys = FILES[case]
-    assert run_import(server, ENCODINGS[variant](content)) == ExitCode.OK
+    assert run_import(server, ENCODINGS[variant](content), *AS_ENV * (content is ENV)) == ExitCode.OK
     assert stored_values(server) == keys
 
 
@@ -299,7 +304,7 @@ def test_an_env_file_is_read_as_compose_reads_it(
 ) -> None:
     monkeypatch.setenv("INHERITED", "from outside")
     monkeypatch.delenv("UNSET", raising=False)
-    assert run_import(server, f"{content}\n", "--from-env", "INHERITED,UNSET") == ExitCode.OK
+    assert run_import(server, f"{content}\n", *AS_ENV, "--from-env", "INHERITED,UNSET") == ExitCode.OK
     assert stored_values(server) == AS_COMPOSE[content]
 
 
@@ -312,11 +317,11 @@ def test_a_bare_name_is_refused_unless_the_user_names_it(
     name: str,
 ) -> None:
     monkeypatch.setenv("PRIVATE", "secret")
-    assert run_import(server, f"A=1\n{name}\n", "--from-env", "OTHER") == ExitCode.FAILURE
+    assert run_import(server, f"A=1\n{name}\n", *AS_ENV, "--from-env", "OTHER") == ExitCode.FAILURE
     errors = capsys.readouterr().err
     assert ("line 2" in errors, "--from-env" in errors, name in errors) == (True, True, False)
     assert stored_values(server) == {}
-    assert run_import(server, f"A=1\n{name}\n", "--from-env", name) == ExitCode.OK
+    assert run_import(server, f"A=1\n{name}\n", *AS_ENV, "--from-env", name) == ExitCode.OK
     assert ("skipped, because the file gives no value: line 2" in capsys.readouterr().err) == (
         name != "PRIVATE"
     )
@@ -327,19 +332,22 @@ def test_no_value_is_interpolated(
     server: RunningServer, run_import: RunImport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PRIVATE", "secret")
-    assert run_import(server, 'A=$PRIVATE\nB="${PRIVATE:-b}"\n', "--from-env", "PRIVATE") == ExitCode.OK
+    assert (
+        run_import(server, 'A=$PRIVATE\nB="${PRIVATE:-b}"\n', *AS_ENV, "--from-env", "PRIVATE") == ExitCode.OK
+    )
     assert stored_values(server) == {"A": "$PRIVATE", "B": "${PRIVATE:-b}"}
 
 
 NOTICES = {
     "leases": (ETCD.replace('"version": 1,', '"version": 1, "lease": 7,'), "1 key had a lease"),
     "flags": (CONSUL, "Consul's flags are not stored: app/db"),
-    "repeated-in-json": ('{"a": 1, "b": 1, "a": 2, "b": 1}', "the last value is used: a\n"),
-    "repeated-in-env": ("A=1\nB=1\nA=2\nB=1\n", "the last value is used: A\n"),
-    "comment-as-value": ("A= # comment\n", "so it is kept: A\n"),
+    "repeated-in-json": ('{"a": 1, "b": 1, "a": 2, "b": 1}', "the last value is used: a\n", "--last-wins"),
+    "repeated-in-env": ("A=1\nB=1\nA=2\nB=1\n", "the last value is used: A\n", *AS_ENV),
+    "comment-as-value": ("A= # comment\n", "so it is kept: A\n", *AS_ENV),
     "variables": (
         "A=$HOME/a\nB='$HOME'\nC=\"\\$HOME ${A}\"\nD=$(date)\nE=$5\n",
-        "3 values with something that a shell would expand",
+        "a shell would expand something in it, such as $HOME: A, C, D\n",
+        *AS_ENV,
     ),
 }
 
@@ -349,14 +357,14 @@ NOTICES = {
 def test_dropped_or_surprising_content_gets_a_notice(
     server: RunningServer, run_import: RunImport, capsys: Captured, case: str
 ) -> None:
-    content, message = NOTICES[case]
-    assert run_import(server, content) == ExitCode.OK
+    content, message, *flags = NOTICES[case]
+    assert run_import(server, content, *flags) == ExitCode.OK
     assert message in capsys.readouterr().err
 
 
 REJECTED = {
     "cut-json": (CONSUL[:-9], "file is truncated"),
-    "broken-json": ('{\n"a": 1,,\n}', "file looks like JSON, but is invalid at line 2, column 8"),
+    "broken-json": ('{\n"a": 1,,\n}', "file is not valid JSON at line 2, column 8"),
     "a-page": ('{"items": [{"key": "a", "value": "1"}], "cursor": "x"}', "use kvgossip export"),
     "a-page-without-values": (
         '{"items": [{"key": "a", "size": 1}], "cursor": null}',
@@ -365,7 +373,7 @@ REJECTED = {
     "other-list": ("[1, 2]", "is a JSON list, but not a list of keys"),
     "keys-only": (ETCD.replace('"value"', '"x"'), "get the keys without --keys-only"),
     "no-base64": ('[{"key": "a", "flags": 0, "value": "ü"}]', "key a: its value is not base64"),
-    "etcd-fields": ('"ClusterID" : 14841639068965178418\n', "use -w json instead"),
+    "etcd-fields": ('"ClusterID" : 14841639068965178418\n', "(etcdctl get --prefix '' -w json)"),
     "etcd-simple": ("app/db\nvalue\n", "(etcdctl get --prefix '' -w json)"),
     "pod": (
         '{"apiVersion": "v1", "kind": "Pod"}',
@@ -379,16 +387,16 @@ REJECTED = {
         '{"apiVersion": "v1", "kind": "Secret", "data": [1]}',
         "whose data is not a mapping of names to values",
     ),
-    "two-documents": ('{"a": 1}\n{"a": 2}', "is invalid at line 2, column 1: Extra data"),
+    "two-documents": ('{"a": 1}\n{"a": 2}', "not valid JSON at line 2, column 1: Extra data"),
     "etcd-limit": (ETCD.replace('"count"', '"more": true, "count"'), "get the keys without --limit"),
-    "yaml-of-a-pod": ("apiVersion: v1\nkind: Pod\nspec:\n", "holds a Kubernetes Pod"),
-    "yaml-documents": ("a: 1\n---\na: 2\n", "line 2: it is not of the form NAME=VALUE"),
-    "words": ("greeting\nhello\n", "has an unknown format"),
-    "env-line": ("A=1\nB C\n", "line 2: it is not of the form NAME=VALUE"),
-    "env-quote": ("A=1\n\nB='x\n", "line 3: its quote is not closed"),
-    "env-rest": ("A='x'y\n", "line 1: its quote is not closed, or is followed"),
-    "latin-1": ("A=1\nB=ü\n".encode("latin-1"), "line 2 is not valid UTF-8; save the file as UTF-8"),
-    "no-text": (b"\x7fELF\x02\x01\0\0\xff", "file is not a text file"),
+    "yaml-of-a-pod": ("apiVersion: v1\nkind: Pod\nspec:\n", "name its format with --input-format"),
+    "yaml-documents": ("a: 1\n---\na: 2\n", "line 2: it is not of the form NAME=VALUE", *AS_ENV),
+    "words": ("greeting\nhello\n", "name its format with --input-format"),
+    "env-line": ("A=1\nB C\n", "line 2: it is not of the form NAME=VALUE", *AS_ENV),
+    "env-quote": ("A=1\n\nB='x\n", "line 3: its quote is not closed", *AS_ENV),
+    "env-rest": ("A='x'y\n", "line 1: its quote is not closed, or is followed", *AS_ENV),
+    "latin-1": ("A=1\nB=ü\n".encode("latin-1"), "file is not valid UTF-8 at line 2; save it as UTF-8"),
+    "no-text": (b"\x7fELF\x02\x01\0\0\xff", "file is not valid UTF-8 at line 1"),
     "half-a-pair": ('{"a": "\\ud800"}', "key a: an unpaired surrogate"),
     "too-large": (json.dumps({"a": "x" * (VALUE_BYTES_MAX + 1)}), "key a: the value is 1048577 bytes"),
     "no-name": ('{"": "x"}', "key : the key is empty"),
@@ -400,9 +408,9 @@ REJECTED = {
 def test_invalid_file_is_reported_and_nothing_is_written(
     server: RunningServer, run_import: RunImport, capsys: Captured, variant: str
 ) -> None:
-    content, reason = REJECTED[variant]
+    content, reason, *flags = REJECTED[variant]
     text = content if isinstance(content, bytes) else content.encode()
-    assert run_import(server, text) == ExitCode.FAILURE
+    assert run_import(server, text, *flags) == ExitCode.FAILURE
     assert reason in capsys.readouterr().err
     assert stored_values(server) == {}
 
@@ -422,17 +430,15 @@ def test_import_and_diff_agree(server: RunningServer, tmp_path: Path, capsys: Ca
     assert capsys.readouterr().out.split() == ["differs", "kv", "app/db/port"]
 
 
-@pytest.mark.parametrize(
-    ("command", "port"), [("import", "80"), ("import --typed", 80), ("apply", 80), ("apply --untyped", "80")]
-)
-def test_diff_accepts_text_and_typed_values(
-    server: RunningServer, tmp_path: Path, command: str, port: object
-) -> None:
+@pytest.mark.parametrize("command", ["import", "import --typed", "apply"])
+def test_import_and_apply_store_the_same_values(server: RunningServer, tmp_path: Path, command: str) -> None:
     url = f"http://127.0.0.1:{server.port}"
     file = tmp_path / "a.yaml"
-    file.write_text("port: 80\n")
+    file.write_text("port: 80\npin: '80'\n")
     argv = [str(file), "--prefix", "app/", "--url", url]
     assert main([*command.split(), *argv]) == ExitCode.OK
-    assert main(["diff", *argv]) == ExitCode.OK
+    assert main(["diff", *argv]) == main(["apply", "--check", *argv]) == ExitCode.OK
     with Client(url) as client:
-        assert client.get("app/port") == port
+        assert (client.get("app/port"), client.get("app/pin")) == (80, "80")
+        client.set("app/port", "80")
+    assert main(["diff", *argv]) == ExitCode.CONFLICT

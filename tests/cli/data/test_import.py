@@ -374,12 +374,12 @@ def test_invalid_line_is_reported_and_nothing_is_written(
 
 
 UNREADABLE = {
-    "cut-gzip": (gzip.compress(LINES)[:-9], "is truncated after line"),
+    "cut-gzip": (gzip.compress(LINES)[:-9], "file is truncated"),
     "damaged-gzip": (gzip.compress(LINES)[:-8] + bytes(8), "has corrupt gzip data"),
     "zstd": (b"\x28\xb5\x2f\xfd" + bytes(20), "is compressed with zstd; decompress it first"),
     "backup": (b"\x89kvgossip\r\n\x1a\n\x01", "is a backup; use `kvgossip restore`"),
-    "cut-utf-16": (LINES.decode().encode("utf-16")[:-1], "is not valid UTF-16 after line"),
-    "a-long-line": (b" " * (9 << 20), "line 1 exceeds the limit of 8,388,608 bytes"),
+    "cut-utf-16": (LINES.decode().encode("utf-16")[:-1], "is not valid UTF-16-LE; save it as UTF-8"),
+    "a-long-line": (b" " * (9 << 20), "exceeds the limit of 8,388,608 bytes in line 1"),
 }
 
 
@@ -406,10 +406,11 @@ def test_an_import_reads_a_pipe(server: RunningServer, monkeypatch: pytest.Monke
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("command", "typed"), [("import", "a=1\n"), ("batch", '{"op": "put", "key": "a", "value": "1"}\n')]
+    ("command", "typed"),
+    [("import --input-format env", "a=1\n"), ("batch", '{"op": "put", "key": "a", "value": "1"}\n')],
 )
 def test_reading_from_a_terminal_shows_a_prompt(server: RunningServer, command: str, typed: str) -> None:
-    code, output = on_terminal(command, "--url", url_of(server), typed=f"{typed}\x04")
+    code, output = on_terminal(*command.split(), "--url", url_of(server), typed=f"{typed}\x04")
     assert code == ExitCode.OK
     assert b"Ctrl-D" in output
     assert server.get("/v1/kv/a").body == b"1"

@@ -11,11 +11,17 @@ import yaml
 
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
-from tests.cli.data.test_formats import Captured, RunImport, run_import, server, stored_values  # noqa: F401
+from tests.cli.data.test_formats import Captured, RunImport, import_as, server, stored_values  # noqa: F401
 from tests.cli.processes import ROOT
 from tests.suites import long
 
 # ruff: noqa: F811
+
+
+@pytest.fixture
+def run_import(tmp_path: Path) -> RunImport:
+    return import_as(tmp_path / "file.yaml")
+
 
 HEAD = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: web\n"
 DEPLOYMENT = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: web}\nspec:\n  replicas: 2\n"
@@ -85,7 +91,7 @@ def config_map(namespace: str, value: str) -> str:
 )
 def test_conflict_is_rejected_until_a_flag_resolves_it(
     server: RunningServer,
-    run_import: RunImport,
+    tmp_path: Path,
     capsys: Captured,
     second: str,
     resource_name: str,
@@ -93,6 +99,7 @@ def test_conflict_is_rejected_until_a_flag_resolves_it(
     as_json: bool,
 ) -> None:
     content = config_map("prod", "one") + second
+    run_import = import_as(tmp_path / ("file" if as_json else "file.yaml"))
     if as_json:
         content = json.dumps({"apiVersion": "v1", "kind": "List", "items": list(yaml.safe_load_all(content))})
     assert run_import(server, content) == ExitCode.FAILURE
@@ -147,7 +154,7 @@ def chain(first: str, link: str, count: int) -> str:
 
 BOMBS = {
     "lists": (lambda: chain("[a]", "[@, @, @, @]", 40), "aliases that expand"),
-    "merges": (lambda: chain("{a: b}", "{<<: [@, @, @]}", 40), "aliases that expand"),
+    "merges": (lambda: chain("{a: b}", "{<<: [@, @], c: [@, @]}", 40), "aliases that expand"),
     "long-value": (lambda: chain("x" * 1_000_000, "[@, @]", 12), "aliases that expand"),
     "deep": (lambda: f"{HEAD}data: {'[' * 1_000_000}", " nest"),  # a recent libyaml has a limit too
     "deep-by-aliases": (lambda: chain("a", f"{'[' * 150}@{']' * 150}", 20), "nested more than 200 levels"),
@@ -164,7 +171,16 @@ def limit_resources() -> None:
 @pytest.mark.parametrize("case", [case if case == "lists" else long(case) for case in BOMBS])
 def test_yaml_bomb_is_rejected_in_bounded_memory_and_time(server: RunningServer, case: str) -> None:
     make, message = BOMBS[case]
-    argv = [sys.executable, "-m", "kvgossip", "import", "--url", f"http://127.0.0.1:{server.port}"]
+    argv = [
+        sys.executable,
+        "-m",
+        "kvgossip",
+        "import",
+        "--input-format",
+        "yaml",
+        "--url",
+        f"http://127.0.0.1:{server.port}",
+    ]
     done = subprocess.run(
         argv, input=make(), capture_output=True, text=True, cwd=ROOT, preexec_fn=limit_resources
     )
@@ -173,11 +189,14 @@ def test_yaml_bomb_is_rejected_in_bounded_memory_and_time(server: RunningServer,
 
 @pytest.mark.long
 def test_only_a_yaml_file_loads_pyyaml(server: RunningServer, tmp_path: Path) -> None:
-    file = tmp_path / "file"
     script = (
         "import sys; from kvgossip.cli.main import main; main(sys.argv[1:]); print('yaml' in sys.modules)"
     )
-    for content, is_loaded in (("A=1\n", "False"), (HEAD + "data: {a: b}\n", "True")):
+    for name, content, is_loaded in (
+        ("a.env", "A=1\n", "False"),
+        ("a.yaml", HEAD + "data: {a: b}\n", "True"),
+    ):
+        file = tmp_path / name
         file.write_text(content)
         argv = [sys.executable, "-c", script, "import", str(file), "--url", f"http://127.0.0.1:{server.port}"]
         assert subprocess.run(argv, capture_output=True, text=True, cwd=ROOT).stdout.split()[-1] == is_loaded

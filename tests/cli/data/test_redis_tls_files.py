@@ -86,11 +86,13 @@ def test_the_suggested_command_fixes_the_file(port: int, parameter: str, make: s
         ({"ssl_keyfile": ""}, "ssl_certfile node.pem has no private key: .* &ssl_keyfile=FILE"),
         ({"ssl_keyfile": "other.key"}, "ssl_keyfile other.key is not the private key of ssl_certfile"),
         ({"ssl_ca_certs": "node.key"}, "ssl_ca_certs node.key has no certificate"),
+        ({"ssl_ca_certs": "wide.pem"}, "ssl_ca_certs wide.pem is not encoded in UTF-8"),
         ({"ssl_ca_certs": "cut.pem"}, "ssl_ca_certs cut.pem is truncated or corrupt"),
     ],
 )
 def test_a_file_that_no_command_can_fix_is_named(port: int, changes: dict[str, str], message: str) -> None:
     write_pair(Path(), "other")
+    Path("wide.pem").write_text(Path("one-ca.pem").read_text(), "utf-16")
     Path("cut.pem").write_bytes(Path("one-ca.pem").read_bytes()[:200])
     with pytest.raises(CommandError, match=message):
         connect(port, **changes)

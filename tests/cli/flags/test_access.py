@@ -98,7 +98,7 @@ def test_token_is_not_sent_to_a_redirect_target(monkeypatch: pytest.MonkeyPatch,
         (f"{TOKEN} {TOKEN}".encode(), "more than one word"),
         (f"{TOKEN}\n{TOKEN}".encode(), "more than one word"),
         (f"{TOKEN}é".encode(), "has invalid characters"),
-        (TOKEN.encode("utf-16"), "save it as UTF-8"),
+        (TOKEN.encode() + b"\xfc", "save it as UTF-8"),
         (b"\r\n", "is empty"),
         (None, "cannot be read"),
     ],
@@ -217,6 +217,7 @@ def test_ca_file_may_be_pem_or_der(authority: trustme.CA, tmp_path: Path, capfd:
     pem, file = authority.cert_pem.bytes(), tmp_path / "ca"
     variants = [
         b"\xef\xbb\xbf" + pem.replace(b"\n", b"\r\n"),
+        pem.decode().encode("utf-16"),
         "Aussteller: Müller\n".encode("latin-1") + pem,
         ssl.PEM_cert_to_DER_cert(pem.decode()),
     ]
@@ -226,7 +227,6 @@ def test_ca_file_may_be_pem_or_der(authority: trustme.CA, tmp_path: Path, capfd:
             file.write_bytes(content)
             assert main(["get", "a", "--url", url, "--ca-file", str(file)]) == ExitCode.OK
         for content, reason in (
-            (pem.decode().encode("utf-16"), "save it as UTF-8"),
             (b"\x30\x82nothing", "contains no certificate"),
             (b"nothing", "contains no certificate"),
             (b"", "contains no certificate"),

@@ -250,8 +250,6 @@ def test_file_may_have_a_bom_or_crlf(capfd: Captured, tmp_path: Path, encoding: 
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        ('node = "a"'.encode("utf-16"), "settings.toml is UTF-16: save it as UTF-8"),
-        ('node = "a"'.encode("utf-16-le"), "settings.toml is UTF-16: save it as UTF-8"),
         ('node = "süd"'.encode("latin-1"), "save it as UTF-8"),
         ("cluster = 'a'\nnode = “a”".encode(), "line 2 contains a LEFT DOUBLE QUOTATION MARK"),
     ],

@@ -87,8 +87,7 @@ def test_password_file_may_have_a_bom_or_crlf(run: Run, path: Path, tmp_path: Pa
         (b"", "stdin has no password: give one, or use --token"),
         (b"hunter2\n", "at least 8 are needed"),
         (b"hunter2 hunter2\nhunter2", "more than one line"),
-        ("hunter2 hunter2".encode("utf-16"), "UTF-16: save it as UTF-8"),
-        (b"hunter2 \xff\xfe", "not UTF-8"),
+        (b"hunter2 \xff\xfe", "not valid UTF-8"),
     ],
 )
 def test_a_password_that_cannot_be_used_changes_nothing(

@@ -453,7 +453,7 @@ def test_diff_hides_the_values_of_a_named_link_that_leads_outside(apply, path, t
     for directory in ("d", "g/.hidden", "g/..data"):
         write(f"{directory}/a.env", "A=secret\n")
     os.symlink(target, "g/link")
-    assert ("secret" in apply(f"{path} --dry-run --diff").out) == is_shown
+    assert ("secret" in apply(f"{path} --input-format env --dry-run --diff").out) == is_shown
 
 
 def test_diff_shows_the_values_of_a_process_substitution(apply):
@@ -461,7 +461,7 @@ def test_diff_shows_the_values_of_a_process_substitution(apply):
     os.write(writer, b"A=public\n")
     os.close(writer)
     with open(reader):
-        assert "public" in apply(f"/dev/fd/{reader} --dry-run --diff").out
+        assert "public" in apply(f"/dev/fd/{reader} --input-format env --dry-run --diff").out
 
 
 def test_prune_needs_read_permission_on_the_whole_prefix(apply, tmp_path, monkeypatch):
@@ -566,21 +566,10 @@ def run_command(server, arguments):
     return main([*arguments.split(), "--prefix", "app/", "--url", url_of(server)])
 
 
-@pytest.mark.long
-def test_flat_json_keeps_its_types_and_diff_accepts_both_forms(server, apply):
-    write("a.json", '{"port": 80, "tls": true, "pin": "1"}')
-    assert run_command(server, "import a.json") == ExitCode.OK
-    assert run_command(server, "diff a.json") == ExitCode.OK
-    assert run_command(server, "diff a.json --typed") == ExitCode.CONFLICT
-    apply("a.json --untyped --check")
-    apply("a.json")
-    assert run_command(server, "diff a.json") == ExitCode.OK
-    assert run_command(server, f"diff {url_of(server)} a.json") == ExitCode.OK
-    with Client(url_of(server)) as client:
-        assert [client.get(f"app/{name}") for name in ("port", "tls", "pin")] == [80, True, "1"]
-    for changed in ('{"port": "80", "tls": true, "pin": "1"}', '{"port": 81, "tls": true, "pin": "1"}'):
-        write("a.json", changed)
-        assert run_command(server, "diff a.json") == ExitCode.CONFLICT
+def test_untyped_is_refused_with_its_replacement(server, apply):
+    write("a.json", '{"port": 80}')
+    assert "quote it in the file" in apply("a.json --untyped", ExitCode.USAGE).err
+    assert stored(server) == {}
 
 
 @pytest.mark.sampled(1)

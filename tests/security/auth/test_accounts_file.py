@@ -99,9 +99,7 @@ def test_an_error_names_the_line_and_the_remedy_but_no_secret(text: str, expecte
 @pytest.mark.parametrize(
     ("content", "expected"),
     [
-        ("account ada".encode("utf-16"), "is UTF-16: save it as UTF-8"),
-        ("account ada".encode("utf-16-le"), "is UTF-16: save it as UTF-8"),
-        ("account ada\nread caf\xe9".encode("latin-1"), "line 2 is not UTF-8"),
+        ("account ada\nread caf\xe9".encode("latin-1"), "is not valid UTF-8 at line 2"),
         (b"#" * 101, "more than 100 bytes"),
         (b"", "has no account: add one with `kvgossip account add"),
         (None, "No such file or directory: add one with `kvgossip account add"),

@@ -61,7 +61,6 @@ def to_der(cert: Path, key: Path) -> None:
         (lambda cert, key: cert.write_text("hello"), ("tls-cert", "no certificate in PEM form")),
         (lambda cert, key: cert.write_bytes(cert.read_bytes()[:300]), ("tls-cert", "truncated")),
         (lambda cert, key: key.write_text(""), ("tls-key", "no private key")),
-        (lambda cert, key: cert.write_text(cert.read_text(), "utf-16"), ("tls-cert", "UTF-16", "UTF-8")),
         (lambda cert, key: write_certificate(key), ("tls-key", "is not the private key of tls-cert")),
         (encrypt_key, ("tls-key", "password", "openssl pkey -in")),
         (to_der, ("tls-cert", "openssl x509 -inform der")),

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from shlex import quote
 
-from kvgossip.security.files import replace_lone_cr
+from kvgossip.decoding import needs_conversion_for_openssl
 from kvgossip.security.tls.certificate import FILE_BYTES_MAX, Certificate, CertificateError, CertificateFiles
 
 _NO_TERMINAL = (errno.EINVAL, errno.ENOTTY, errno.ENXIO)
@@ -51,7 +51,7 @@ def _is_failed_prompt(failure: BaseException | None) -> bool:
 
 def _diagnose_ca(path: Path) -> str:
     files = CertificateFiles(path, cert_setting="ssl_ca_certs")
-    if cause := _diagnose_line_endings(files.cert_setting, path):
+    if cause := _diagnose_encoding(files.cert_setting, path):
         return cause
     # Without a PEM block, the file's format is diagnosed before any key is looked for.
     cause = None if b"CERTIFICATE-----" in _read(path) else _diagnose(files)
@@ -64,9 +64,7 @@ def _diagnose_pair(cert: Path, key: Path | None) -> str | None:
         return cause.replace("--ssl_keyfile", "&ssl_keyfile=FILE").replace(
             "a node cannot prompt for", "was not entered correctly"
         )
-    return _diagnose_line_endings(files.cert_setting, cert) or _diagnose_line_endings(
-        files.key_setting, key or cert
-    )
+    return _diagnose_encoding(files.cert_setting, cert) or _diagnose_encoding(files.key_setting, key or cert)
 
 
 def _diagnose(files: CertificateFiles) -> str | None:
@@ -77,11 +75,13 @@ def _diagnose(files: CertificateFiles) -> str | None:
     return None
 
 
-def _diagnose_line_endings(parameter: str, path: Path) -> str | None:
-    """A node converts these line endings itself, but redis-py passes the file to OpenSSL as it is."""
+def _diagnose_encoding(parameter: str, path: Path) -> str | None:
+    """A node converts such a file itself, but redis-py passes the file to OpenSSL as it is."""
     content = _read(path)
-    if b"-----BEGIN " not in content or replace_lone_cr(content) == content:
+    if not needs_conversion_for_openssl(content):
         return None
+    if b"-----BEGIN " not in content:
+        return f"{parameter} {path} is not encoded in UTF-8, which redis-py requires: save it as UTF-8"
     command = f"tr '\\r' '\\n' < {quote(str(path))} > NEW.pem"
     return f"{parameter} {path} has lines that end with only a carriage return: convert it with `{command}`"
 
