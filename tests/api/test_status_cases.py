@@ -16,7 +16,7 @@ from kvgossip.model.aggregate import METRICS
 from kvgossip.service import pipeline, ranges
 from kvgossip.service.validation import TTL_S_MAX
 from tests.api.server import RunningServer, memory_node, serving
-from tests.api.status_cases import CAUSES, OPERATORS_CAUSES, Cause, table
+from tests.api.status_cases import CAUSES, OPERATORS_CAUSES, Cause
 from tests.docs.markdown import read, rows, section
 
 PAGE = read("docs/reference/http.md")
@@ -52,7 +52,10 @@ def test_documented_tables_match_causes() -> None:
         (CAUSES, section(PAGE, "Status codes")),
         (OPERATORS_CAUSES, section(ADMIN_PAGE, "Admin status codes")),
     ):
-        assert rows(documented) == rows(table(causes)), "python -m tests.api.status_cases prints them"
+        listed = {
+            (int(status), name.strip("`")) for status, names, _ in rows(documented) for name in names.split()
+        }
+        assert listed == {(cause.status, cause.problem) for cause in causes if cause.problem}
 
 
 def test_every_problem_has_a_cause() -> None:

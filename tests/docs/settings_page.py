@@ -1,4 +1,4 @@
-"""Generates the tables of docs/reference/settings.md: ``python -m tests.docs.settings_page``."""
+"""Generates the table of docs/reference/settings.md: ``python -m tests.docs.settings_page``."""
 
 import ast
 import inspect
@@ -8,21 +8,15 @@ from types import ModuleType
 from typing import NamedTuple
 
 from kvgossip import config
-from kvgossip.cli.flags.arguments import Extend
-from kvgossip.cli.flags.command_settings import commands_of
-from kvgossip.cli.main import build_parser
 from kvgossip.config import Profile, Tuning
-from kvgossip.runtime import settings
 from tests.docs.markdown import ROOT, read
 
 NAME = "docs/reference/settings.md"
-NON_SETTING_FLAGS = {"help", "config", "print_config"}
 
 OPERATOR_SETTINGS = (
     *("block_cache_bytes", "read_cache_bytes", "stream_bytes_max", "staged_bytes_max", "transfer_bytes_max"),
-    *("compaction_quiet_ms", "connection_idle_ms", "exchange_interval_ms", "clock_drift_ms_max"),
-    *("forget_after_ms", "phi_threshold", "cross_zone_share", "repair_bytes_per_s", "script_timeout_ms"),
-    *("redis_idle_ms", "commit_timeout_ms", "catch_up_ms_max", "mechanism", "fanout", "own_fanout"),
+    *("compaction_quiet_ms", "connection_idle_ms", "clock_drift_ms_max", "forget_after_ms"),
+    *("script_timeout_ms", "redis_idle_ms", "commit_timeout_ms", "catch_up_ms_max"),
 )
 """The tuning settings that the page lists, in its order. For the others, it refers to the source."""
 
@@ -30,13 +24,6 @@ GENERATED_MARKER = (
     "<!-- The rest of this page is generated from docstrings: python -m tests.docs.settings_page -->\n"
 )
 """Everything after this marker is generated."""
-
-FLAGS = """
-## Flags
-
-These are the flags of `kvgossip serve`. The [CLI reference](cli.md) covers the other commands.
-
-"""
 
 TUNING = """
 ## Tuning
@@ -50,7 +37,10 @@ may have its own values. Set them in the `[tuning]` table of the configuration f
 INTERNALS = """
 ## Internal settings and limits
 
-The other tuning settings control details of gossip, anti-entropy and failure detection, and exist for
+The flags for replication and failure detection set `mechanism`, `fanout`, `exchange_interval_ms`,
+`phi_threshold`, `cross_zone_share` and `repair_bytes_per_s`.
+
+The other tuning settings, such as `own_fanout`, control details of the protocol, and exist for
 experiments. `kvgossip serve --print-config` lists them with their values; add `--profile wan` to see that
 profile's. [kvgossip/config.py](../../kvgossip/config.py) explains each of them, as well as the protocol's
 fixed limits. For the limits on keys, values and requests, see the [HTTP reference](http.md#limits).
@@ -117,28 +107,6 @@ def row(*cells: str) -> str:
     return f"| {' | '.join(escaped)} |\n"
 
 
-def flags() -> Iterator[str]:
-    """Yield the table of flags, taking the defaults from ``--help``."""
-    serve = dict(commands_of(build_parser()))["serve",]
-    texts = {found.name: found.text for found in documented(settings, "Settings")}
-    texts["profile"] = as_markdown(Profile.__doc__ or "")
-    yield row("flag", "default", "description")
-    yield "|---|---|---|\n"
-    for action in serve._actions:
-        if action.dest in NON_SETTING_FLAGS:
-            continue
-        [flag] = action.option_strings
-        help_text, _, default = str(action.help).rstrip(")").partition(" (default: ")
-        if action.dest in OPERATOR_SETTINGS:
-            text = f"Sets the tuning setting [`{action.dest}`](#tuning)."
-            text += " [Implies `--mechanism gossip`](#choosing-the-mechanism)." * (action.dest == "fanout")
-        else:  # an invitation is used once, so it has no field in Settings
-            text = texts.get(action.dest) or f"{help_text[0].upper()}{help_text[1:]}."
-        value = "" if action.nargs == 0 else f" {'|'.join(action.choices or ()) or action.metavar}"
-        default = default or ("off" if action.nargs == 0 else "none")
-        yield row(f"`{flag}{value}`", default, text + " May be repeated." * (type(action) is Extend))
-
-
 def tuning(listed: Iterable[Documented]) -> Iterator[str]:
     wan = Tuning.of(Profile.WAN)
     yield row("setting", "default", "description")
@@ -155,7 +123,7 @@ def settings_page() -> str:
     by_name = {found.name: found for found in documented(config, "Tuning")}
     table = tuning(by_name[name] for name in OPERATOR_SETTINGS)
     preamble, marker, _ = read(NAME).partition(GENERATED_MARKER)
-    return "".join((preamble, marker, FLAGS, *flags(), TUNING, *table, INTERNALS))
+    return "".join((preamble, marker, TUNING, *table, INTERNALS))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""docs/operations/monitoring.md and a running node agree on all metrics, their types, labels and help."""
+"""docs/operations/monitoring.md and a running node agree on all metrics, their types and their labels."""
 
 import json
 import re
@@ -34,22 +34,20 @@ def scrape(server: RunningServer) -> str:
 
 
 @pytest.mark.linux
-def test_docs_and_node_agree_on_every_metric_its_type_its_labels_and_its_help(tmp_path: Path) -> None:
+def test_docs_and_node_agree_on_every_metric_its_type_and_its_labels(tmp_path: Path) -> None:
     with serving(disk_node(tmp_path)) as server:
         families = list(text_string_to_metric_families(scrape_all(server)))
     names = {family.name + "_total" * (family.type == "counter"): family for family in families}
-    single, _, histograms = section(read("docs/operations/monitoring.md"), "Metrics").partition(
-        "| histogram |"
-    )
+    single, _, histograms = section(read("docs/operations/monitoring.md"), "Metrics").partition("### Latency")
     listed = {
-        name: (kind, set(filter(None, labels.rstrip("}").split(","))), text)
-        for table, kind in ((single, None), (f"| histogram |{histograms}", "histogram"))
-        for name, _, labels, text in ((*row[0].strip("`").partition("{"), row[1]) for row in rows(table))
+        name: (kind, set(filter(None, labels.split(","))))
+        for text, kind in ((" ".join(row[1] for row in rows(single)), None), (histograms, "histogram"))
+        for name, labels in re.findall(r"`(kvgossip_\w+)(?:\{(.*?)\})?`", text)
     }
     assert listed.keys() == names.keys()
     for name, family in names.items():
-        kind, labels, text = listed[name]
-        assert family.documentation == text
+        kind, labels = listed[name]
+        assert family.documentation, name
         assert family.type == (kind or ("counter" if name.endswith("_total") else "gauge")), name
         assert all(set(sample.labels) - {"le"} == labels for sample in family.samples), name
 

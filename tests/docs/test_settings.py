@@ -21,6 +21,7 @@ from tests.docs.settings_page import NAME, OPERATOR_SETTINGS, documented, settin
 PAGE = read(NAME)
 PARSER = build_parser()
 SERVE = dict(commands_of(PARSER))["serve",]
+FLAGS = {flag.strip("`") for _, flags in rows(section(PAGE, "Flags")) for flag in flags.split()}
 LIMITS = {name: value for name, value in vars(config).items() if name.isupper()}
 
 
@@ -41,14 +42,13 @@ def test_page_matches_the_docstrings() -> None:
 
 
 def test_every_flag_of_serve_is_listed() -> None:
-    listed = {row[0].strip("`").split()[0] for row in rows(section(PAGE, "Flags"))}
     flags = {flag for action in SERVE._actions for flag in action.option_strings}
-    assert listed == flags - {"-h", "--help", "--config", "--print-config"}
-    assert {f"--{field.name.replace('_', '-')}" for field in fields(Settings)} - {"--tuning"} <= listed
+    assert flags - {"-h", "--help", "--config", "--print-config"} == FLAGS
+    assert {f"--{field.name.replace('_', '-')}" for field in fields(Settings)} - {"--tuning"} <= FLAGS
 
 
 def test_every_flag_is_also_a_variable_and_a_key_of_its_name() -> None:
-    names = {flag.split()[0].strip("`-") for flag, *_ in rows(section(PAGE, "Flags"))}
+    names = {flag.lstrip("-") for flag in FLAGS}
     settings = all_settings(PARSER.parse_args(["status"]))
     found = {spelling.path: spelling.variable for setting in settings for spelling in setting.spellings()}
     for name in names:
@@ -59,6 +59,12 @@ def test_every_flag_is_also_a_variable_and_a_key_of_its_name() -> None:
 def test_operator_settings_are_listed_with_their_defaults() -> None:
     expected = [(name, as_listed(getattr(Tuning(), name))) for name in OPERATOR_SETTINGS]
     assert listed(section(PAGE, "Tuning")) == expected
+
+
+def test_other_tuning_settings_that_the_page_names_exist() -> None:
+    named = set(re.findall(r"`(\w+)`", section(PAGE, "Internal settings and limits")))
+    assert "fanout" in named
+    assert named <= {field.name for field in fields(Tuning)}
 
 
 def test_print_config_lists_every_tuning_setting(capsys: pytest.CaptureFixture[str]) -> None:

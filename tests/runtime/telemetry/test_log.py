@@ -152,7 +152,8 @@ def test_every_event_has_an_explicit_level() -> None:
 
 @pytest.mark.parametrize(("level", "title"), [(Level.ERROR, "Errors"), (Level.WARNING, "Warnings")])
 def test_documentation_lists_all_warnings_and_errors(level: Level, title: str) -> None:
-    listed = {row[0].strip("`") for row in rows(section(read("docs/operations/monitoring.md"), title))}
+    table, others = section(read("docs/operations/monitoring.md"), title).strip().split("\n\n")[:2]
+    listed = {row[0].strip("`") for row in rows(table)} | set(others.split("`")[1::2])
     assert listed == {name for name, event_level in _LEVELS.items() if event_level is level}
 
 
