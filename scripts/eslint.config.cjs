@@ -1,3 +1,4 @@
+// Mark a name that only other scripts use with /* exported NAME */.
 "use strict";
 // ESLint's recommended rules, for `make test-eslint`.
 //

@@ -6,5 +6,5 @@
 * ``codec``: encoding and bounded decoding of frames.
 
 ``protocol`` and ``node`` produce and handle the messages, and ``runtime/transport`` carries the frames.
-``docs/internals/protocol.md`` is the specification.
+``docs/internals/protocol.md`` describes the protocol.
 """

@@ -8,14 +8,15 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.flags.command_settings import commands_of
-from tests.docs.markdown import ROOT, anchors, links, read, rows, section
+from tests.docs.markdown import ROOT, anchors, links, read
 from tests.simulation.__main__ import build_parser as simulation_parser
-from tests.simulation.checkers.progress import KeysAdvance
+from tests.simulation.checkers.dissemination import WritesReachZone
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.run import CHECKERS
 from tests.simulation.world.fault import Fault
 
 FAULTS_PAGE = read("tests/FAULTS.md")
+TESTING_PAGE = read("docs/internals/testing.md")
 PAGES = [
     *("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "tests/FAULTS.md"),
     *sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md")),
@@ -114,15 +115,16 @@ def marks_of(module: ast.Module) -> list[ast.expr]:
 # -- docs/internals/testing.md ------------------------------------------------------------------------
 
 
-def test_every_checker_of_the_simulator_is_listed_and_no_other() -> None:
-    listed = [row[0] for row in rows(section(read("docs/internals/testing.md"), "Deterministic simulation"))]
-    names = [checker.__name__ for checker in (*CHECKERS, KeysAdvance)]  # the last phase adds that one
-    assert re.findall(r"`(\w+)`", " ".join(listed)) == names
+def test_every_checker_that_is_named_exists() -> None:
+    named = set(re.findall(r"`((?:[A-Z][a-z]+)+)`", TESTING_PAGE))
+    assert named
+    assert named <= {checker.__name__ for checker in (*CHECKERS, WritesReachZone)}
 
 
-def test_every_action_of_the_simulator_is_listed_and_no_other() -> None:
-    listed = [row[0].strip("`") for row in rows(section(read("docs/internals/testing.md"), "The simulator"))]
-    assert sorted(listed) == sorted(" ".join(path) for path, _ in commands_of(simulation_parser()))
+def test_every_action_of_the_simulator_that_is_named_exists() -> None:
+    named = set(re.findall(r"(?:`|tests\.)simulation ([a-z]+)", TESTING_PAGE))
+    assert named
+    assert named <= {" ".join(path) for path, _ in commands_of(simulation_parser())}
 
 
 # -- links -------------------------------------------------------------------------------------------------

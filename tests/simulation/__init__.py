@@ -21,6 +21,12 @@ Each question has its own action of ``python -m tests.simulation``, which commen
 
 Most of them run whole replicas in ``world``. ``swim`` borrows only its network, and ``ttl`` needs immutable
 states in order to branch. ``maelstrom`` runs a replica under Jepsen's Maelstrom instead.
+
+Other tests cover what is not simulated: older releases, Redis commands, reverts, compression (except in the
+partition benchmark), ``--wait-for-seeds``, ``--repair-bandwidth``, what is withheld from a peer with a full
+disk, deletes that a full disk leaves out of the history, and a node clock that is sent in several parts.
+Scans and range deletes are simulated only with concurrent writes and a partition, and the replacement of
+1,000 nodes only with ``kv`` keys and without faults.
 """
 
 import os

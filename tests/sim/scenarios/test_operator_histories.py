@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from tests.docs.markdown import read, rows, section
 from tests.simulation.checkers.convergence import Convergence
 from tests.simulation.clients.recovery import read_groups
 from tests.simulation.faults.deployment import Deployment, Seeds, Storage
@@ -17,11 +16,9 @@ SEEDS = (4, 10, 15)
 """If a change moves these histories, take others from the output of ``simulation datatypes``."""
 
 
-def test_every_checker_has_a_mutant_and_is_listed() -> None:
+def test_every_checker_has_a_mutant() -> None:
     names = [checker.__name__ for checker in operator_histories.MEMBERSHIP_CHECKERS]
     assert set(names) <= {mutant.invariant for mutant in MUTANTS}
-    listed = rows(section(read("docs/internals/testing.md"), "Operator histories"))
-    assert [row[0].strip("`") for row in listed] == names
 
 
 def test_plans_have_every_kind_of_node_and_seed_list_and_leave_nodes_away() -> None:

@@ -8,6 +8,8 @@ Every seed of ``simulation check`` ends with one, in a cluster of its own. A his
    links change, clients write, and nodes are killed or cut off after a random commit. A node may forget the
    others and collect on its own. A link often stalls during a clock swap, while another comes up.
 3. All nodes run and are connected, and must converge without a tombstone.
+
+The histories have no wrong clocks, failing disks or backups.
 """
 
 from collections import Counter

@@ -3,6 +3,10 @@
 Every seed of ``simulation check`` ends with one, in a cluster of its own that has a runtime. The steps come
 from ``faults/operator_plan.py``. In the end, the partition heals and all nodes start, except those that stay
 away. From then on, nobody intervenes.
+
+The histories have only ``kv`` keys, and no concurrent writes, snapshots, backups, DNS names, one-way
+partitions, or faults of disks and clocks. No checker judges a dead member that comes back from an outdated
+table, or an address conflict during a partition or without a third node to notice it.
 """
 
 from collections import Counter
