@@ -11,10 +11,10 @@ duration beyond the round trips of an idle path:
 * After a delayed one, the node returns to one turn, and pauses in proportion to the delay. The nodes on a
   narrow link thus share it without knowing of each other, and keep its queue short.
 
-The peer that has been sent the most writes goes first, then the one for which the most frames were meant, and
-then the one with the lowest address, which is normally its zone's gateway. After a partition, only the
-node with the lowest address of each site begins at once, and so does any that has writes to deliver. The
-others give the repair a head start, and then follow in the order of their addresses.
+After a partition, the node with the lowest address of its site begins with the lowest far address, so that
+the zones' gateways meet first. Any node also begins at once with the peer for which it has the most writes.
+The others give the repair a head start, and then follow in the order of their addresses. Later turns go to
+the peers for which the most frames were meant.
 
 This module does no I/O, so that the simulated benchmark follows the same rules.
 """
@@ -43,8 +43,8 @@ CONNECT_S = 0.05
 HEAD_START_ROUND_TRIPS = 12
 """About one handshake and one round of anti-entropy."""
 START_SPACING_S = 0.05
-PROBE_BYTES_MAX = 64
-"""A write frame of up to this size carries no data."""
+PROBE_BYTES_MAX = 16
+"""A write frame of up to this size is an empty probe."""
 WRITES_RECENT_S = 3.0
 PATHS_MAX = 4_096
 
@@ -145,7 +145,8 @@ class HandshakePacer:
             if not self._is_far(address):
                 return True
             self._begin_if_idle(address, now_s, was_lost=False)
-            self._waiting.setdefault(address, 0)
+            if address not in self._turns:
+                self._waiting.setdefault(address, 0)
             self.poll(now_s, connected=address)
         turn = self._turns.get(address)
         if turn is None or turn.started_s is not None:
@@ -177,16 +178,17 @@ class HandshakePacer:
             self._end_turn(address, now_s)
         while self._waiting and len(self._turns) < self._turn_count and now_s >= self._paused_until_s:
             address = min(self._waiting, key=lambda address: self._rank(address, now_s))
-            path = self._paths[address]
-            if now_s < self._head_start_until_s and not path.recent_bytes(now_s):
+            if now_s < self._head_start_until_s and not self._paths[address].recent_bytes(now_s):
                 return
-            del self._waiting[address]
-            if address == connected or self._dial(address):
-                self._turns[address] = _Turn(
-                    now_s + CONNECT_S + CONNECT_ROUND_TRIPS * path.round_trip_s, path
-                )
+            self._give_turn(address, now_s, connected)
 
     # -- private
+
+    def _give_turn(self, address: Address, now_s: float, connected: Address | None) -> None:
+        del self._waiting[address]
+        if address == connected or self._dial(address):
+            path = self._paths[address]
+            self._turns[address] = _Turn(now_s + CONNECT_S + CONNECT_ROUND_TRIPS * path.round_trip_s, path)
 
     def _begin_if_idle(self, reached: Address, now_s: float, *, was_lost: bool) -> None:
         """If a lost peer was reached, let all the others wait too, which saves their TCP connects."""
@@ -199,6 +201,9 @@ class HandshakePacer:
             if position := sum(not self._is_far(address) for address in self._find_lower()):
                 head_start_s = HEAD_START_ROUND_TRIPS * self._paths[reached].round_trip_s
                 self._head_start_until_s = now_s + head_start_s + position * START_SPACING_S
+            elif lost:
+                self._give_turn(min(lost), now_s, reached)
+                self._turn_count += any(self._paths[other].recent_bytes(now_s) for other in self._waiting)
 
     def _end_turn(self, address: Address, now_s: float) -> None:
         turn = self._turns.pop(address)

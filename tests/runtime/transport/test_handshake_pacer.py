@@ -54,9 +54,9 @@ def test_a_heal_begins_with_one_handshake_with_the_lowest_address():
     assert not any(map(pacer.may_dial, PEERS))
 
 
-def test_the_receiver_of_recent_writes_goes_first():
+def test_the_receiver_of_recent_writes_goes_beside_the_gateway():
     _, dialed = healed(writes=[(PEERS[2], -60.0, 9_000), (PEERS[5], -2.0, 300), (PEERS[1], -1.0, 10)])
-    assert dialed == [PEERS[5]]
+    assert dialed == [PEERS[0], PEERS[5]]
 
 
 def test_only_the_first_node_of_a_site_begins_at_once_unless_another_has_writes():

@@ -3,9 +3,9 @@
 The real transport's behavior decides who repairs what after a heal, so this network follows it:
 
 * A connection opens on the first send, after a handshake, and delivers its frames in order.
-* A partition drops frames silently. A connection that was used meanwhile is stuck, and a side dial replaces
-  it. One that stays silent is closed, and is redialed less often. The timeout also ends what a one-way
-  partition lets through, since a handshake needs both directions.
+* A partition drops frames silently. A connection that was used meanwhile is stuck, and carries nothing more
+  until a side dial replaces it. One that stays silent is closed, and is redialed less often. The timeout also
+  ends what a one-way partition lets through, since a handshake needs both directions.
 * A node that reaches one lost peer redials all the others, and both ends resend what was not acknowledged.
 * Every dial pays for its handshake, message by message. Those to far peers take turns, by the real rules.
 * Between the sides, frames wait in the transport's send queue, are compressed where a real link would
@@ -162,6 +162,8 @@ class Network:
                 self._scheduler.after(round(SILENCE_TIMEOUT_S * SECOND), partial(self._time_out, stream))
             if stream.is_blocked or not stream.is_open:
                 return
+        if stream.is_stuck or stream.back.is_stuck:
+            return
         if stream.is_open and stream.lane is None:
             self._count(stream, send.data)
             self._deliver(stream, send.data, self._scheduler.now_us)
