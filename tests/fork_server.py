@@ -24,7 +24,7 @@ from typing import TextIO
 
 REQUEST_BYTES_MAX = 1 << 20
 PRELOADED = (
-    *("kvgossip.cli.main", "kvgossip.cli.host.serve", "kvgossip.cli.host.shutdown", "kvgossip.ports"),
+    *("kvgossip.cli.main", "kvgossip.cli.host.serve", "kvgossip.ports"),
     *("kvgossip.runtime.node", "kvgossip.api.server", "uvloop"),
     *("cryptography.x509", "cryptography.hazmat.backends.openssl.backend", "encodings.idna"),
     "cryptography.hazmat.primitives.serialization",

@@ -19,7 +19,7 @@ def run_in_process(*argv: object, env: Mapping[str, str] | None = None) -> Compl
         redirect_stdout(out),
         redirect_stderr(err),
         patch.dict(os.environ, env or {}),
-        patch("kvgossip.cli.host.shutdown.ShutdownController", side_effect=AssertionError("a node starts")),
+        patch("kvgossip.cli.host.serve.ShutdownController", side_effect=AssertionError("a node starts")),
     ):
         try:
             code = main(words)

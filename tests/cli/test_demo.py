@@ -17,7 +17,8 @@ from urllib.request import urlopen
 import pytest
 from rich.console import Console
 
-from kvgossip.cli.demo import lab, scenario
+from kvgossip.cli.demo import command as lab
+from kvgossip.cli.demo import scenario
 from kvgossip.cli.demo.client import DemoClient, DemoError
 from kvgossip.cli.demo.verification import ExpectedState, VerificationResult, compare_all, find_corpus
 from kvgossip.cli.demo.view import DemoView, LiveView, StatusRow

@@ -20,7 +20,7 @@ import uvloop
 from kvgossip import AsyncClient, Client, UnreachableError
 from kvgossip.cli.remote.client import Client as CommandClient
 from kvgossip.client.http import in_flight
-from kvgossip.client.http.async_connection import AsyncConnection
+from kvgossip.client.http.async_pool import AsyncConnection
 from kvgossip.client.http.connection import Connection
 from kvgossip.client.http.transport import Transport
 from kvgossip.runtime.invitations import client as invitations

@@ -9,7 +9,7 @@ import pytest
 from kvgossip import AsyncClient, Client, Conflict, InvalidArgument, Node, RejectedError, RevertedKey
 from kvgossip.client import listings
 from kvgossip.client.history import calls
-from kvgossip.client.http.async_connection import AsyncConnection
+from kvgossip.client.http.async_pool import AsyncConnection
 from kvgossip.client.http.connection import Connection
 from kvgossip.errors import EncodingError
 from kvgossip.node.history.recorder import HistoryRecorder

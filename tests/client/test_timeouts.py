@@ -10,7 +10,7 @@ import pytest
 
 from kvgossip import AsyncClient, Client, UnreachableError
 from kvgossip.client import calls, element_calls
-from kvgossip.client.http import async_connection, connection, timeouts, transport
+from kvgossip.client.http import async_pool, connection, timeouts, transport
 from kvgossip.client.http.failover import FAILOVER_TIMEOUT_S
 from kvgossip.client.replicas import ReplicaGoal
 from tests.api.server import url_of
@@ -71,7 +71,7 @@ def test_only_a_silence_ends_an_async_batch(server, monkeypatch, silence_s):
         async with AsyncClient(url_of(server), timeout=1_000) as kv:
             return await kv.batch().get("a").get("b").get("c").run()
 
-    monkeypatch.setattr(async_connection._CountingReader, "read", read)
+    monkeypatch.setattr(async_pool._CountingReader, "read", read)
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         if silence_s < 1_000:
             assert runner.run(scenario()) == [None] * 3
@@ -86,7 +86,7 @@ def test_only_a_silence_ends_an_async_batch(server, monkeypatch, silence_s):
 @pytest.fixture
 def patient_probes(monkeypatch):
     """Apply the short timeout only to the delete, so that a busy machine cannot fail anything else."""
-    for owner in (connection.Connection, async_connection.AsyncConnection):
+    for owner in (connection.Connection, async_pool.AsyncConnection):
 
         def send(self, request, *, connect_timeout_s, original=owner.send):
             self._timeout_s = 0.02 if request.method == "DELETE" else DEADLINE_S

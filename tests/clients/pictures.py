@@ -11,7 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from urllib.request import Request, urlopen
 
-from kvgossip.cli.demo.lab import NODE_COUNT, TUNING
+from kvgossip.cli.demo.command import NODE_COUNT, TUNING
 from kvgossip.cli.local_cluster import LocalCluster
 from tests.clients.lab import press
 from tests.clients.tab import Tab, open_tab

@@ -12,7 +12,7 @@ from typing import Any
 
 import requests
 
-from kvgossip.client.http.async_connection import AsyncConnection
+from kvgossip.client.http.async_pool import AsyncConnection
 from kvgossip.client.http.connection import Connection
 from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.settings import resolve_settings

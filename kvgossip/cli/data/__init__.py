@@ -10,10 +10,9 @@ time, the earlier of its own and its collection's.
 
 In reading order:
 
-* ``export_keys`` and ``export_operations`` write an export, and ``export_format`` parses it.
+* ``export_keys`` writes an export, and ``export_format`` parses it.
 * ``import_keys`` runs ``import_file`` or ``redis_import``. ``import_convert`` turns other formats into export
   lines.
 * ``key_writer`` plans and sends the writes. ``reconcile`` builds on it to make a cluster equal to a source.
-* ``diff`` runs ``diff_engine``, ``load`` runs ``load_files``, and ``restore`` runs ``restore_into`` or
-  ``rollback``.
+* ``diff`` runs ``diff_engine``, and ``restore`` runs ``restore_into`` or ``rollback``.
 """

@@ -5,5 +5,5 @@ can supply: ``--peer-listen`` gives ``KVGOSSIP_PEER_LISTEN`` and the key ``peer_
 
 In reading order: ``setting`` defines one setting, ``command_settings`` derives those of a command, and
 ``configuration`` resolves their values, with ``config_file``. ``parser`` extends argparse, and consults
-``empty_arguments`` and ``suggestions`` after a mistake. The other modules define flags that commands share.
+``suggestions`` after a mistake. The other modules define flags that commands share.
 """

@@ -16,7 +16,7 @@ def check_prefix(prefix: str) -> None:
     """Raise a usage error unless the prefix ends at a separator: ``shops/1`` also matches ``shops/10/``.
 
     This holds for every command that writes, deletes, copies or follows the keys under a prefix. An empty
-    prefix passes, because ``empty_arguments.py`` has refused it unless the user asked for all keys.
+    prefix passes, because ``parser.py`` has refused it unless the user asked for all keys.
     """
     check_literal(prefix)
     if not prefix.isprintable():

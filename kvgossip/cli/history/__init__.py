@@ -6,6 +6,6 @@ write replaced on its node. A *lost* version was discarded by last-write-wins in
 A *purged* version is still listed, but an operator has erased its value. A *revert* restores keys to an
 earlier version or time.
 
-In reading order: ``command`` dispatches to ``versions``, which prints through ``table``, or to ``policies``.
-``revert`` prints through ``revert_report``. Both commands use ``client`` and ``times``.
+In reading order: ``command`` dispatches to ``versions`` or to ``policies``. Both it and ``revert`` use
+``client`` and ``times``.
 """

@@ -10,6 +10,8 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from kvgossip.cli.terminal.exit_code import CommandError, usage_error
 
+TYPE_WIDTH = 25
+"""The column for the content type in a listing of keys."""
 LAST_WIDTH_MIN = 8
 """The last column of a table is wrapped only if at least this width remains for it."""
 

@@ -9,7 +9,6 @@ change. Besides these key events, it sends:
 * ``end``: the node is closing the stream.
 
 In reading order: ``event_stream`` reads the events, and ``consumer`` passes them to a command. For ``watch``,
-``sync_loop`` runs ``--exec`` and maintains ``--files`` through ``file_sync`` and ``file_origin``. For
-``run``, ``runner`` restarts the program. Both debounce with ``pending_changes``, and start their child
-process with ``supervisor``.
+``sync_loop`` runs ``--exec`` and maintains ``--files`` through ``file_sync`` and ``file_origin``. It and
+``run`` debounce with ``pending_changes``, and start their child process with ``supervisor``.
 """

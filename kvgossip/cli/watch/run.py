@@ -2,11 +2,22 @@
 
 import argparse
 import os
-from typing import NoReturn
+import re
+import signal
+import sys
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from shlex import quote
+from typing import TYPE_CHECKING, NoReturn
 
 from kvgossip.cli.flags.arguments import Commands, Extend, add_url, comma_separated
 from kvgossip.cli.flags.key_selection import check_prefix
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.output import escape
+from kvgossip.formats.text import body_from_json
+
+if TYPE_CHECKING:
+    from kvgossip.cli.watch.consumer import Handler
+    from kvgossip.cli.watch.pending_changes import Event
 
 
 def add_command(commands: Commands) -> None:
@@ -57,7 +68,6 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.cluster.readiness import prefer_ready_node
     from kvgossip.cli.remote.client import Client, raw
     from kvgossip.cli.watch.consumer import run_consumer
-    from kvgossip.cli.watch.runner import EnvironmentBuilder, ProgramRunner
     from kvgossip.client import listings
     from kvgossip.client.http.urls import FLAG, prefix_target
 
@@ -109,11 +119,182 @@ def _find_executable(program: str) -> str:
 
 def _exec(executable: str, argv: list[str], environment: dict[bytes, bytes]) -> NoReturn:
     """Replace this process with the program. Raises ``CommandError`` if it cannot be run."""
-    from signal import SIG_DFL, SIGPIPE, SIGXFSZ, signal
-
-    for signum in (SIGPIPE, SIGXFSZ):  # Python ignores them, and a program would inherit that
-        signal(signum, SIG_DFL)
+    for signum in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and a program would inherit that
+        signal.signal(signum, signal.SIG_DFL)
     try:
         os.execve(executable, argv, environment)
     except OSError as error:
         raise CommandError(f"{argv[0]} cannot be run: {error.strerror}") from None
+
+
+# -- keeping the program running with the environment that the keys define
+#
+# The name of a variable is the key without its prefix, with ``_`` for each character that a shell does not
+# accept in a name, as in envconsul (``-sanitize``, ``-upcase``). Keys override the variables of this process,
+# and a later prefix overrides an earlier one. A JSON null, such as YAML's ``password:``, is an empty
+# variable.
+
+
+VARIABLE_BYTES_MAX = 128 << 10
+"""The Linux limit, including the name, ``=`` and final NUL: ``MAX_ARG_STRLEN`` in execve(2)."""
+
+_LOADS_CODE = r"""
+    # Shells, and the programs that other programs start
+    PATH | HOME | SHELL | SHELLOPTS | BASHOPTS | BASH_(ENV|LOADABLES_PATH|FUNC_\w+) | PROMPT_COMMAND | PS[0-4]
+    | IFS | CDPATH | FPATH | ZDOTDIR | XDG_(CONFIG|DATA)_(HOME|DIRS)
+    | EDITOR | VISUAL | (MAN|SYSTEMD_)?PAGER | BROWSER | LESS(OPEN|CLOSE) | (VIM|EX)INIT | (SSH|SUDO)_ASKPASS
+    # The dynamic linker, and the plugins of libraries
+    | LD_\w+ | DYLD_\w+ | GCONV_PATH | GLIBC_TUNABLES | OPENSSL_(CONF|CONF_INCLUDE|ENGINES|MODULES)
+    | KRB5_CONFIG | SASL_PATH | GTK_(MODULES|PATH) | GIO_(EXTRA_MODULES|MODULE_DIR) | QT_\w*PLUGIN_PATH
+    # Python
+    | PYTHON(PATH|HOME|STARTUP|USERBASE|WARNINGS|BREAKPOINT|INSPECT|PLATLIBDIR|PYCACHEPREFIX|_PRESITE)
+    | VIRTUAL_ENV | PIP_\w+ | UV_(\w*INDEX\w*|FIND_LINKS|CONFIG_FILE|ENV_FILE|PYTHON\w*|PROJECT\w*)
+    | PYTEST_(ADDOPTS|PLUGINS) | GUNICORN_CMD_ARGS | UWSGI_\w+ | DJANGO_SETTINGS_MODULE | FLASK_APP
+    # JavaScript, Perl and Ruby
+    | NODE_(OPTIONS|PATH|REPL_EXTERNAL_MODULE) | (?i:NPM_CONFIG_\w+ | YARN_\w+) | BUN_OPTIONS
+    | PERL5?LIB | PERL5(OPT|DB) | RUBY(LIB|OPT|PATH|GEMS_GEMDEPS) | GEM_(HOME|PATH) | BUNDLE_(GEMFILE|PATH)
+    # The JVM and .NET
+    | CLASSPATH | (JAVA|JRE)_HOME | (JAVA|JVM|CATALINA|MAVEN|GRADLE|SBT)_OPTS | \w*_JAVA_(OPTIONS|OPTS)
+    | JAVA_(TOOL_)?OPTIONS | LOADER_(PATH|MAIN)
+    | DOTNET_(STARTUP_HOOKS|ADDITIONAL_DEPS|ROOT\w*) | (CORECLR|DOTNET)_PROFILER\w*
+    # Other languages, and build tools
+    | PHPRC | PHP_INI_SCAN_DIR | LUA_(INIT|C?PATH)\w* | TCLLIBPATH | R_(PROFILE|ENVIRON|LIBS)\w*
+    | JULIA_(LOAD|DEPOT)_PATH | ERL_([AZ]?FLAGS|LIBS) | ELIXIR_ERL_OPTIONS
+    | GO(FLAGS|ROOT|PROXY|TOOLCHAIN) | RUSTC(_\w*WRAPPER)? | RUSTFLAGS | MAKE(FILES|FLAGS)
+    # Tools whose settings name commands
+    | GIT_(SSH|SSH_COMMAND|EXEC_PATH|ASKPASS|PAGER|\w*EDITOR|EXTERNAL_DIFF|PROXY_COMMAND|ALLOW_PROTOCOL)
+    | GIT_(CONFIG\w*|(COMMON_|TEMPLATE_)?DIR) | TAR_OPTIONS | RSYNC_(RSH|CONNECT_PROG)
+    | KUBECONFIG | AWS_CONFIG_FILE | DOCKER_CONFIG | KVGOSSIP_(EXEC|CONFIG|ALLOW_ENV)
+    """
+"""Well-known variables that choose which code a process runs. No such list is complete."""
+_WORD = re.compile(rb"[\w-]*")
+
+
+class ProgramRunner:
+    """A ``Consumer`` of one watch per prefix. It starts the program only when all of them have caught up."""
+
+    def __init__(
+        self,
+        executable: str,
+        argv: Sequence[str],
+        prefixes: Sequence[str],
+        builder: "EnvironmentBuilder",
+        *,
+        forwards_hup: bool,
+    ) -> None:
+        from kvgossip.cli.watch.pending_changes import ChangeTracker
+        from kvgossip.cli.watch.supervisor import Supervisor
+
+        self._executable = executable
+        self._argv = argv
+        self._builder = builder
+        self._trackers = {prefix: ChangeTracker(keeps_events=True) for prefix in prefixes}
+        self._environment: dict[bytes, bytes] | None = None
+        self._supervisor = Supervisor([signal.SIGHUP] if forwards_hup else [])
+
+    def handler(self, prefix: str) -> "Handler":
+        return lambda event: self._trackers[prefix].handle_event(event["event"], event)
+
+    def wait_s(self) -> float | None:
+        """Return the seconds left of the debounce delay, or 0.0 if changes are due to be applied.
+
+        Return None if no change is pending, or if a watch has not caught up.
+        """
+        if not all(tracker.is_caught_up for tracker in self._trackers.values()):
+            return None
+        waits_s = [tracker.wait_s() for tracker in self._trackers.values()]
+        return min((wait_s for wait_s in waits_s if wait_s is not None), default=None)
+
+    def react(self) -> None:
+        """Start or restart the program if its environment has changed.
+
+        Raises ``SystemExit`` if the program has exited, and ``CommandError`` if it cannot be run.
+        """
+        from subprocess import DEVNULL
+
+        code = self._supervisor.poll()
+        if code is not None:
+            sys.exit(code)
+        if self.wait_s() != 0.0:
+            return
+        items = {}
+        for prefix, tracker in self._trackers.items():
+            tracker.mark_reported()
+            items[prefix] = [event for _, event in sorted((tracker.events or {}).items())]
+        environment = self._builder.build(items)
+        if environment == self._environment:
+            return  # only a content type or an overridden key has changed
+        self.stop()
+        self._environment = environment
+        # The program runs in a background process group, where reading the terminal would suspend it.
+        stdin = DEVNULL if os.isatty(0) else None
+        self._supervisor.start(self._argv, environment, stdin=stdin, executable=self._executable)
+
+    def stop(self) -> None:
+        self._supervisor.stop()
+
+
+class EnvironmentBuilder:
+    """Builds the environment for each start of a program, and prints each warning once."""
+
+    def __init__(self, *, upcase: bool, allowed: Collection[str] = ()) -> None:
+        """``allowed``: the variables that load code and that keys may set nevertheless."""
+        self._upcase = upcase
+        self._allowed = allowed
+        self._warnings: set[str] = set()
+
+    def build(self, items_by_prefix: "Mapping[str, Iterable[Event]]") -> dict[bytes, bytes]:
+        """Return this process's environment, overlaid with a variable for each eligible key."""
+        environment = dict(os.environb)
+        warnings: list[str] = []
+        has_keys = False
+        for prefix, events in items_by_prefix.items():
+            items = list(events)
+            has_keys = has_keys or bool(items)
+            if not has_keys:  # a prefix after one with keys holds overrides, which are optional
+                warnings.append(
+                    f"no key starts with {escape(prefix)}, so it sets no variables; check it with"
+                    " `kvgossip list`"
+                )
+            environment |= self._variables(prefix, items, warnings)
+        for warning in warnings:
+            if warning not in self._warnings:
+                print(f"kvgossip: {warning}", file=sys.stderr)
+        self._warnings = set(warnings)
+        return environment
+
+    def _variables(self, prefix: str, items: "Iterable[Event]", warnings: list[str]) -> dict[bytes, bytes]:
+        from kvgossip.client.values import JSON
+
+        variables: dict[bytes, bytes] = {}
+        for item in items:
+            name = re.sub(r"[^A-Za-z0-9_]", "_", item["key"][len(prefix) :].strip("/"))
+            name = name.upper() if self._upcase else name
+            key, value = escape(item["key"]), body_from_json(item)
+            if value == b"null" and item.get("type") == JSON:
+                value = b""
+            if not name:
+                if value:  # an empty one is a folder that was imported from Consul
+                    warnings.append(f"{key} is skipped because nothing follows the prefix {escape(prefix)}")
+                continue
+            if b"\0" in value or len(name) + len(value) + 2 > VARIABLE_BYTES_MAX:
+                warnings.append(
+                    f"{key} is skipped because a variable cannot exceed 128 KiB or contain NUL bytes"
+                )
+                continue
+            if _loads_code(name, value) and name not in self._allowed:
+                warnings.append(
+                    f"{key} is skipped because anyone who can write it could run code as the program;"
+                    f" accept that with --allow-env {quote(name)}"
+                )
+                continue
+            if name.encode() in variables:
+                warnings.append(f"{key} overrides another key that also maps to {name}")
+            variables[name.encode()] = value
+        return variables
+
+
+def _loads_code(name: str, value: bytes) -> bool:
+    if name == "ENV":  # the startup file of an interactive sh, but more often a word such as "production"
+        return not _WORD.fullmatch(value)
+    return re.fullmatch(_LOADS_CODE, name, re.VERBOSE) is not None

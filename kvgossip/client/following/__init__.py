@@ -12,8 +12,7 @@ Reading order:
 
 * ``subscription``: the watch protocol, and the policy for reconnecting.
 * ``node_health``: when a watch leaves an unhealthy node, and for which one.
-* ``node_search``: the search while a node is cut off or is not the first, which ``background_search`` runs in
-  threads and ``async_background_search`` in tasks.
+* ``node_search``: the search while a node is cut off or is not the first, in threads or in tasks.
 * ``change_tracker``: turns watch events into deduplicated changes.
 * ``async_watch_loop``: the reconnect loop, from which ``watch_loop`` is generated.
 * ``renewal_checks``: finds the keys that are kept alive, for the snapshot file.

@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator
 from typing import Any, TypeVar
 
 from kvgossip.client.errors import AccessDeniedError, RequestError
-from kvgossip.client.following.async_background_search import AsyncBackgroundSearch
+from kvgossip.client.following.node_search import AsyncBackgroundSearch
 from kvgossip.client.following.subscription import (
     Connected,
     Interrupted,

@@ -1,9 +1,9 @@
-"""The search for a better node while a watch goes on reading from its own. It does no I/O.
+"""The search for a better node while a watch goes on reading from its own.
 
 A watch searches while its node is cut off, or is not that of its first URL.
 
-Each other URL gets its health probes from a thread or task of its own (``background_search``), so that a
-silent one delays neither the events nor the other probes. One that finds a better node interrupts the stream.
+Each other URL gets its health probes from a thread or task of its own, so that a silent one delays neither
+the events nor the other probes. One that finds a better node interrupts the stream.
 Only the reader then changes the watch, between two events. It leaves a node that is cut off only if no change
 has been delivered since the probe.
 
@@ -22,20 +22,29 @@ that lists exactly the same keys and versions as its own first list, and continu
 difference rules the node out, because even an additional key may be one that this side had deleted.
 """
 
+import _thread
 import json
+import os
+import time
 from collections.abc import Generator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import takewhile
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvgossip.client.errors import RequestError
 from kvgossip.client.following import node_health
 from kvgossip.client.following.node_health import Candidate, assess_candidate, probe_request
 from kvgossip.client.following.subscription import Event, KeyList, Subscription
+from kvgossip.client.fork import is_uwsgi_loader
+from kvgossip.client.fork_guard import preload_modules
 from kvgossip.client.http.failover import Attempt, AttemptResult, NodeOrder, probe_node
+from kvgossip.client.http.pool import ConnectionPool
 from kvgossip.client.http.probation import Probation
 from kvgossip.client.http.request import Request
 from kvgossip.client.nodes.node_url import NodeUrl
+
+if TYPE_CHECKING:
+    from kvgossip.client.http.async_pool import AsyncConnectionPool
 
 INTERVAL_S_MAX = 5.0
 """The pause between the probes of a URL grows to this."""
@@ -44,6 +53,7 @@ HEAD_START_S = 0.5
 
 Those keys may be expired or stale, and their token could tie the watch to that node until the partition ends.
 """
+POLL_INTERVAL_S = 0.005
 
 
 class Move(NamedTuple):
@@ -227,3 +237,93 @@ class NodeSearch:
         is_final = self._is_cut_off and not unprobed
         if is_final and (warning := subscription.health.take_warning(subscription.source.url)):
             subscription.log_unhealthy_node(warning)
+
+
+# -- the search in threads. Like a follower's reader, they use no locks, and end after a fork
+
+
+class BackgroundSearch(NodeSearch):
+    def __init__(self, pool: ConnectionPool, subscription: Subscription[Any], stream: Any) -> None:
+        super().__init__(subscription, pool.node_order)
+        self._pool = pool
+        self._stream = stream
+        self._pid = os.getpid()
+
+    def start(self) -> None:
+        """Call this before reading the stream. It may wait for up to ``HEAD_START_S``."""
+        self.update()
+        deadline_s = time.monotonic() + HEAD_START_S
+        try:
+            while self._needs_head_start and time.monotonic() < deadline_s:
+                time.sleep(POLL_INTERVAL_S)
+        except BaseException:  # such as Ctrl-C
+            self._stream.close()
+            raise
+
+    def _spawn(self, url: NodeUrl, unprobed: set[NodeUrl]) -> None:
+        if not is_uwsgi_loader():  # it must run no thread when it forks, and its workers search anyway
+            preload_modules()
+            with suppress(RuntimeError):  # the interpreter is exiting, or has too many threads
+                _thread.start_new_thread(self._run, (url, unprobed))
+
+    def _is_current(self, unprobed: set[NodeUrl]) -> bool:
+        return super()._is_current(unprobed) and self._pid == os.getpid()
+
+    def _run(self, url: NodeUrl, unprobed: set[NodeUrl]) -> None:
+        # A probe can outlive the watch, and must then leave no connection in the pool of a closed client.
+        timeout_s, credentials = self._pool.timeout_s, self._pool.credentials
+        with closing(ConnectionPool(self._node_order, timeout_s=timeout_s, credentials=credentials)) as pool:
+            for pause_s in self._pauses_s(url):
+                time.sleep(pause_s)
+                if not self._is_current(unprobed):
+                    return
+                if pool.run_attempts(self._probe(url, unprobed, timeout_s)):
+                    self._stream.shut_down()
+                    return
+
+
+# -- the search in ``asyncio`` tasks
+
+
+class AsyncBackgroundSearch(NodeSearch):
+    def __init__(self, pool: "AsyncConnectionPool", subscription: Subscription[Any], stream: Any) -> None:
+        import asyncio
+
+        super().__init__(subscription, pool.node_order)
+        self._pool = pool
+        self._stream = stream
+        self._tasks: list[asyncio.Task[None]] = []
+
+    async def start(self) -> None:
+        """Call this before reading the stream. It may wait for up to ``HEAD_START_S``."""
+        import asyncio
+
+        self.update()
+        deadline_s = time.monotonic() + HEAD_START_S
+        try:
+            while self._needs_head_start and time.monotonic() < deadline_s:
+                await asyncio.sleep(POLL_INTERVAL_S)
+        except asyncio.CancelledError:
+            self._stream.close()
+            raise
+
+    def stop(self) -> None:
+        super().stop()
+        while self._tasks:
+            self._tasks.pop().cancel()
+
+    def _spawn(self, url: NodeUrl, unprobed: set[NodeUrl]) -> None:
+        import asyncio
+
+        self._tasks.append(asyncio.create_task(self._run(url, unprobed)))
+
+    async def _run(self, url: NodeUrl, unprobed: set[NodeUrl]) -> None:
+        import asyncio
+
+        for pause_s in self._pauses_s(url):
+            await asyncio.sleep(pause_s)
+            if not self._is_current(unprobed):
+                return
+            if await self._pool.run_attempts(self._probe(url, unprobed, self._pool.timeout_s)):
+                self._stream.close()
+                return

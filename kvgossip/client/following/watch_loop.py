@@ -10,7 +10,7 @@ from collections.abc import Generator
 from typing import Any, TypeVar
 
 from kvgossip.client.errors import AccessDeniedError, RequestError
-from kvgossip.client.following.background_search import BackgroundSearch
+from kvgossip.client.following.node_search import BackgroundSearch
 from kvgossip.client.following.subscription import (
     Connected,
     Interrupted,

@@ -10,7 +10,7 @@ Reading order:
 
 * ``request``: the request, response and call types. ``urls`` builds request targets.
 * ``failover`` and ``session``: the generators.
-* ``pool``, ``connection`` and ``transport``, or ``async_pool`` and ``async_connection``: the I/O.
+* ``pool``, ``connection`` and ``transport``, or ``async_pool``: the I/O.
 * ``probation`` and ``failback``: the return to an earlier URL.
 * ``name_lookup``: resolves host names within the timeout.
 * ``timeouts``: the additional time for long jobs, and for writes that wait for other nodes.

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.data.load_files import find_files
+from kvgossip.cli.data.load import find_files
 
 VERSION = "..2027_01_04_05_00_00.123456789"
 ITEMS = ("app.conf", ".dockerconfigjson", "tls/private/key.pem", "tls/ca.pem")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.cli.watch.runner import EnvironmentBuilder
+from kvgossip.cli.watch.run import EnvironmentBuilder
 from kvgossip.model.database_names import encode_name, prepend_prefix, strip_prefix
 from kvgossip.model.ids import Kind
 from tests.cli.in_process import run_in_process

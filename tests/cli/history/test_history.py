@@ -7,9 +7,9 @@ from base64 import b64decode
 import pytest
 
 from kvgossip import Client, Version
-from kvgossip.cli.history import table
-from kvgossip.cli.history.table import ShortIds, print_table
+from kvgossip.cli.history import versions as table
 from kvgossip.cli.history.times import format_target, since_text, to_text
+from kvgossip.cli.history.versions import ShortIds, print_table
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.output import display_width
 from kvgossip.client.history.results import VersionState

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import AsyncExitStack, redirect_stdout
 from types import SimpleNamespace
 
-from kvgossip.cli.host.ready_line import print_when_ready
+from kvgossip.cli.host.serve import print_when_ready
 from tests.runtime.nodes import LoopbackNode, start_nodes
 
 

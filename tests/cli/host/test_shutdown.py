@@ -88,7 +88,7 @@ def test_sighup_stops_the_node_gracefully_except_under_nohup() -> None:
 def test_hung_process_is_forced_to_exit(hang: str, last_resort_s: float, code: int) -> None:
     program = f"""
 import ctypes, time
-from kvgossip.cli.host.shutdown import ShutdownController
+from kvgossip.cli.host.serve import ShutdownController
 shutdown = ShutdownController(limit_s=0.5, last_resort_s={last_resort_s})
 shutdown.report_hang = lambda: print("it hangs", flush=True)
 shutdown.start_deadline()
@@ -104,7 +104,7 @@ shutdown.start_deadline()
 def test_signal_is_handled_while_the_main_thread_is_blocked() -> None:
     program = """
 import time
-from kvgossip.cli.host.shutdown import ShutdownController
+from kvgossip.cli.host.serve import ShutdownController
 shutdown = ShutdownController(limit_s=0.5, last_resort_s=3_600)
 shutdown.start(lambda: print("stop requested", flush=True))
 print("ready", flush=True)

@@ -12,8 +12,15 @@ from pathlib import Path
 
 from kvgossip.cli.flags.arguments import Commands, count_or_share, positive_count, timeout_s
 from kvgossip.cli.flags.tuning import add_tuning_flags
-from kvgossip.cli.simulator.results import measure, save_result
-from kvgossip.cli.simulator.sim import add_jobs, add_nodes, add_output_directory, add_seeds, number_list
+from kvgossip.cli.simulator.sim import (
+    add_jobs,
+    add_nodes,
+    add_output_directory,
+    add_seeds,
+    measure,
+    number_list,
+    save_result,
+)
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.sim.experiments.markdown import column_notes, result_table
 from kvgossip.sim.experiments.result import ResultRow
@@ -171,7 +178,7 @@ def run_report(arguments: argparse.Namespace) -> ExitCode:
     """Write the page, and draw all plots again."""
     import os
 
-    from kvgossip.cli.simulator.results import reporting_write_errors
+    from kvgossip.cli.simulator.sim import reporting_write_errors
     from tests.simulation.experiments import plots, report
     from tests.simulation.experiments.files import ResultError
 

@@ -26,7 +26,7 @@ from kvgossip.cli.flags.configuration import _check_variable_names, _read_file, 
 from kvgossip.cli.flags.setting import CONFIG_VARIABLE
 from kvgossip.cli.flags.tuning import checked_tuning, implied_defaults, tuning_overrides
 from kvgossip.cli.main import build_parser
-from kvgossip.cli.simulator.results import dated_result, save_result
+from kvgossip.cli.simulator.sim import dated_result, save_result
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import terminal_width
 from kvgossip.config import Tuning

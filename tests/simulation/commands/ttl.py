@@ -11,8 +11,7 @@ import gc
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from kvgossip.cli.simulator.results import GC_THRESHOLD
-from kvgossip.cli.simulator.sim import add_jobs
+from kvgossip.cli.simulator.sim import GC_THRESHOLD, add_jobs
 from kvgossip.cli.terminal.exit_code import ExitCode, usage_error
 
 if TYPE_CHECKING:
