@@ -9,7 +9,7 @@ over to another node only if none has.
 Reading order:
 
 * ``request``: the request, response and call types. ``urls`` builds request targets.
-* ``failover`` and ``session``: the generators.
+* ``failover``, ``session`` and ``resend``: the generators.
 * ``pool``, ``connection`` and ``transport``, or ``async_pool``: the I/O.
 * ``probation`` and ``failback``: the return to an earlier URL.
 * ``name_lookup``: resolves host names within the timeout.

@@ -14,13 +14,8 @@ from kvgossip.address import without_zone
 from kvgossip.client.errors import RequestError
 from kvgossip.client.fork import never_close
 from kvgossip.client.http.connection_errors import (
-    REWRITE_STATUSES,
     check_response_origin,
     connection_error,
-    escaped_path_error,
-    request_after_rewrite,
-    settle_resend,
-    should_resend_with_new_token,
 )
 from kvgossip.client.http.failover import (
     FAILOVER_TIMEOUT_S,
@@ -31,9 +26,9 @@ from kvgossip.client.http.failover import (
 )
 from kvgossip.client.http.in_flight import InFlightGuard
 from kvgossip.client.http.name_lookup import Address, resolve_async
-from kvgossip.client.http.redirects import may_repeat_escaped, needs_probe, probe_of
 from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.http.request_encoder import RequestEncoder
+from kvgossip.client.http.resend import RESEND_STATUSES, Resends, may_reconnect
 from kvgossip.client.http.response_parser import (
     ResponseError,
     ResponseParser,
@@ -130,13 +125,7 @@ class AsyncConnectionPool:
         async with pool.direct_slots if is_direct else pool.request_slots:
             idle = pool.idle.get(url)
             connection = idle.pop() if idle else AsyncConnection(url, self.timeout_s, self.credentials)
-            request, token = attempt.request, self.credentials.token
-            response = await connection.send(request, connect_timeout_s=attempt.connect_timeout_s)
-            if response.status > 400 and should_resend_with_new_token(
-                self.credentials, token, request, response
-            ):
-                second = await connection.send(request, connect_timeout_s=attempt.connect_timeout_s)
-                response = settle_resend(self.credentials, token, response, second)
+            response = await connection.send(attempt.request, connect_timeout_s=attempt.connect_timeout_s)
             # A streamed response keeps its connection, and closes it at the end.
             if response.stream is None:
                 pool.idle.setdefault(url, []).append(connection)
@@ -200,46 +189,35 @@ class AsyncConnection:
         self._writer: asyncio.StreamWriter | None = None
 
     async def send(self, request: Request, *, connect_timeout_s: float) -> HttpResponse:
-        """Send a request and return its response. Raises ``UnreachableError``.
+        """Send a request, again if ``resend.py`` says so, and return its response.
 
-        If a proxy merges slashes, or redirects to the merged path, the request is repeated with them escaped.
+        Raises ``UnreachableError``, or ``SettingError`` if the trusted certificates cannot be read.
         """
+        token = self._credentials.token
         response = await self._send(request, connect_timeout_s)
-        if response.status in REWRITE_STATUSES and (
-            escaped := request_after_rewrite(self.url, request, response)
-        ):
-            if needs_probe(request, response) and not await self._redirects_reads(request, connect_timeout_s):
-                return response
-            response = await self._send(escaped, connect_timeout_s)
-            if error := escaped_path_error(self.url, response):
-                self.close()
-                raise error
-        return response
-
-    async def _redirects_reads(self, write: Request, connect_timeout_s: float) -> bool:
-        probe = probe_of(write)
-        try:
-            response = await self._send(probe, connect_timeout_s)
-        except RequestError:  # raising it could send the write to another node
-            return False
-        return response.status == 302 and may_repeat_escaped(self.url, probe, response)
+        if response.status not in RESEND_STATUSES:
+            return response
+        resends = Resends(self.url, self._credentials, request, token, self.close)
+        outcome: AttemptResult = response
+        while isinstance(step := resends.next_step(outcome), Request):
+            try:
+                outcome = await self._send(step, connect_timeout_s)
+            except RequestError as error:
+                outcome = error
+        return step
 
     async def _send(self, request: Request, connect_timeout_s: float) -> HttpResponse:
-        """If a reused connection turns out to be broken, send a retryable request again over a new one."""
         is_reused = self.is_open
         if not is_reused:
             await self._connect(connect_timeout_s, maybe_applied=False)
-        try:
-            return await self._round_trip(request, connect_timeout_s)
-        except (OSError, ResponseError) as error:
-            is_broken = isinstance(error, ConnectionError | ResponseError)
-            if not (is_reused and is_broken and request.is_retryable):
-                raise connection_error(self.url, self._credentials, error) from None
-        await self._connect(connect_timeout_s, maybe_applied=True)
-        try:
-            return await self._round_trip(request, connect_timeout_s)
-        except (OSError, ResponseError) as error:
-            raise connection_error(self.url, self._credentials, error) from None
+        while True:
+            try:
+                return await self._round_trip(request, connect_timeout_s)
+            except (OSError, ResponseError) as error:
+                if not (is_reused and may_reconnect(request, error)):
+                    raise connection_error(self.url, self._credentials, error) from None
+            await self._connect(connect_timeout_s, maybe_applied=True)
+            is_reused = False
 
     @property
     def is_open(self) -> bool:

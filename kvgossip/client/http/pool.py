@@ -15,8 +15,6 @@ from kvgossip.client.fork import never_close
 from kvgossip.client.http.connection import Connection
 from kvgossip.client.http.connection_errors import (
     check_response_origin,
-    settle_resend,
-    should_resend_with_new_token,
 )
 from kvgossip.client.http.failover import (
     Attempt,
@@ -125,14 +123,8 @@ class ConnectionPool:
             connection = idle.pop()
         except IndexError:
             connection = Connection(url, self.timeout_s, self.credentials)
-        token = self.credentials.token
         try:
             response = connection.send(request, connect_timeout_s=connect_timeout_s)
-            if response.status > 400 and should_resend_with_new_token(
-                self.credentials, token, request, response
-            ):
-                second = connection.send(request, connect_timeout_s=connect_timeout_s)
-                response = settle_resend(self.credentials, token, response, second)
         except RequestError as error:
             return error
         # A streamed response keeps its connection, and closes it at the end.

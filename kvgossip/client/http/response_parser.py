@@ -20,7 +20,6 @@ from collections.abc import Callable
 from io import BytesIO
 
 from kvgossip.client.http.request import PROBLEM_TYPE, Headers, HttpResponse, Request
-from kvgossip.named_tuples import new_tuple
 
 HEAD_BYTES_MAX = 256 << 10
 """The limit on the status line and the headers. A session token can take 65 KiB of it."""
@@ -84,7 +83,7 @@ def parse_simple_response(method: str, data: bytes) -> HttpResponse | None:
     length = 0 if method == "HEAD" or status in (204, 304) else head[2]
     if length is None or int(length) != len(body):
         return None
-    return new_tuple(HttpResponse, (status, Headers(head[0].decode("latin-1")), body, None))
+    return HttpResponse(status, Headers(head[0].decode("latin-1")), body)
 
 
 class ResponseParser:
