@@ -84,7 +84,7 @@ class AsyncSet(AsyncSetHandle):
 
     async def count(self) -> int:
         """Return the number of members."""
-        count: int = await self._execute(element_calls.aggregate("set", self.name, "count"))
+        count: int = await self._execute(listings.aggregate("set", self.name, "count"))
         return count
 
     async def add(self, member: str, *, ttl: Duration | None = None) -> None:
@@ -159,5 +159,5 @@ class AsyncMap(AsyncMapHandle):
 
     async def count(self) -> int:
         """Return the number of fields."""
-        count: int = await self._execute(element_calls.aggregate("map", self.name, "count"))
+        count: int = await self._execute(listings.aggregate("map", self.name, "count"))
         return count

@@ -11,7 +11,7 @@ import json
 import re
 from base64 import b64encode
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Literal
+from typing import Any
 
 from kvgossip.client import calls
 from kvgossip.client.arguments import (
@@ -36,7 +36,7 @@ from kvgossip.client.http.request import (
     expect_status,
     integer_call,
 )
-from kvgossip.client.http.urls import FLAG, Text, key_text, target_of
+from kvgossip.client.http.urls import Text, key_text, target_of
 
 CHANGES_MAX = 500
 """The maximum number of elements changed per request. A node accepts twice as many, in at most 1 MiB."""
@@ -92,12 +92,6 @@ def touch(kind: str, key: str, ttl: Duration | None, if_match: Entry | WriteResu
         "touch", kind, key, duration=duration, if_match=etag_of(if_match), if_absent=if_match is None
     )
     return Call(build_write_request(operation, may_retry=True), _read_is_found)
-
-
-def aggregate(kind: str, name: str, function: Literal["count", "sum"]) -> Call[int]:
-    """Read the ``count`` of the elements, or the ``sum`` of the fields."""
-    target = target_of(kind, name, {function: FLAG})
-    return integer_call(Request("GET", target, operation=ClientOperation(function, kind, name, "")), function)
 
 
 def clear(kind: str, name: Text) -> Call[int]:

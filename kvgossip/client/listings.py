@@ -9,7 +9,7 @@ A cursor is valid on every node, so a listing continues where it was after a fai
 """
 
 from collections.abc import Callable, Iterator
-from typing import Any, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 from kvgossip.client.http.request import (
     Call,
@@ -66,6 +66,12 @@ def count(kind: str, prefix: Text = "", **parameters: object) -> Call[int]:
     return integer_call(
         Request("GET", target, operation=ClientOperation("count", kind, _validate_prefix(prefix))), "count"
     )
+
+
+def aggregate(kind: str, name: Text, function: Literal["count", "sum"]) -> Call[int]:
+    """Read the ``count`` of the elements, or the ``sum`` of the fields."""
+    target = target_of(kind, name, {function: FLAG})
+    return integer_call(Request("GET", target, operation=ClientOperation(function, kind, name, "")), function)
 
 
 def _validate_prefix(prefix: Text) -> Text:

@@ -65,16 +65,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
     client = Client(arguments.url)
     if not arguments.watch:
-        _print(arguments, _fetch_members(client))
+        _print(arguments, client.read_members())
     elif arguments.output == "table" and sys.stdout.isatty():
         _draw_live(client, is_wide=arguments.wide)
     else:
         _print_changes(client, arguments)
     return ExitCode.OK
-
-
-def _fetch_members(client: "Client") -> dict[str, Any]:
-    return client.request_json("GET", "/v1/cluster/members")
 
 
 def _poll_members(client: "Client") -> Iterator[dict[str, Any]]:
@@ -85,7 +81,7 @@ def _poll_members(client: "Client") -> Iterator[dict[str, Any]]:
 
     failback = Failback(client.pool.node_order, client.pool.credentials)
     while True:
-        yield _fetch_members(client)
+        yield client.read_members()
         if client.pool.node_order.preferred_index:
             failback.start(Session(None))
         sleep(WATCH_INTERVAL_S)

@@ -22,5 +22,5 @@ def prefer_ready_node(client: Client) -> None:
 
     Raises ``CommandError`` if no node responds.
     """
-    if is_catching_up(client.request("GET", "/readyz")):
+    if is_catching_up(client.probe_readiness()):
         print_note(f"warning: {client.url} is catching up, so it may lack recent writes and deletes")

@@ -24,7 +24,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.remote.client import Client
     from kvgossip.cli.terminal.output import print_json, print_rows
 
-    response = Client(arguments.url).request_json("GET", "/v1/cluster/members")
+    response = Client(arguments.url).read_members()
     others = [member for member in response["members"] if not member["is_self"]]
     if arguments.output == "json":
         names = ("name", "replica", "peer", "zone", "state", "round_trip_ms", "link_round_trip_ms")

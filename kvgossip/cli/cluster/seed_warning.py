@@ -20,9 +20,9 @@ def warn_about_unreached_seeds(nodes: Nodes) -> bool:
     """
     warning = None
     with closing(Client(nodes)) as client, suppress(CommandError, RequestError):
-        if UNREACHED_SEEDS_WARNING.encode() in client.request("GET", "/readyz").body:
+        if UNREACHED_SEEDS_WARNING.encode() in client.probe_readiness().body:
             warning = UNREACHED_SEEDS_WARNING
-            status = client.request_json("GET", "/v1/status")
+            status = client.read_status()
             warning = unreached_seeds_warning(status) or explain_not_joined(status) or warning
     if warning:
         print_note(warning)

@@ -31,7 +31,7 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.remote.client import Client, key_target, raw
+    from kvgossip.cli.remote.client import Client, raw
     from kvgossip.cli.terminal.names import print_names
     from kvgossip.client import listings
 
@@ -45,8 +45,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         _print_field(arguments)
         return ExitCode.OK
     if arguments.sum:
-        totals = client.request_json("GET", f"{key_target('map', name)}?sum")
-        print(totals["sum"])
+        print(client.call(listings.aggregate("map", raw(name), "sum")))
     else:
         fields = dict(client.iterate(listings.elements("map", raw(name))))
         _print_fields(fields, arguments.format or "json")

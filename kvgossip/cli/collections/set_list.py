@@ -25,7 +25,7 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.remote.client import Client, key_target, raw
+    from kvgossip.cli.remote.client import Client, raw
     from kvgossip.cli.terminal.names import print_names
     from kvgossip.client import listings
 
@@ -36,8 +36,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         print_names(client.iterate(listings.keys("set")), arguments.format)
         return ExitCode.OK
     if arguments.count:
-        count = client.request_json("GET", f"{key_target('set', arguments.name)}?count")["count"]
-        print(count)
+        print(client.call(listings.aggregate("set", raw(arguments.name), "count")))
     else:
         print_names(client.iterate(listings.elements("set", raw(arguments.name))), arguments.format)
     return ExitCode.OK

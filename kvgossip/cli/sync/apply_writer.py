@@ -151,7 +151,7 @@ class Planner:
 
     def _check_whole_prefix_is_visible(self, client: Client) -> None:
         # A node whose disk is stalled can still be read, and a proxy may pass only the requests for data.
-        has_readiness = is_serving(client.request("GET", "/readyz"))
+        has_readiness = is_serving(client.probe_readiness())
         has_account = self.prunes and client.request("GET", "/v1/account").status == 200
         try:
             if has_readiness:

@@ -34,7 +34,7 @@ def check_usable(client: Client, action: Action, prefixes: Sequence[str]) -> Per
 
 def check_complete(client: Client, action: Action) -> None:
     """Raise ``CommandError`` unless the node can serve ``action``, and is not known to lack data."""
-    for warning in read_warnings(client.request("GET", "/readyz")):
+    for warning in read_warnings(client.probe_readiness()):
         blocks_writes = action is Action.WRITE and warning.startswith(READ_ONLY_PREFIX)
         if blocks_writes or warning.startswith(INCOMPLETE_DATA_PREFIX):
             raise CommandError(f"{client.url}: {warning}", ExitCode.UNHEALTHY)
@@ -47,7 +47,7 @@ def check_permissions(client: Client, action: Action, prefixes: Sequence[str]) -
     silently. Return the account's permissions.
     """
     try:
-        permissions = Permissions(map(Permission.parse, client.request_json("GET", "/v1/account")["rights"]))
+        permissions = Permissions(map(Permission.parse, client.read_account()["rights"]))
     except (ValueError, KeyError):
         raise CommandError(f"{client.url} is not a kvgossip node; correct the URL", ExitCode.USAGE) from None
     for prefix in prefixes:
