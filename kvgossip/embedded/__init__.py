@@ -4,6 +4,5 @@
 node executes on the service layer instead of sending the request over HTTP.
 
 In reading order: ``node`` starts and stops the node, ``operations`` executes the client's calls, and
-``watch`` feeds its watches. ``node_loop`` serves calls from other event loops, ``local_discovery`` finds the
-other nodes on the host, and ``log`` forwards events to ``logging``.
+``watch`` feeds its watches. ``node_loop`` serves calls from other event loops.
 """

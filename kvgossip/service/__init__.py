@@ -16,7 +16,7 @@ In reading order:
 * ``caller``, with ``access``, ``sessions``, ``completeness`` and ``errors``: the context and its rules.
 * ``validation`` builds changes, ``operations`` reads and writes single keys, and ``pipeline`` runs many.
 * ``ranges``, ``bulk_delete``, ``key_browser`` and ``watch``: operations on ranges of keys.
-* ``replica_wait``, with ``dependencies``, ``ack_queue`` and ``missing_copies``: requests with ``copies``.
+* ``replica_wait``, with ``dependencies`` and ``ack_queue``: requests with ``copies``.
 * ``cached_reads`` and ``read_recorder``: the read cache.
 * ``keyspace`` is the Redis data model, ``history`` has versions and reverts, and ``mirror_markers`` records
   which prefixes are mirrored. ``accounts`` changes the replicated accounts.

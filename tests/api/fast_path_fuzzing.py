@@ -21,9 +21,9 @@ from collections import Counter
 from random import Random
 from typing import Any
 
-from kvgossip.api.connections import Connections
 from kvgossip.api.http.request import Request
 from kvgossip.api.http_server.interfaces import FastPathResponder
+from kvgossip.api.server import Connections
 from kvgossip.config import VALUE_BYTES_MAX, Tuning
 from kvgossip.model.crdt.entry import live_values
 from kvgossip.model.crdt.value import Value

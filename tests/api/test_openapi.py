@@ -6,8 +6,7 @@ import msgspec
 import pytest
 
 from kvgossip.api.batches.operation import Get, KindName, WriteOperation
-from kvgossip.api.routes.openapi import encode, operation_id
-from kvgossip.api.routes.openapi_components import PARAMETERS
+from kvgossip.api.routes.openapi import PARAMETERS, encode, operation_id
 from kvgossip.api.routes.schemas import SCHEMAS
 from kvgossip.api.routes.table import BY_EXACT_PATH, BY_PREFIX, ROUTES, find_resource
 from tests.api.server import RunningServer, memory_node, serving

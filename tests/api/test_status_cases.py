@@ -10,7 +10,7 @@ from kvgossip.api.batches import handler
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.keys import listing
 from kvgossip.api.routes import openapi
-from kvgossip.api.routes.openapi_components import HEADERS, PARAMETERS
+from kvgossip.api.routes.openapi import HEADERS, PARAMETERS
 from kvgossip.api.routes.table import ROUTES
 from kvgossip.model.aggregate import METRICS
 from kvgossip.service import pipeline, ranges

@@ -7,7 +7,7 @@ from hashlib import sha256
 import pytest
 
 from kvgossip.api.routes.table import UNKNOWN_RESOURCE, find_resource
-from kvgossip.api.ui.document import ASSET_DIRECTORY
+from kvgossip.api.ui.handlers import ASSET_DIRECTORY
 from tests.api.server import RunningServer, memory_node, serving
 
 ASSETS = sorted(path for path in ASSET_DIRECTORY.iterdir() if path.suffix in (".html", ".css", ".js"))

@@ -8,7 +8,7 @@ import pytest
 import kvgossip
 from kvgossip import Client, Conflict, Node
 from kvgossip.cli.local_cluster import free_addresses
-from kvgossip.embedded import local_discovery, node
+from kvgossip.embedded import node
 from kvgossip.runtime.transport import link_opener
 from kvgossip.service import version_check
 from tests.waiting import until_async
@@ -109,7 +109,7 @@ def test_a_node_whose_seed_is_down_raises_instead_of_serving(monkeypatch):
 
 
 def test_a_default_peer_port_rejects_public_peers(monkeypatch, caplog):
-    monkeypatch.setattr(local_discovery, "DISCOVERY_PORTS", ())
+    monkeypatch.setattr(node, "DISCOVERY_PORTS", ())
     monkeypatch.setattr(link_opener, "is_public_address", lambda _: True)
 
     async def main():

@@ -13,9 +13,8 @@ import pytest
 
 from kvgossip import Node
 from kvgossip.cli.local_cluster import free_addresses
-from kvgossip.embedded import local_discovery
 from kvgossip.embedded import node as embedded
-from kvgossip.embedded.log import EmbeddedLog
+from kvgossip.embedded.node import EmbeddedLog
 from kvgossip.errors import KvGossipError
 from kvgossip.model.health import Reaction
 from kvgossip.node.interface.effects import Event
@@ -33,7 +32,7 @@ from tests.waiting import until, until_async
 def ports(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Four free ports in place of 7701 to 7716."""
     free = [Endpoint.parse(address).port for address in free_addresses(4)]
-    monkeypatch.setattr(local_discovery, "DISCOVERY_PORTS", free)
+    monkeypatch.setattr(embedded, "DISCOVERY_PORTS", free)
     return free
 
 

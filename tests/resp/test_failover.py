@@ -16,8 +16,8 @@ from kvgossip.model.pubsub import ProcessId, Publication, Topic, TopicKind
 from kvgossip.model.redis_offer import RedisOffer, RedisRole
 from kvgossip.protocol.swim.dissemination import record_bytes
 from kvgossip.resp.failover import discoveries
-from kvgossip.resp.failover.addresses import find_address
-from kvgossip.resp.failover.repeats import REFUSED
+from kvgossip.resp.failover.announcements import REFUSED
+from kvgossip.resp.failover.discoveries import find_address
 from kvgossip.runtime.transport.connector import connect_failure_reason
 from kvgossip.wire import codec, messages
 from tests.resp.port import Client, cluster, encode, redis_port

@@ -166,7 +166,7 @@ def test_a_subscription_is_confirmed_although_a_dead_node_never_learns_of_it(por
 
 @pytest.mark.parametrize("command", ["sentinel masters", "sentinel get-master-addr-by-name mymaster"])
 def test_a_master_on_another_hosts_loopback_is_an_error_that_names_the_remedy(monkeypatch, command):
-    monkeypatch.setattr("kvgossip.resp.failover.addresses._shares_host", lambda *_: False)
+    monkeypatch.setattr("kvgossip.resp.failover.discoveries._shares_host", lambda *_: False)
     with cluster(2) as ports:
         clients = [port.connect() for port in ports]
 

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.api.connections import Connections
+from kvgossip.api.server import Connections
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_element_key, make_key

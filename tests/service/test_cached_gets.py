@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.api.connections import Connections
+from kvgossip.api.server import Connections
 from kvgossip.config import Tuning
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.value import Value

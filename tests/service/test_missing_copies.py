@@ -5,7 +5,7 @@ import pytest
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import ReplicaId
 from kvgossip.node.interface.status import MemberAckStatus, WriteAckReport
-from kvgossip.service.missing_copies import describe_missing
+from kvgossip.service.replica_wait import describe_missing
 
 
 @pytest.mark.parametrize(

@@ -231,7 +231,7 @@ def find_for_any_queue(shared_reads, target, round_, offset):
             lambda self, token, _: not self.resume_from(token),
         ),
         ("kvgossip.service.watch._next_expiry_ms", lambda *_: inf),
-        ("kvgossip.runtime.streams.watch_tokens.id", lambda _: 0),
+        ("kvgossip.runtime.streams.watch_feed.id", lambda _: 0),
     ],
 )
 def test_that_comparison_catches_wrong_sharing(monkeypatch, clock, name, mutant):

@@ -1,4 +1,4 @@
-"""Interfaces between a connection, its listener (``api/connections.py``) and the fast path."""
+"""Interfaces between a connection, its listener (``api/server.py``) and the fast path."""
 
 import logging
 from collections.abc import Awaitable, Callable

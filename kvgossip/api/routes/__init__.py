@@ -4,5 +4,5 @@ Routes are the single source for the router, ``/openapi.json`` and the endpoint 
 
 In reading order: ``route`` defines a route, and ``adapters`` call its handler. ``keys``, ``collections``,
 ``history`` and ``admin`` list the routes, and ``table`` collects them. ``openapi`` generates the document,
-with the headers and parameters of ``openapi_components``, and the bodies of ``schemas``.
+with the bodies of ``schemas``.
 """

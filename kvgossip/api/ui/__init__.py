@@ -1,1 +1,1 @@
-"""The built-in web UI: ``document`` assembles its pages, and ``handlers`` serves them."""
+"""The built-in web UI: its pages, scripts and styles, which ``handlers`` assembles and serves."""

@@ -15,6 +15,6 @@ row becomes a tombstone at its expiry, or earlier if it is trimmed.
 
 In reading order: ``history_rows`` accesses the rows, and ``policy_table`` holds the policies. ``recorder``
 records each local write in the same commit, and ``backfill`` saves what a merge or GC would discard
-unrecorded. ``cleaner`` trims, purges and retires the records of one key, in background steps that
-``retention`` schedules. ``reader`` lists and classifies the versions of a key.
+unrecorded. ``retention`` trims, purges and retires the records in background steps. ``reader`` lists and
+classifies the versions of a key.
 """

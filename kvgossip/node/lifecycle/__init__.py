@@ -14,8 +14,8 @@ committed. This is the *handover*.
 
 In reading order: ``bootstrap`` is the state machine of the bootstrap, ``bootstrap_peers`` tracks which peers
 can be a source, and ``copy_progress`` decides how long to wait for one and when the copy is done.
-``seed_wait`` decides how long an empty node waits for its seeds, ``restore_wait`` how long a restored node
-waits for a survivor, and ``row_recovery`` when a node that has lost rows is complete again.
-``writer_id_check`` verifies that a restarted node can reuse its writer ID, ``catch_up`` decides when it is
-current again, and ``graceful_leave`` runs the handover.
+``phase_waits`` decides how long an empty node waits for its seeds, how long a restored node waits for a
+survivor, and when a node that has lost rows is complete again. ``writer_id_check`` verifies that a restarted
+node can reuse its writer ID, ``catch_up`` decides when it is current again, and ``graceful_leave`` runs the
+handover.
 """

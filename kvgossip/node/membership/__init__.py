@@ -21,7 +21,7 @@ In reading order: ``peer_registry`` creates the components and keeps the member 
 exchanges the Hellos, ``seed_list`` tracks where the seeds lead, and ``seed_discovery`` decides when the node
 settles. ``cluster_check`` admits a peer, rejects it by the ``merge_rule`` or decides to adopt its identity,
 and ``local_cluster`` carries out an adoption. ``member_views`` derives answers from the member table, and
-``member_events`` describes its changes. ``node/peer_events.py`` passes them on to the other components.
-``absent_members`` forgets the members that stay away, and ``outdated_peers`` tracks the peers that are
-refused for their release. ``copied_directory`` keeps a copy of a data directory from joining unasked.
+``node/peer_events.py`` passes its changes on to the other components. ``absent_members`` forgets the members
+that stay away, and ``outdated_peers`` tracks the peers that are refused for their release.
+``copied_directory`` keeps a copy of a data directory from joining unasked.
 """

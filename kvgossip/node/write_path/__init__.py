@@ -16,6 +16,6 @@ In reading order: ``operations`` lists what a client can submit, ``admission`` d
 accepts it, and ``datatypes/`` computes the new entry, with a dot and a timestamp from ``writer_id``.
 ``staging_area`` adds it to a ``pending_batch``, which ``group_commit`` commits together with the records of
 ``metadata``. A ``transaction`` puts several reads and writes into one commit, and can undo them with
-``savepoints``. ``collection_filter`` and ``scan_hints`` save reads, ``deletions`` tells watches whether a
-delete has removed a value, and ``committed_rows`` reads the result.
+``savepoints``. ``collection_filter`` saves reads, ``deletions`` tells watches whether a delete has removed a
+value, and ``committed_rows`` reads the result.
 """

@@ -24,7 +24,6 @@ from kvgossip.node.write_path.deletions import Deletions
 from kvgossip.node.write_path.metadata import GcIndex
 from kvgossip.node.write_path.pending_batch import PendingBatch, StagedRow, digest_and_gc_deadline
 from kvgossip.node.write_path.savepoints import Savepoints
-from kvgossip.node.write_path.scan_hints import ScanHints
 from kvgossip.store.interface import RowSummary, Store
 from kvgossip.wire.messages import InlineEntry
 
@@ -41,6 +40,8 @@ PREFETCH_ROWS = 64
 
 _KV = int(Kind.KV)
 _COLLECTIONS = frozenset(map(int, COLLECTIONS))
+
+POSITIONS_MAX = 1_024
 
 
 class StagingArea:
@@ -392,3 +393,34 @@ class StagingArea:
         open_rows = self._open_batch.rows
         in_flight = () if self._in_flight is None else self._in_flight.rows
         return [key for key in keys if key not in open_rows and key not in in_flight]
+
+
+class ScanHints:
+    """Where recent searches for a live element ended, so that emptying a set takes linear time.
+
+    Removing the last element of a collection clears its TTL, so each removal from one with a TTL searches for
+    a remaining element (``datatypes/key_state.py``). Starting at the beginning would reread all earlier
+    tombstones. The positions are only hints, and every search reads the rows again.
+    """
+
+    def __init__(self) -> None:
+        self._positions: dict[Key, Key] = {}
+        self._spent_at_ms = 0
+        self._spent = 0
+
+    def find_position(self, collection: Key) -> Key | None:
+        return self._positions.get(collection)
+
+    def record_position(self, collection: Key, element: Key) -> None:
+        self._positions[collection] = element
+        if len(self._positions) > POSITIONS_MAX:
+            del self._positions[next(iter(self._positions))]
+
+    def spend(self, cost: int, now_ms: int) -> int:
+        """Add ``cost``, in rows read, to the total for ``now_ms`` and return that total.
+
+        A request uses a single ``now_ms``, so the total approximates the work of one request.
+        """
+        self._spent = cost + (self._spent if now_ms == self._spent_at_ms else 0)
+        self._spent_at_ms = now_ms
+        return self._spent

@@ -53,9 +53,9 @@ as *superseded*, and the peer marks both as applied. A version's *lineage* holds
 (``model/version_lineage.py``).
 
 In reading order: ``batch_rumors`` runs the rounds of a ``batch``, among the ``batch_peers`` on the ``ring``.
-``batch_link`` sends to one peer and tracks its ``deliveries``, and ``batch_inbox`` is the receiving side.
-``batch_origin`` forms batches in a ``write_buffer``, as far as ``backpressure`` allows. ``rumor_mongering``
-spreads single-key rumors, ``hot_rumors`` schedules them and has the paper's variants, and ``rumor_sender``
-delivers them. ``pushes`` has what all senders share. ``node/replication/disseminator.py`` feeds committed
-writes to these state machines, and ``protocol/cross_zone/`` carries them to other zones.
+``batch_link`` sends to one peer, and ``batch_inbox`` is the receiving side. ``batch_origin`` forms batches in
+a ``write_buffer``, as far as ``backpressure`` allows. ``rumor_mongering`` spreads single-key rumors,
+``hot_rumors`` schedules them and has the paper's variants, and ``rumor_sender`` delivers them. ``pushes`` has
+what all senders share. ``node/replication/disseminator.py`` feeds committed writes to these state machines,
+and ``protocol/cross_zone/`` carries them to other zones.
 """

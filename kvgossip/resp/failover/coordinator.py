@@ -26,13 +26,17 @@ from kvgossip.model.master_election import Candidate, MasterElection, ZoneView, 
 from kvgossip.model.member import STOPPING, Member
 from kvgossip.model.redis_offer import RedisOffer, RedisRole
 from kvgossip.node.interface.status import MemberStatus
-from kvgossip.resp.failover.addresses import find_address, serves_other_hosts
-from kvgossip.resp.failover.announcements import announce, repeat, wants_repeats
+from kvgossip.resp.failover.announcements import RepeatSchedule, announce, repeat, wants_repeats
 from kvgossip.resp.failover.client import Client
-from kvgossip.resp.failover.discoveries import HOSTS_MAX, Discoveries, LastSeen, is_announceable
-from kvgossip.resp.failover.first_clients import BACKLOG_S, FirstClients
-from kvgossip.resp.failover.reminders import REMINDER_SERVICE, Reminders
-from kvgossip.resp.failover.repeats import RepeatSchedule
+from kvgossip.resp.failover.discoveries import (
+    HOSTS_MAX,
+    Discoveries,
+    LastSeen,
+    find_address,
+    is_announceable,
+    serves_other_hosts,
+)
+from kvgossip.resp.failover.reminders import BACKLOG_S, REMINDER_SERVICE, FirstClients, Reminders
 from kvgossip.runtime.activities import Activity
 from kvgossip.runtime.addresses.address_discovery import normalize_ip
 from kvgossip.runtime.addresses.endpoint import Endpoint

@@ -42,7 +42,7 @@ MEMORY_DIVISOR = 3
 CONNECTION_BYTES = 12 << 10
 """An idle connection takes 2 KiB for HTTP or 8 KiB for Redis, and its socket takes kernel memory."""
 TLS_CONNECTION_BYTES = 64 << 10
-"""With TLS, its buffers stay small whatever its messages were (``security/tls/transport.py``)."""
+"""With TLS, its buffers stay small whatever its messages were (``security/tls/acceptor.py``)."""
 SCARCE_MEMORY_SHARE = 0.75
 """Memory is scarce once this share of the limit is resident."""
 

@@ -5,7 +5,6 @@ attempts. This package mediates between them. A *join target* is an address that
 ``kvgossip join``, and is reported like a seed.
 
 In reading order: ``network`` creates the transport and routes its frames and events. ``seed_publisher``
-passes the seeds to the replica, ``join_status`` tracks whether the node has joined, ``advertiser`` chooses
-the addresses that it advertises, and ``unreachable_log`` decides which failures deserve a warning.
-``peer_names`` adds the names of peers to log events.
+passes the seeds to the replica, ``join_status`` tracks whether the node has joined, and ``advertiser``
+chooses the addresses that it advertises.
 """

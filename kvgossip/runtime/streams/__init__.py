@@ -3,8 +3,8 @@
 A *feed* serves one kind of event to the whole node, and a *subscription* is one client's share of it. A slow
 client delays no other.
 
-In reading order: ``watch_feed`` serves watches, for which ``watch_tokens`` signs tokens and ``watch_health``
-reports the node's health. ``member_feed`` serves membership events, and ``pubsub`` the channels of Redis
-clients. ``stream_budget`` limits the memory of streamed responses that clients have not read yet, and
-``write_buffers`` that of their transports.
+In reading order: ``watch_feed`` serves watches, for which ``watch_health`` reports the node's health.
+``member_feed`` serves membership events, and ``pubsub`` the channels of Redis clients. ``stream_budget``
+limits the memory of streamed responses that clients have not read yet, and ``write_buffers`` that of their
+transports.
 """

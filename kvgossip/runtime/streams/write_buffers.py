@@ -1,7 +1,7 @@
 """Limits and counts what an HTTP connection buffers for a client that does not read.
 
 The kernel would buffer megabytes for each such client, and cgroup v2 counts them against the memory limit.
-Beyond the node's allowance for that (``kernel_buffers.py``), ``TCP_NOTSENT_LOWAT`` keeps the excess in the
+Beyond the node's allowance for that (``KernelAllowance``), ``TCP_NOTSENT_LOWAT`` keeps the excess in the
 process, where the stream budget counts it. Data in flight is not limited, so neither is the throughput.
 """
 

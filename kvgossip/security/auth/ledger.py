@@ -64,7 +64,7 @@ class AccountChange(msgspec.Struct, frozen=True, omit_defaults=True):
     seen_ids: tuple[str, ...] | None = None
     """If it grants a credential, the others that its node knew and left valid. Release 0.6.0 omits this."""
     cluster: bytes = b""
-    """The ID of the cluster in which it was made (``quarantine.py``). Release 0.6.0 omits this."""
+    """The ID of the cluster in which it was made (see ``Quarantine``). Release 0.6.0 omits this."""
     time_ms: int = 0
     """Not stored, but taken from the timestamp of the row. It is 0 until there is a row."""
 

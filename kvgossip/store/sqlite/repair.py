@@ -18,7 +18,8 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from shutil import rmtree
-from typing import Any
+from typing import Any, BinaryIO
+from zlib import crc32
 
 import msgpack
 
@@ -34,16 +35,22 @@ from kvgossip.store.merkle_leaves import HEADER_RECORD, TreeHeader, seed_check
 from kvgossip.store.sqlite.bulk_load import BulkLoader, DigestSeed, loading
 from kvgossip.store.sqlite.checksums import SUMS, PageChecksums
 from kvgossip.store.sqlite.journal import FILES, Journal
-from kvgossip.store.sqlite.leaf_pages import find_entries
 from kvgossip.store.sqlite.live_files import LockedDirectory
 from kvgossip.store.sqlite.migration import is_old, migrate
-from kvgossip.store.sqlite.tables import APPLICATION_ID, FORMAT, SIGN, State, summary_crc
+from kvgossip.store.sqlite.tables import APPLICATION_ID, FORMAT, PAGE_BYTES, SIGN, State, summary_crc
 from kvgossip.store.sqlite.view import KEY_END, checked
 
 LOST_KEYS_LISTED_MAX = 1_000
 _UNREADABLE = (sqlite3.DatabaseError, MemoryError, UnicodeDecodeError)
 """Damage can make a value seem huge, and put any bytes in an error message."""
 _INTEGER_MIN, _INTEGER_END = -(1 << 63), 1 << 63
+
+_TABLE_LEAF = 13
+_LOCAL_BYTES_MAX = PAGE_BYTES - 35
+_LOCAL_BYTES_MIN = (PAGE_BYTES - 12) * 32 // 255 - 23
+_RECORD_BYTES_MAX = 64 << 20
+_INTEGER_BYTES = {1: 1, 2: 2, 3: 3, 4: 4, 5: 6, 8: 0, 9: 0}
+"""By serial type. The types 8 and 9 stand for the values 0 and 1."""
 
 
 @dataclass(slots=True)
@@ -87,6 +94,23 @@ def repair_directory(path: Path, digest_seed: DigestSeed = 0) -> RepairResult:
     except OSError as error:
         raise open_error(path, error) from None
     return result
+
+
+def find_entries(path: Path) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the keys and entries in the pages of a file, without following its B-trees. Raises ``OSError``.
+
+    One damaged interior page hides all leaves below it from SQLite. An entry that is found here has a valid
+    checksum, but may be outdated.
+
+    Source: "Database File Format", sections 1.6 and 2.1, sqlite.org.
+    """
+    with path.open("rb") as file:
+        for number in range(2, path.stat().st_size // PAGE_BYTES + 1):
+            page = _read_page(file, number)
+            cell_count = min(int.from_bytes(page[3:5]), PAGE_BYTES // 4) if page[0] == _TABLE_LEAF else 0
+            for at in range(8, 8 + 2 * cell_count, 2):
+                with suppress(LookupError, ValueError):
+                    yield _decode_entry(_read_record(file, page, int.from_bytes(page[at : at + 2])))
 
 
 def _check_repairable(path: Path) -> None:
@@ -302,3 +326,42 @@ class _DamagedDatabase:
             middle = (bad + good) // 2
             bad, good = (bad, middle) if is_readable(middle) else (middle, good)
         return good
+
+
+def _read_page(file: BinaryIO, number: int) -> bytes:
+    file.seek((number - 1) * PAGE_BYTES)
+    return file.read(PAGE_BYTES)
+
+
+def _read_record(file: BinaryIO, page: bytes, at: int) -> bytes:
+    size, at = _read_varint(page, at)
+    _rowid, at = _read_varint(page, at)
+    if size <= _LOCAL_BYTES_MAX:
+        return page[at : at + size]
+    local = _LOCAL_BYTES_MIN + (size - _LOCAL_BYTES_MIN) % (PAGE_BYTES - 4)
+    local = local if local <= _LOCAL_BYTES_MAX else _LOCAL_BYTES_MIN
+    record, following = bytearray(page[at : at + local]), page[at + local : at + local + 4]
+    while len(record) < min(size, _RECORD_BYTES_MAX) and any(following):
+        overflow = _read_page(file, int.from_bytes(following))
+        following = overflow[:4]
+        record += overflow[4:]
+    return bytes(record[:size])
+
+
+def _decode_entry(record: bytes) -> tuple[bytes, bytes]:
+    start, at = _read_varint(record, 0)
+    key_type, at = _read_varint(record, at)
+    crc_type = record[at]
+    key_end = start + (key_type - 12) // 2
+    crc_end = key_end + _INTEGER_BYTES[crc_type]
+    key, data = record[start:key_end], record[crc_end:]
+    if crc32(data, crc32(key)) != (int.from_bytes(record[key_end:crc_end]) or int(crc_type == 9)):
+        raise ValueError("no intact entry")
+    return key, data
+
+
+def _read_varint(data: bytes, at: int) -> tuple[int, int]:
+    number = 0
+    while data[at] & 128:
+        number, at = number << 7 | data[at] & 127, at + 1
+    return number << 7 | data[at], at + 1

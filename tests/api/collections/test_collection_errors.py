@@ -5,7 +5,7 @@ import json
 import pytest
 
 from kvgossip.api.collections import bulk
-from kvgossip.api.collections.element_limit import exceeds_element_limit
+from kvgossip.api.collections.bulk import exceeds_element_limit
 from kvgossip.errors import CorruptRowError
 from kvgossip.node import write_dispatch
 from kvgossip.node.read_path import range_delete

@@ -10,7 +10,7 @@ from multidict import CIMultiDict
 from kvgossip.api.http import cors
 from kvgossip.api.http.cors import check_origin, cors_headers, is_valid_host
 from kvgossip.api.http.problem import ProblemError
-from kvgossip.api.routes.openapi_components import HEADERS
+from kvgossip.api.routes.openapi import HEADERS
 from kvgossip.api.routes.table import METHODS
 from kvgossip.runtime.addresses.origin import Origin
 from tests.api.server import RunningServer, memory_node, serving

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.api.connections import Connections
+from kvgossip.api.server import Connections
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
 from tests.api.fast_path_fuzzing import FakeTransport

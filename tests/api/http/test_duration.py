@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.api.routes.openapi_components import PARAMETERS
+from kvgossip.api.routes.openapi import PARAMETERS
 from kvgossip.duration import parse_duration_ms, parse_parameter_ms
 from tests.api.server import RunningServer, memory_node, serving
 

@@ -10,7 +10,6 @@ from typing import ClassVar
 
 import pytest
 
-from kvgossip.api.connections import Connections
 from kvgossip.api.http.body_stream import UNREAD_BYTES_MAX, BodyStream
 from kvgossip.api.http_server import connection
 from kvgossip.api.http_server.connection import (
@@ -20,6 +19,7 @@ from kvgossip.api.http_server.connection import (
     ConnectionState,
 )
 from kvgossip.api.http_server.head_parser import HEAD_BYTES_MAX, TARGET_BYTES_MAX
+from kvgossip.api.server import Connections
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.runtime.transport.websocket import BACKLOG
 from tests.api.fast_path_fuzzing import IDLE_ITERATIONS, FakeTransport

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvgossip.api import connections
+from kvgossip.api import server as api_server
 from kvgossip.api.http import response as keep_alive
 from kvgossip.api.http_server import connection
 from kvgossip.api.http_server.connection import Connection
@@ -138,7 +138,7 @@ def test_request_racing_with_close_causes_no_reset(server: RunningServer) -> Non
 
 def test_longest_idle_connection_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     limit_connections(monkeypatch, 3)
-    monkeypatch.setattr(connections, "RECLAIM_AFTER_S", 0.0)
+    monkeypatch.setattr(api_server, "RECLAIM_AFTER_S", 0.0)
     with serving(memory_node()) as server, dial(server) as busy, dial(server) as old, dial(server) as young:
         busy.sendall(PUT % b"a" + b"o")
         assert round_trip(old).startswith(b"HTTP/1.1 404 ")

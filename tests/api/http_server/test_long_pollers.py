@@ -7,7 +7,7 @@ from math import inf
 
 import pytest
 
-from kvgossip.api import connections
+from kvgossip.api import server as api_server
 from tests.api.server import RunningServer, memory_node, serving
 from tests.runtime.listeners.limits import limit_connections
 from tests.waiting import DEADLINE_S
@@ -19,8 +19,8 @@ Connect = Callable[[], HTTPConnection]
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
     limit_connections(monkeypatch, 1)
-    monkeypatch.setattr(connections, "RECLAIM_AFTER_S", 1e9)
-    monkeypatch.setattr(connections, "NEXT_POLL_S", inf)
+    monkeypatch.setattr(api_server, "RECLAIM_AFTER_S", 1e9)
+    monkeypatch.setattr(api_server, "NEXT_POLL_S", inf)
     with serving(memory_node()) as running:
         yield running
 
@@ -63,7 +63,7 @@ def test_a_client_that_has_stopped_polling_is_evicted(
 ) -> None:
     former = connect()
     assert get(former, POLL) == 200
-    monkeypatch.setattr(connections, "NEXT_POLL_S", 0.0)
-    monkeypatch.setattr(connections, "RECLAIM_AFTER_S", 0.0)
+    monkeypatch.setattr(api_server, "NEXT_POLL_S", 0.0)
+    monkeypatch.setattr(api_server, "RECLAIM_AFTER_S", 0.0)
     assert get(connect(), "/livez") == 200
     assert former.sock.recv(1) == b""

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 from unittest.mock import patch
 
-from kvgossip.api.connections import Connections
+from kvgossip.api.server import Connections
 from kvgossip.api.streaming_response import StreamingResponse
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key

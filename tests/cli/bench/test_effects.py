@@ -7,8 +7,8 @@ from statistics import fmean
 
 import pytest
 
-from kvgossip.cli.bench.reporting.changes import FIGURES, changes_of
 from kvgossip.cli.bench.reporting.effects import Comparison, compare_points, critical_t
+from kvgossip.cli.bench.reporting.findings import FIGURES, changes_of
 
 Noise = Callable[[Random, int], list[float]]
 """Draws the times of one seed at this many points, without any effect."""

@@ -11,7 +11,7 @@ import pytest
 from kvgossip.errors import StoreFullError
 from kvgossip.store.directory.limits import RESERVE_BYTES, VALUES_BYTES_MIN, free_bytes
 from kvgossip.store.interface import Batch
-from kvgossip.store.sqlite.compaction import LOW_SPACE_DIVISOR
+from kvgossip.store.sqlite.space import LOW_SPACE_DIVISOR
 from kvgossip.store.sqlite.store import SqliteStore
 from tests.faults.disks.test_full_disk import fill, small_disk
 from tests.store.rows import SEED, change, commit, key

@@ -5,7 +5,7 @@ import pytest
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.results import NoChange
 from kvgossip.node.lifecycle.bootstrap_peers import DISCOVERY_MS, SOURCE_TIMEOUT_MS
-from kvgossip.node.lifecycle.seed_wait import CONNECT_MS_MAX
+from kvgossip.node.lifecycle.phase_waits import CONNECT_MS_MAX
 from kvgossip.node.watches.cursor import CATCH_UP_MS_MAX
 from kvgossip.node.watches.resume import RESET_TOKEN_UNKNOWN
 from kvgossip.node.watches.target import WatchTarget

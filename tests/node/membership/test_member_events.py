@@ -7,7 +7,7 @@ import pytest
 from kvgossip.model.ids import Address
 from kvgossip.model.member import STOP_INCARNATION_STEP, Member
 from kvgossip.model.redis_offer import RedisOffer, RedisRole
-from kvgossip.node.membership.member_events import member_event
+from kvgossip.node.membership.peer_registry import member_event
 from tests.protocol.swim.tables import LEFT, SwimNode, claim, member, record
 
 OFFER = RedisOffer(1, RedisRole.STANDBY, 0, is_shared=False, listener=Address("n2:3"))

@@ -17,7 +17,7 @@ from kvgossip.model.ids import Kind, ReplicaId, make_collection_key, make_elemen
 from kvgossip.node.interface.results import NoChange, RejectReason, WriteOutcomes, Written
 from kvgossip.node.write_path.datatypes import counter_writes, key_state
 from kvgossip.node.write_path.operations import Condition, DropCollection, Increment, Touch, Write
-from kvgossip.node.write_path.scan_hints import ScanHints
+from kvgossip.node.write_path.staging_area import ScanHints
 from kvgossip.wire import messages
 from tests.node.manual_replica import ManualReplica, kv, roots, run
 

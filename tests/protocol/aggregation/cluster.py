@@ -12,7 +12,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.aggregate import Aggregate, Mass
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import Load
-from kvgossip.protocol.aggregation.epochs import ROUND_MS, START_DELAY_MS, Aggregation, epoch_ms
+from kvgossip.protocol.aggregation import ROUND_MS, START_DELAY_MS, Aggregation, epoch_ms
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire import codec
 from kvgossip.wire.messages import AggregateAnswer, AggregatePush

@@ -12,15 +12,16 @@ from kvgossip.config import Tuning
 from kvgossip.model.aggregate import NO_MASS, Aggregate, Mass, initial_mass
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import Load
-from kvgossip.protocol.aggregation.epochs import (
+from kvgossip.protocol.aggregation import (
+    ACK_TIMEOUT_MS,
     EPOCH_JUMP_MAX,
     JOINS_MAX,
     ROUND_MS,
     START_DELAY_MS,
     TAKEOVER_DELAY_MS,
+    TRIES_MAX,
     epoch_ms,
 )
-from kvgossip.protocol.aggregation.push_sum import ACK_TIMEOUT_MS, TRIES_MAX
 from kvgossip.wire.messages import EPOCH_MAX, AggregateAnswer, AggregatePush
 from tests.protocol.aggregation.cluster import Cluster, Node, loads, relative_error, run_epoch
 from tests.suites import long

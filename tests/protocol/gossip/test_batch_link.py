@@ -8,8 +8,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.protocol.gossip import batch_link
 from kvgossip.protocol.gossip.batch import Batch
-from kvgossip.protocol.gossip.batch_link import BatchLink, BatchLinkState
-from kvgossip.protocol.gossip.deliveries import Deliveries, Delivery
+from kvgossip.protocol.gossip.batch_link import BatchLink, BatchLinkState, Deliveries, Delivery
 from kvgossip.protocol.gossip.pushes import BACKLOG_BYTES_MAX, TIMEOUTS_MAX
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import NO_ARC, InlineEntry

@@ -6,7 +6,7 @@ from select import select
 
 import pytest
 
-from kvgossip.runtime.listeners.accept_drain import drain_accept_queue
+from kvgossip.runtime.listeners.listener import drain_accept_queue
 from tests.faults.conftest import need
 
 

@@ -9,12 +9,12 @@ import pytest
 
 from kvgossip import Node
 from kvgossip.cli.local_cluster import free_addresses
-from kvgossip.embedded import local_discovery
+from kvgossip.embedded import node as embedded_node
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.status import MemberStatus
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.peering.peer_names import PeerNames
+from kvgossip.runtime.peering.network import PeerNames
 from kvgossip.runtime.telemetry.log import Log
 from tests.protocol.swim.tables import member
 from tests.runtime.telemetry.test_log import Terminal
@@ -72,7 +72,7 @@ def test_embedded_node_names_the_peer_of_a_repair(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ports = [Endpoint.parse(address).port for address in free_addresses(2)]
-    monkeypatch.setattr(local_discovery, "DISCOVERY_PORTS", ports)
+    monkeypatch.setattr(embedded_node, "DISCOVERY_PORTS", ports)
 
     def repairs() -> set[tuple[str, str | None]]:
         lines = [json.loads(text) for logger, _, text in caplog.record_tuples if logger == "kvgossip.node"]

@@ -10,9 +10,9 @@ import pytest
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.status import MemberStatus
-from kvgossip.runtime.peering import unreachable_log
+from kvgossip.runtime.peering import network
 from kvgossip.runtime.peering.join_status import JoinTracker
-from kvgossip.runtime.peering.unreachable_log import UnreachableLog
+from kvgossip.runtime.peering.network import UnreachableLog
 from tests.protocol.swim.tables import member
 from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
 from tests.waiting import until_async
@@ -24,8 +24,8 @@ WARNING, INFO = "peer-unreachable", "peer-absent"
 
 @pytest.fixture(autouse=True)
 def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(unreachable_log, "GRACE_S", 0.01)
-    monkeypatch.setattr(unreachable_log, "DNS_CACHE_S", 0.02)
+    monkeypatch.setattr(network, "GRACE_S", 0.01)
+    monkeypatch.setattr(network, "DNS_CACHE_S", 0.02)
 
 
 def member_in_state(state: str) -> MemberStatus:

@@ -8,7 +8,7 @@ import pytest
 import uvloop
 
 from kvgossip.runtime.streams.write_buffers import buffer_one_write
-from kvgossip.security.tls.transport import TlsTransport
+from kvgossip.security.tls.acceptor import TlsTransport
 from tests.security.certificates import write_authority, write_certificate
 
 

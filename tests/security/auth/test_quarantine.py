@@ -2,7 +2,7 @@
 
 from kvgossip.model.ids import ReplicaId
 from kvgossip.security.auth.ledger import AccountChange, Accounts, Ledger, Trust
-from kvgossip.security.auth.quarantine import Quarantine
+from kvgossip.security.auth.modes import Quarantine
 from tests.security.accounts import token
 
 OWN, OTHER = b"own", b"other"

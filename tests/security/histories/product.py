@@ -27,7 +27,7 @@ SYNC, CONFIRMATION, SERVICE = (
     "service/confirmation.py",
     "service/accounts.py",
 )
-QUARANTINE = "security/auth/quarantine.py"
+QUARANTINE = "security/auth/modes.py"
 PERMISSION = "write app/"
 FILES = {
     "plain": {"app": ("first", PERMISSION)},

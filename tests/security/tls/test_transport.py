@@ -8,7 +8,7 @@ from random import Random
 import pytest
 import uvloop
 
-from kvgossip.security.tls.transport import INPUT_SLICE_BYTES, RECORD_BYTES, TlsTransport
+from kvgossip.security.tls.acceptor import INPUT_SLICE_BYTES, RECORD_BYTES, TlsTransport
 from tests.api.fast_path_fuzzing import FakeTransport
 from tests.api.server import memory_node, serving
 from tests.security.certificates import write_authority, write_certificate

@@ -31,7 +31,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     ),
     _mutant(
         "one-version-too-many-trimmed",
-        "node/history/cleaner.py",
+        "node/history/retention.py",
         "VersionLimit(max(retention.versions_max, 1))",
         "VersionLimit(retention.versions_max - 1)",
         "HistoryIsComplete",

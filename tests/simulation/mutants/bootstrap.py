@@ -6,7 +6,7 @@ BOOTSTRAP_MUTANTS = (
     # An empty node takes a silent seed for a new cluster.
     Mutant(
         "silent-seed-not-awaited",
-        "node/lifecycle/seed_wait.py",
+        "node/lifecycle/phase_waits.py",
         "awaits_silent_seeds and not discovery.has_ever_had_data",
         "False",
         "AbsenceIsKnown",
@@ -15,7 +15,7 @@ BOOTSTRAP_MUTANTS = (
     # An empty node trusts a seed that is itself waiting for a silent one.
     Mutant(
         "waiting-seed-trusted",
-        "node/lifecycle/seed_wait.py",
+        "node/lifecycle/phase_waits.py",
         "if hello.discovery is DiscoveryState.LOOKING]",
         "if False]",
         "AbsenceIsKnown",

@@ -11,8 +11,8 @@ import pytest
 from kvgossip.model.ids import Key
 from kvgossip.store.directory.files import used_bytes
 from kvgossip.store.interface import Batch
-from kvgossip.store.sqlite import commits, compaction
-from kvgossip.store.sqlite.compaction import GARBAGE_BYTES_MIN, URGENT_BYTES, CompactionPolicy
+from kvgossip.store.sqlite import commits, space
+from kvgossip.store.sqlite.space import GARBAGE_BYTES_MIN, URGENT_BYTES, CompactionPolicy
 from tests.store.rows import commit, put, removal
 from tests.store.sqlite.model import MANY, Pair, everything, read_files
 
@@ -78,7 +78,7 @@ def test_commits_and_a_backup_continue_during_compactions(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(commits, "FOLD_BYTES", 12_000)
-    monkeypatch.setattr(compaction, "STATEMENT_ROWS", 16)
+    monkeypatch.setattr(space, "STATEMENT_ROWS", 16)
     pair.commit(20)
     rows = everything(pair.model)[0]
     with closing(pair.store.take_snapshot()) as backup, ThreadPoolExecutor(1) as pool:
@@ -94,11 +94,11 @@ def test_commits_and_a_backup_continue_during_compactions(
 def test_a_kill_at_any_step_of_a_compaction_loses_nothing(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(compaction, "STATEMENT_ROWS", 32)
+    monkeypatch.setattr(space, "STATEMENT_ROWS", 32)
     pair.commit(30)
     pair.store.fold()
     images = []
-    compaction.compact(pair.store._database, lambda: images.append(pair.image()))
+    space.compact(pair.store._database, lambda: images.append(pair.image()))
     assert len(images) > 4
     for image in images:
         pair.check(image)

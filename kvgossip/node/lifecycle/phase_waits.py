@@ -1,28 +1,11 @@
-"""The ``DISCOVERING`` phase of the bootstrap: how long an empty node waits for its seeds.
+"""Decides when a node stops waiting in the ``DISCOVERING``, ``RESTORED`` and ``RECOVERING`` phases.
 
-An empty node cannot tell a new cluster from one whose seeds are unreachable. If it served too early, it would
-report existing keys as missing. So it allows ``DISCOVERY_MS`` for the seeds' Hellos, and then keeps waiting
-**without a limit** while a seed is silent, or a peer says that one of its own seeds is. A peer that already
-serves has settled the question, and ends that wait. So does an operator, with ``declare-complete``.
-
-Behind NAT, a node's own public address may be a seed that never responds to it. It learns that address when a
-peer reaches it there. Its peers may never learn theirs, so it then disregards their silent seeds.
-
-Three more waits have a limit. If several apply, the longest counts.
-
-* A member has sent no Hello, and may be the one with a silent seed. The node waits for up to
-  ``UNMET_MS_MAX``, because not all members need be able to reach each other.
-* A connection to a seed is still in progress. The node waits for up to ``CONNECT_MS_MAX``, unless it has rows
-  of its own to serve.
-* ``--wait-for-seeds`` is set, and a seed has not responded or all seeds point to this node. Either can be due
-  to a stale DNS record.
-
-A node that has ever stored a write has served before, so it waits only for a connection in progress.
+In each of them, the node cannot tell whether peers that it has not reached hold data that it lacks.
 """
 
 from collections.abc import Callable, Sequence
 
-from kvgossip.model.ids import Address
+from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.node.interface.effects import EffectQueue
 from kvgossip.node.lifecycle.bootstrap_peers import (
     DISCOVERY_MS,
@@ -30,7 +13,10 @@ from kvgossip.node.lifecycle.bootstrap_peers import (
     BootstrapPeers,
     reports_complete,
 )
+from kvgossip.node.membership.local_cluster import LocalCluster
 from kvgossip.node.membership.seed_discovery import SeedDiscovery
+from kvgossip.protocol.anti_entropy.scheduler import ExchangeScheduler
+from kvgossip.protocol.swim.member_rows import TrackedMember
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.wire.messages import DiscoveryState
 
@@ -42,9 +28,34 @@ NO_SEED_REMEDY = (
     " `kvgossip declare-complete`"
 )
 
+_LAST_RESORT = "if all other nodes of its cluster are permanently lost, run `kvgossip declare-complete`"
+_SILENT_REMEDY = f"check --seeds and the network or, {_LAST_RESORT}"
+_REJECTED_REMEDY = f"a running node rejects it, so compare --secret-file and --cluster or, {_LAST_RESORT}"
+_NO_SOURCE_REMEDY = f"check its peers with `kvgossip members` or, {_LAST_RESORT}"
+
 
 class SeedWait:
-    """Decides when an empty node stops waiting for its seeds.
+    """The ``DISCOVERING`` phase: how long an empty node waits for its seeds.
+
+    An empty node cannot tell a new cluster from one whose seeds are unreachable. If it served too early, it
+    would report existing keys as missing. So it allows ``DISCOVERY_MS`` for the seeds' Hellos, and then keeps
+    waiting **without a limit** while a seed is silent, or a peer says that one of its own seeds is. A peer
+    that already serves has settled the question, and ends that wait. So does an operator, with
+    ``declare-complete``.
+
+    Behind NAT, a node's own public address may be a seed that never responds to it. It learns that address
+    when a peer reaches it there. Its peers may never learn theirs, so it then disregards their silent seeds.
+
+    Three more waits have a limit. If several apply, the longest counts.
+
+    * A member has sent no Hello, and may be the one with a silent seed. The node waits for up to
+      ``UNMET_MS_MAX``, because not all members need be able to reach each other.
+    * A connection to a seed is still in progress. The node waits for up to ``CONNECT_MS_MAX``, unless it has
+      rows of its own to serve.
+    * ``--wait-for-seeds`` is set, and a seed has not responded or all seeds point to this node. Either can be
+      due to a stale DNS record.
+
+    A node that has ever stored a write has served before, so it waits only for a connection in progress.
 
     At each ``next_check_ms``, the caller does the first of these that applies:
 
@@ -211,3 +222,126 @@ class SeedWait:
             "--wait-for-seeds" if timeout_ms == self._wait_for_seeds_ms else "--wait-for-seeds raises it"
         )
         return f"{timeout_ms / 1_000:g} s ({setting})"
+
+
+class RestoreWait:
+    """The ``RESTORED`` phase of the bootstrap: how long a node that starts from a backup waits for a
+    survivor.
+
+    A backup holds values that may have been deleted since, so the node first syncs with a complete peer. It
+    gives up by itself only if it has no member and no address to try. Otherwise it waits without a limit:
+
+    * Its members and seeds are silent. A firewall would look the same.
+    * A node rejects it. That may be a survivor with another secret, or a stranger at a reused address.
+    * It has live members, but none is complete. They may have been restored too, while a survivor is cut off.
+
+    Only an operator can tell these cases apart, so the node names the remedy, and accepts
+    ``declare-complete``.
+    """
+
+    def __init__(
+        self, peers: BootstrapPeers, cluster: LocalCluster, effects: EffectQueue, now_ms: int
+    ) -> None:
+        self._peers = peers
+        self._cluster = cluster
+        self._effects = effects
+        self._rejected_ms: int | None = None
+        self._source_seen_ms = now_ms
+        self._remedy_since_ms = now_ms
+        self._logged_remedy: str | None = None
+        self.remedy: str | None = None
+        """What an operator can do about the wait, or None while a sync is still to be expected."""
+
+    @property
+    def may_be_overridden(self) -> bool:
+        """True if no sync has been in prospect for ``DISCOVERY_MS``, the time that a seed has to respond."""
+        return self._logged_remedy is not None
+
+    def is_sole_survivor(self, now_ms: int) -> bool:
+        """Return True if no node can have newer data than the backup."""
+        if self._is_rejected(now_ms):
+            return False  # a peer that rejects connections is still running
+        if self._cluster.is_adoption_planned:
+            return False  # a peer has responded, and is admitted once the store is rehashed
+        return not (self._peers.counted_members() or self._peers.has_seeds())
+
+    def next_step_ms(self) -> int | None:
+        return None if self.remedy is None or self.may_be_overridden else self._remedy_since_ms + DISCOVERY_MS
+
+    def handle_rejected(self, now_ms: int) -> None:
+        self._rejected_ms = now_ms
+
+    def update_remedy(self, now_ms: int) -> None:
+        """Update the remedy, and log it once the wait has lasted for ``DISCOVERY_MS``."""
+        if self.remedy is None:
+            self._remedy_since_ms = now_ms
+        if self._peers.has_source or self._cluster.is_adoption_planned or self._cluster.is_changing:
+            self._source_seen_ms = now_ms
+            self.remedy = None
+        else:
+            self.remedy = self._choose_remedy(now_ms)
+        if self.remedy is None:
+            self._logged_remedy = None
+        elif self.remedy != self._logged_remedy and now_ms >= self._remedy_since_ms + DISCOVERY_MS:
+            self._logged_remedy = self.remedy
+            self._effects.log(
+                "copy-incomplete",
+                reason="this node was restored from a backup, which may hold deleted data, and does not serve"
+                f" until it has synced with a complete node; {self.remedy}",
+            )
+
+    def _choose_remedy(self, now_ms: int) -> str | None:
+        present = [peer for peer in self._peers.other_members() if peer.claim.is_present]
+        if any(map(reports_complete, present)) and now_ms < self._source_seen_ms + SOURCE_TIMEOUT_MS:
+            return None
+        if self._is_rejected(now_ms):
+            return _REJECTED_REMEDY
+        return _NO_SOURCE_REMEDY if present else _SILENT_REMEDY
+
+    def _is_rejected(self, now_ms: int) -> bool:
+        return self._rejected_ms is not None and now_ms < self._rejected_ms + SOURCE_TIMEOUT_MS
+
+
+class RowRecovery:
+    """The ``RECOVERING`` phase of the bootstrap: when a node that has lost rows is complete again.
+
+    After ``kvgossip repair`` or the loss of a journal, the rows that remain are valid, but a key that is
+    missing may exist. One sync with a complete peer ends that. If no peer is complete, as after a power loss
+    that damaged every disk, the node finishes once it has synced with all members, which hold all the data
+    that is left. A node without members therefore finishes at once, unless a silent seed may lead to a lost
+    one.
+    """
+
+    def __init__(
+        self,
+        peers: BootstrapPeers,
+        discovery: SeedDiscovery,
+        scheduler: ExchangeScheduler,
+        *,
+        awaits_silent_seeds: bool,
+    ) -> None:
+        self._peers = peers
+        self._discovery = discovery
+        self._scheduler = scheduler
+        self._awaits_silent_seeds = awaits_silent_seeds
+        self._synced: set[ReplicaId] = set()
+
+    def record_partial_sync(self, peer: Address, now_ms: int) -> None:
+        """Record a sync with a peer that is not known to be complete, and request the next one."""
+        replica = self._peers.replica_at(peer)
+        if replica is None or replica in self._synced or not self._peers.has_fresh_record(peer):
+            return
+        self._synced.add(replica)
+        if (unsynced := next((peer for peer in self._unsynced() if peer.is_live), None)) is not None:
+            self._scheduler.request_at(unsynced.member.peer, now_ms)
+
+    def has_asked_everyone(self) -> bool:
+        """Return True if no other node can have a row that this one has lost."""
+        if self._unsynced() or self._peers.has_non_member_with_data():
+            return False
+        if self._peers.other_members() or not self._awaits_silent_seeds:
+            return True
+        return not self._discovery.seeds.silent()
+
+    def _unsynced(self) -> list[TrackedMember]:
+        return [peer for peer in self._peers.counted_members() if peer.member.replica not in self._synced]
