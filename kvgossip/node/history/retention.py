@@ -249,8 +249,8 @@ class FollowUp(Enum):
 class KeyCleaner:
     """Trims, purges and retires the history records of one key.
 
-    ``KeyCleaner`` scans them from newest to oldest, one page at a time. It trims the records beyond the
-    version limit, and retires or purges the others. For example, with a limit of 2 and the versions v1, v2
+    It scans them from newest to oldest, one page at a time. It trims the records beyond the version
+    limit, and retires or purges the others. For example, with a limit of 2 and the versions v1, v2
     and v3 (current), v3 is left alone, v2 is retired if it has not been yet, and v1 becomes a tombstone.
 
     A local write retires the versions that it replaces. But if two nodes write concurrently, neither write

@@ -225,8 +225,7 @@ class SeedWait:
 
 
 class RestoreWait:
-    """The ``RESTORED`` phase of the bootstrap: how long a node that starts from a backup waits for a
-    survivor.
+    """The ``RESTORED`` phase: how long a node that starts from a backup waits for a survivor.
 
     A backup holds values that may have been deleted since, so the node first syncs with a complete peer. It
     gives up by itself only if it has no member and no address to try. Otherwise it waits without a limit:
@@ -303,7 +302,7 @@ class RestoreWait:
 
 
 class RowRecovery:
-    """The ``RECOVERING`` phase of the bootstrap: when a node that has lost rows is complete again.
+    """The ``RECOVERING`` phase: when a node that has lost rows is complete again.
 
     After ``kvgossip repair`` or the loss of a journal, the rows that remain are valid, but a key that is
     missing may exist. One sync with a complete peer ends that. If no peer is complete, as after a power loss

@@ -162,10 +162,10 @@ async def drain_accept_queue(listen_socket: socket.socket) -> list[socket.socket
     A client retransmits a dropped SYN after one second. It then reaches the next process on this port or is
     refused, and in both cases knows that it has not sent its request yet.
 
+    If the kernel does not support the filter, a client that connects in between is still reset.
+
     Sources: socket(7) for ``SO_ATTACH_FILTER``, Linux's Documentation/networking/filter.rst for BPF, and RFC
     9293, section 3.1, for the TCP header, which is the filter's input.
-
-    If the kernel does not support the filter, a client that connects in between is still reset.
     """
     if sys.platform == "linux":
         with suppress(OSError):

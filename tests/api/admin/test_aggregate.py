@@ -9,7 +9,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import Tuning
 from kvgossip.model.aggregate import METRICS
-from kvgossip.protocol.aggregation import epochs
+from kvgossip.protocol import aggregation
 from tests.api.server import RunningServer, memory_node, serving
 from tests.waiting import until
 
@@ -19,7 +19,7 @@ PATH = "/v1/cluster/aggregate"
 @pytest.fixture(scope="module")
 def server(request_path_mode: None) -> Iterator[RunningServer]:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(epochs, "START_DELAY_MS", 50)
+        patch.setattr(aggregation, "START_DELAY_MS", 50)
         with serving(memory_node(tuning=Tuning(aggregate_interval_ms=3_600_000))) as server:
             yield server
 
