@@ -12,9 +12,9 @@ duration beyond the round trips of an idle path:
   narrow link thus share it without knowing of each other, and keep its queue short.
 
 After a partition, the node with the lowest address of its site begins with the lowest far address, so that
-the zones' gateways meet first. Any node also begins at once with the peer for which it has the most writes.
-The others give the repair a head start, and then follow in the order of their addresses. Later turns go to
-the peers for which the most frames were meant.
+the zones' gateways meet first. The site's first eight nodes also begin at once with the peer for which they
+have the most writes. The others give the repair a head start, and then follow in the order of their
+addresses. Later turns go to the peers for which the most frames were meant.
 
 This module does no I/O, so that the simulated benchmark follows the same rules.
 """
@@ -43,6 +43,8 @@ CONNECT_S = 0.05
 HEAD_START_ROUND_TRIPS = 12
 """About one handshake and one round of anti-entropy."""
 START_SPACING_S = 0.05
+EARLY_WRITERS_MAX = 8
+"""More would only repeat each other's anti-entropy, at a cost that grows with the square of the site."""
 PROBE_BYTES_MAX = 16
 """A write frame of up to this size is an empty probe."""
 WRITES_RECENT_S = 3.0
@@ -100,6 +102,7 @@ class HandshakePacer:
         self._turn_count = 1
         self._paused_until_s = -inf
         self._head_start_until_s = -inf
+        self._may_write_early = True
 
     @property
     def is_active(self) -> bool:
@@ -178,7 +181,8 @@ class HandshakePacer:
             self._end_turn(address, now_s)
         while self._waiting and len(self._turns) < self._turn_count and now_s >= self._paused_until_s:
             address = min(self._waiting, key=lambda address: self._rank(address, now_s))
-            if now_s < self._head_start_until_s and not self._paths[address].recent_bytes(now_s):
+            is_urgent = self._may_write_early and self._paths[address].recent_bytes(now_s)
+            if now_s < self._head_start_until_s and not is_urgent:
                 return
             self._give_turn(address, now_s, connected)
 
@@ -201,6 +205,7 @@ class HandshakePacer:
             if position := sum(not self._is_far(address) for address in self._find_lower()):
                 head_start_s = HEAD_START_ROUND_TRIPS * self._paths[reached].round_trip_s
                 self._head_start_until_s = now_s + head_start_s + position * START_SPACING_S
+                self._may_write_early = position < EARLY_WRITERS_MAX
             elif lost:
                 self._give_turn(min(lost), now_s, reached)
                 self._turn_count += any(self._paths[other].recent_bytes(now_s) for other in self._waiting)

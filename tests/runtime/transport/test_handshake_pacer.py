@@ -70,6 +70,15 @@ def test_only_the_first_node_of_a_site_begins_at_once_unless_another_has_writes(
     assert dialed == PEERS[:1]
 
 
+@pytest.mark.parametrize(("neighbor_count", "expected"), [(7, [PEERS[3]]), (8, [])])
+def test_only_the_first_eight_nodes_of_a_site_begin_at_once_for_their_writes(neighbor_count, expected):
+    neighbors = [Address(f"a{number}:1") for number in range(neighbor_count)]
+    pacer, dialed = healed(lower=neighbors, writes=[(PEERS[3], -1.0, 300)])
+    assert dialed == expected
+    pacer.poll(1.4)
+    assert dialed[0] == PEERS[3]
+
+
 def test_a_wide_link_gets_more_turns_and_wanted_peers_get_them_first():
     pacer, dialed = healed()
     pacer.record_frame(PEERS[6], 0.0, write_bytes=0)
