@@ -10,7 +10,7 @@ import pytest
 import redis
 
 from kvgossip.cli.data import key_writer
-from kvgossip.cli.data.redis_import import destination, importer, reader
+from kvgossip.cli.data.redis_import import importer, reader, writer
 from kvgossip.cli.data.redis_import.connection import RedisConnection
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
@@ -81,7 +81,7 @@ def before(monkeypatch: pytest.MonkeyPatch) -> Iterator[Before]:
 @pytest.fixture
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reader, "SCAN_COUNT", 20)
-    monkeypatch.setattr(destination, "BATCH_ROWS_MAX", 20)
+    monkeypatch.setattr(writer, "BATCH_ROWS_MAX", 20)
 
 
 def batch(server: RunningServer, **operation: object) -> dict:
@@ -153,7 +153,7 @@ def test_a_ttl_belongs_to_the_whole_collection(source: redis.Redis, server: Runn
 def test_a_second_run_writes_nothing(
     source: redis.Redis, server: RunningServer, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(destination, "EXPIRY_TOLERANCE_MS", HOUR_MS // 10)  # the machine may stall
+    monkeypatch.setattr(writer, "EXPIRY_TOLERANCE_MS", HOUR_MS // 10)  # the machine may stall
     source.mset({f"key{number}": number for number in range(50)})
     source.sadd("set", *(f"m{number}" for number in range(200)))
     large_hash(source)
@@ -532,7 +532,7 @@ def test_a_restricted_redis_user_imports_what_it_may_read(source: redis.Redis, r
 @pytest.mark.long
 def test_a_log_gets_lines_of_progress(source: redis.Redis, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(importer, "LINE_INTERVAL_S", 0)
-    monkeypatch.setattr(destination, "BATCH_ROWS_MAX", 1)
+    monkeypatch.setattr(writer, "BATCH_ROWS_MAX", 1)
     source.sadd("set", "a", "b")
     assert "kvgossip: 1 of 1 key, 2 fields and members\n" in run()[2]
 

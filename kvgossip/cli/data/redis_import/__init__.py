@@ -5,5 +5,6 @@ node's Redis port. Redis is only read, and nothing on the node is deleted. Data 
 which is one string, or some elements of a hash or set.
 
 In reading order: ``importer`` drives the copy, ``url`` and ``connection`` reach Redis, ``reader`` produces
-the pages, ``destination`` stores them, and ``report`` tells the user what was copied or skipped.
+the pages, ``destination`` and ``writer`` store them, and ``report`` tells the user what was copied or
+skipped.
 """
