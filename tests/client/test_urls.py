@@ -75,11 +75,17 @@ def test_each_request_starts_with_the_plain_path_and_is_applied_once(merged_path
 
 
 def test_another_bad_request_is_not_repeated(monkeypatch):
-    monkeypatch.setattr("kvgossip.client.http.connection_errors.escape_empty_segments", pytest.fail)
+    paths, encode = [], RequestEncoder.encode
+
+    def record(self, request, body, **options):
+        paths.append(request.target.partition("?")[0])
+        return encode(self, request, body, **options)
+
+    monkeypatch.setattr(RequestEncoder, "encode", record)
     with serving(memory_node()) as server, Client(f"http://127.0.0.1:{server.port}") as kv:
         with pytest.raises(RejectedError) as caught:
             kv.mv.set("/a", "value", context="invalid")
-        assert caught.value.status == 400
+        assert (caught.value.status, paths) == (400, ["/v1/mv//a"])
 
 
 @pytest.mark.parametrize(

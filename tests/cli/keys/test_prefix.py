@@ -118,6 +118,7 @@ def test_concurrently_written_keys_are_reported_as_kept(
 ) -> None:
     response = {"count": 3, "deleted": 2, "kept": 1}
     monkeypatch.setattr("kvgossip.cli.remote.client.Client.request_json", lambda *_: response)
+    monkeypatch.setattr("kvgossip.cli.remote.client.Client.read_account", lambda _: {"redis_databases": 1})
     assert run("delete", "--prefix", "p/", "--yes") == ExitCode.OK
     assert capfd.readouterr().out == "deleted 2 keys; kept 1 key written after the deletion started\n"
 

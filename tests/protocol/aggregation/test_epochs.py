@@ -80,7 +80,7 @@ def test_accuracy_check_detects_faulty_halving(mutant: str, monkeypatch: pytest.
         ),
     }
     monkeypatch.setattr(Mass, "halved", mutants[mutant])
-    monkeypatch.setattr(Mass, "check", lambda mass: None)
+    monkeypatch.setattr(Mass.check, "__code__", (lambda mass: None).__code__)  # the decoder holds it
     with pytest.raises(AssertionError):
         test_every_node_knows_all_aggregates_to_one_percent_after_one_epoch(10, 1)
 

@@ -2,10 +2,11 @@
 
 from collections.abc import Coroutine
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, NamedTuple
+
+from msgspec.structs import replace
 
 from kvgossip.config import FEATURES
 from kvgossip.model.causality.dot import Dot
