@@ -15,7 +15,6 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId
-from kvgossip.named_tuples import new_tuple
 
 
 class Touch(NamedTuple):
@@ -87,9 +86,9 @@ class LwwRegister(NamedTuple):
         """Return this register with a new expiry time (0 for never)."""
         assert self.value is not None
         original_expires_ms = self.value.expires_ms if self.touch is None else self.touch.original_expires_ms
-        value = new_tuple(Value, (self.value.body, self.value.content_type, expires_ms))
-        touch = new_tuple(Touch, (dot, stamp, original_expires_ms))
-        return new_tuple(LwwRegister, (self.dot, self.stamp, value, touch))
+        value = Value(self.value.body, self.value.content_type, expires_ms)
+        touch = Touch(dot, stamp, original_expires_ms)
+        return LwwRegister(self.dot, self.stamp, value, touch)
 
     def without_touch(self) -> "LwwRegister":
         """Return this register with its original expiry time."""
@@ -97,8 +96,8 @@ class LwwRegister(NamedTuple):
             return self
         value = self.value
         if value is not None:
-            value = new_tuple(Value, (value.body, value.content_type, self.touch.original_expires_ms))
-        return new_tuple(LwwRegister, (self.dot, self.stamp, value, None))
+            value = Value(value.body, value.content_type, self.touch.original_expires_ms)
+        return LwwRegister(self.dot, self.stamp, value, None)
 
     def version(self, stored_version: str, wall_ms: int) -> str:
         return stored_version

@@ -19,7 +19,7 @@ from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_MAX, Stamp
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
-from kvgossip.named_tuples import new_tuple
+from kvgossip.model.ids import ReplicaId
 
 ENTRY_FORMAT = 1
 # The bits of the flags byte.
@@ -73,7 +73,7 @@ def _checked_content_type(data: bytes) -> str:
 def checked_dot(writer: int, counter: int) -> Dot:
     if writer == 0 or counter == 0:
         raise EncodingError("a dot of replica 0 or with counter 0")
-    return new_tuple(Dot, (writer, counter))
+    return Dot(ReplicaId(writer), counter)
 
 
 def checked_stamp(stamp: int) -> Stamp:

@@ -34,7 +34,6 @@ from kvgossip.model.encoding.fields import (
     value_flags,
 )
 from kvgossip.model.ids import ReplicaId
-from kvgossip.named_tuples import new_tuple
 
 CLOUD_FORMAT = 2
 
@@ -145,7 +144,7 @@ def peek_sibling(data: bytes) -> tuple[Dot, Stamp, bool] | None:
     if flags == EXPIRES_FLAG:
         return None
     has_value = flags == 0
-    return new_tuple(Dot, (writer, counter)), stamp, has_value
+    return Dot(writer, counter), stamp, has_value
 
 
 def overwrite_element(old_data: bytes | None, written: Sibling) -> tuple[MvRegister, bytes]:

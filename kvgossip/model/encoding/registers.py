@@ -165,12 +165,10 @@ def _decode_touched(data: bytes, flags: int, dot: Dot, stamp: Stamp) -> LwwRegis
         require(touch_expires_ms <= STAMP_MS_MAX, "the expiry is beyond the year 3000")
         checked_dot(writer, counter)
         checked_stamp(touch_stamp)
-    touch = new_tuple(Touch, (new_tuple(Dot, (writer, counter)), touch_stamp, original_expires_ms))
+    touch = Touch(Dot(writer, counter), touch_stamp, original_expires_ms)
     end += _TOUCH_BYTES.size
     if flags == TOMBSTONE_FLAG:
         require(len(data) == end and not touch_expires_ms, "a tombstone has trailing bytes or an expiry time")
-        return new_tuple(LwwRegister, (dot, stamp, None, touch))
+        return LwwRegister(dot, stamp, None, touch)
     content_type, end = decode_content_type(data, end) if data[end] else ("", end + 1)
-    return new_tuple(
-        LwwRegister, (dot, stamp, new_tuple(Value, (data[end:], content_type, touch_expires_ms)), touch)
-    )
+    return LwwRegister(dot, stamp, Value(data[end:], content_type, touch_expires_ms), touch)

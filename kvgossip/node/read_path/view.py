@@ -159,9 +159,9 @@ def view_of(
         dot, stamp, value, _ = entry
         if value is not None and 0 < value.expires_ms <= wall_ms:
             value = None
-        return new_tuple(View, (key, value, stored_version, stamp, dot, entry, (), None))
+        return View(key, value, stored_version, stamp, dot, entry, (), None)
     if entry is None:
-        return new_tuple(View, (key, None, "", STAMP_ZERO, None, None, (), collection_expiry))
+        return View(key, None, "", STAMP_ZERO, None, None, (), collection_expiry)
     if isinstance(entry, CollectionExpiry):
         # This row holds only the TTL of a set or map, and has no value.
         return View(key, value=None, version="", stamp=entry.stamp, dot=entry.expiry.dot, entry=entry)
@@ -184,7 +184,7 @@ def _element_view(
     version = entry.version(stored_version, wall_ms) if can_partly_expire else stored_version
     value = visible_element(entry, wall_ms, expiry=collection_expiry)
     last_dot = max(entry.value_dots(), default=None)
-    return new_tuple(View, (key, value, version, entry.last_stamp, last_dot, entry, (), collection_expiry))
+    return View(key, value, version, entry.last_stamp, last_dot, entry, (), collection_expiry)
 
 
 def _multi_value_view(key: Key, entry: MvRegister, stored_version: str, wall_ms: int) -> View:
@@ -199,7 +199,7 @@ def _multi_value_view(key: Key, entry: MvRegister, stored_version: str, wall_ms:
         candidates = tuple(sorted(candidates, key=lambda sibling: (sibling.stamp, sibling.dot)))
     latest = candidates[-1]
     value, siblings = (latest.value, candidates) if live else (None, ())
-    return new_tuple(View, (key, value, version, latest.stamp, latest.dot, entry, siblings, None))
+    return View(key, value, version, latest.stamp, latest.dot, entry, siblings, None)
 
 
 def _view_or_error(

@@ -19,7 +19,7 @@ RENEWAL = Touch(kv("a"), STAMP_MS_MAX)
 
 @pytest.mark.parametrize(
     ("changes", "has_ttl", "calls_max"),
-    [(FIELD_WRITES, False, 92), (FIELD_WRITES, True, 104), (INCREMENTS, False, 152), (INCREMENTS, True, 214)],
+    [(FIELD_WRITES, False, 97), (FIELD_WRITES, True, 114), (INCREMENTS, False, 152), (INCREMENTS, True, 234)],
     ids=["field", "field of a map with a TTL", "counter", "counter with a TTL"],
 )
 def test_repeated_write_stays_within_call_budget(

@@ -94,7 +94,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         name="a-touch-is-a-write-of-the-value",
         path="model/crdt/lww_register.py",
-        old="return new_tuple(LwwRegister, (self.dot, self.stamp, value, touch))",
+        old="return LwwRegister(self.dot, self.stamp, value, touch)",
         new="return LwwRegister(dot, stamp, value, None)",
         invariant="TwoSides",
         experiment="two_sides",
