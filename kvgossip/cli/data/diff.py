@@ -29,7 +29,6 @@ def add_command(commands: Commands) -> None:
         "--kind", choices=KINDS, help="only keys of this kind, or only sets or maps (default: all)"
     )
     add_read_options(parser)
-    parser.add_argument("--typed", action="store_true", help=argparse.SUPPRESS)  # scripts for 0.16.0 pass it
     add_format(parser, "json prints the differences as an array (default: plain)")
     add_url(parser)
 

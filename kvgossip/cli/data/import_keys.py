@@ -52,7 +52,6 @@ def add_command(commands: Commands) -> None:
         help="for mv keys, keep the values that only the node has, or replace them with those in FILE",
     )
     add_read_options(parser)
-    parser.add_argument("--typed", action="store_true", help=argparse.SUPPRESS)  # scripts for 0.16.0 pass it
     add_format(parser, "with --dry-run, json prints the changes as an array (default: plain)")
     add_url(parser)
 

@@ -430,13 +430,13 @@ def test_import_and_diff_agree(server: RunningServer, tmp_path: Path, capsys: Ca
     assert capsys.readouterr().out.split() == ["differs", "kv", "app/db/port"]
 
 
-@pytest.mark.parametrize("command", ["import", "import --typed", "apply"])
+@pytest.mark.parametrize("command", ["import", "apply"])
 def test_import_and_apply_store_the_same_values(server: RunningServer, tmp_path: Path, command: str) -> None:
     url = f"http://127.0.0.1:{server.port}"
     file = tmp_path / "a.yaml"
     file.write_text("port: 80\npin: '80'\n")
     argv = [str(file), "--prefix", "app/", "--url", url]
-    assert main([*command.split(), *argv]) == ExitCode.OK
+    assert main([command, *argv]) == ExitCode.OK
     assert main(["diff", *argv]) == main(["apply", "--check", *argv]) == ExitCode.OK
     with Client(url) as client:
         assert (client.get("app/port"), client.get("app/pin")) == (80, "80")

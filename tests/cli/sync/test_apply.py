@@ -566,12 +566,6 @@ def run_command(server, arguments):
     return main([*arguments.split(), "--prefix", "app/", "--url", url_of(server)])
 
 
-def test_untyped_is_refused_with_its_replacement(server, apply):
-    write("a.json", '{"port": 80}')
-    assert "quote it in the file" in apply("a.json --untyped", ExitCode.USAGE).err
-    assert stored(server) == {}
-
-
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("indent", [None, 2])
 @pytest.mark.parametrize("settings", [{"key": "a", "value": "b"}, {"session": "new"}])
