@@ -1,6 +1,6 @@
 """Chooses the parser for a file. Its extension or ``--input-format`` names the format.
 
-An export is recognized under any name. Any other file whose format is not named must be JSON.
+A kvgossip export is recognized under any name. Any other file whose format is not named must be JSON.
 """
 
 import json

@@ -21,7 +21,7 @@ _Sections = dict[str, list[Member]]
 
 _TOP_LEVEL = "\0"
 """The section that holds the options before the first header, which ``configparser`` would reject."""
-_HEADER = re.compile(r"\[\s*+(?P<header>[^\[\]]++)\]\s*+(?:[#;].*)?$")
+_HEADER = re.compile(r'\[\s*+(?!\{\s*+")(?P<header>[^\[\]]++)\]\s*+(?:[#;].*)?$')  # but not a JSON list
 _BARE_NAME = re.compile(r"\w[\w.-]*")
 """Matches an option without a value, such as MySQL's ``skip-networking``."""
 _INCLUDE = re.compile(r"^!include(?:dir)?[ \t]+(.*)", re.MULTILINE)

@@ -209,6 +209,7 @@ REJECTED = {
     "scalar.json": ("1", "a single JSON value"),
     "json-list": ('["a"]\n', "is a JSON list"),
     "json.ini": ('{"a": 1}', "not valid INI at line 1"),
+    "consul.cfg": ('[{"key": "a", "flags": 0, "value": "Yg=="}]', "not valid INI at line 1"),
     "tab.yaml": ("a:\n\tb: 1\n", "indent with spaces"),
     "quote.toml": ("a = “b”", "typographic quotes with straight ones at line 1"),
     "env.json": ("A=1\n", "not valid JSON at line 1"),
