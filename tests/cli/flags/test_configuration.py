@@ -438,10 +438,9 @@ def test_the_repair_bandwidth_takes_a_unit_as_a_flag_a_variable_and_a_key(
     assert "8kbit" in capfd.readouterr().err
 
 
-def test_printed_benchmark_settings_can_be_read_back(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    command, file = ["bench", "partition", "--print-config"], tmp_path / "bench.toml"
+@pytest.mark.parametrize("name", ["bench partition", "check", "sim spread"])
+def test_printed_defaults_can_be_read_back(tmp_path: Path, capsys: Captured, name: str) -> None:
+    command, file = [*name.split(), "--print-config"], tmp_path / "printed.toml"
     assert main(command) == 0
     file.write_text(capsys.readouterr().out)
     assert main([*command, "--config", str(file)]) == 0
