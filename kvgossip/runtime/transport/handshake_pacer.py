@@ -16,6 +16,9 @@ the zones' gateways meet first. The site's first eight nodes also begin at once 
 have the most writes. The others give the repair a head start, and then follow in the order of their
 addresses. Later turns go to the peers for which the most frames were meant.
 
+A frozen peer, or a proxy in front of a dead one, accepts every TCP connect, and so is always waiting or in a
+turn. A peer whose handshake has failed therefore goes last, and its wait no longer excuses its silence.
+
 This module does no I/O, so that the simulated benchmark follows the same rules.
 """
 
@@ -61,6 +64,8 @@ class _Path:
     written_bytes: int = 0
     """The size of the writes for the peer since they last paused for ``WRITES_RECENT_S``."""
     written_s: float = -inf
+    failed_s: float = -inf
+    """When a handshake last failed or outlasted its turn, unless the peer has responded since."""
 
     @property
     def is_far(self) -> bool:
@@ -103,6 +108,8 @@ class HandshakePacer:
         self._paused_until_s = -inf
         self._head_start_until_s = -inf
         self._may_write_early = True
+        self._healed_s = -inf
+        """When a lost far peer last reconnected. Earlier failures may have been the partition's."""
 
     @property
     def is_active(self) -> bool:
@@ -110,8 +117,11 @@ class HandshakePacer:
         return bool(self._waiting or self._turns)
 
     def is_pending(self, address: Address) -> bool:
-        """Return True if the peer waits or has a turn, so that its silence proves nothing."""
         return address in self._waiting or address in self._turns
+
+    def is_excused(self, address: Address) -> bool:
+        """Return True if the peer's silence proves nothing, because it has not had its chance yet."""
+        return self.is_pending(address) and self._paths[address].failed_s <= self._healed_s
 
     def is_waiting(self, address: Address) -> bool:
         return address in self._waiting
@@ -159,8 +169,13 @@ class HandshakePacer:
         turn.ends_s = turn.started_s + idle_s + max(TURN_S, self._longest_pause_s())
         return True
 
-    def finish(self, address: Address, now_s: float, *, is_complete: bool) -> None:
-        """End the turn of an admitted dial. One that ended early does not show that the link is wide."""
+    def finish(self, address: Address, now_s: float, *, is_complete: bool, has_failed: bool = False) -> None:
+        """End the turn of an admitted dial. One that ended early does not show that the link is wide.
+
+        A dial that ended early because another link is open has not failed.
+        """
+        if (path := self._paths.get(address)) is not None:
+            path.failed_s = now_s if has_failed else -inf
         turn = self._turns.get(address)
         if turn is not None and turn.started_s is not None:
             self._end_turn(address, now_s)
@@ -171,13 +186,18 @@ class HandshakePacer:
     def handle_linked(self, address: Address, now_s: float, *, was_lost: bool) -> None:
         """Record that a link has opened, whichever side dialed."""
         self._waiting.pop(address, None)
+        if (path := self._paths.get(address)) is not None:
+            path.failed_s = -inf
         if was_lost and self._is_far(address):
+            self._healed_s = now_s
             self._begin_if_idle(address, now_s, was_lost=True)
             self.poll(now_s)
 
     def poll(self, now_s: float, *, connected: Address | None = None) -> None:
         """End the overdue turns, and give the free ones to waiting peers. ``connected`` needs no new dial."""
         for address in [address for address, turn in self._turns.items() if now_s >= turn.ends_s]:
+            if self._turns[address].started_s is not None:
+                self._turns[address].path.failed_s = now_s
             self._end_turn(address, now_s)
         while self._waiting and len(self._turns) < self._turn_count and now_s >= self._paused_until_s:
             address = min(self._waiting, key=lambda address: self._rank(address, now_s))
@@ -200,7 +220,7 @@ class HandshakePacer:
             return
         self._turn_count = 1
         lost = [*filter(self._is_far, self._find_lost())]
-        if was_lost or reached in lost:
+        if was_lost or (reached in lost and self._paths[reached].failed_s == -inf):
             self._waiting = dict.fromkeys(lost, 0)
             if position := sum(not self._is_far(address) for address in self._find_lower()):
                 head_start_s = HEAD_START_ROUND_TRIPS * self._paths[reached].round_trip_s
@@ -219,8 +239,9 @@ class HandshakePacer:
             self._turn_count = 1
             self._paused_until_s = now_s + min(PAUSE_PER_DELAY * delay_s, self._longest_pause_s())
 
-    def _rank(self, address: Address, now_s: float) -> tuple[int, int, Address]:
-        return -self._paths[address].recent_bytes(now_s), -self._waiting[address], address
+    def _rank(self, address: Address, now_s: float) -> tuple[float, int, int, Address]:
+        path = self._paths[address]
+        return path.failed_s, -path.recent_bytes(now_s), -self._waiting[address], address
 
     def _is_far(self, address: Address) -> bool:
         return address in self._paths and self._paths[address].is_far

@@ -131,7 +131,7 @@ class LinkOpener:
         ``OSError`` or ``TimeoutError``.
         """
         dial_done = asyncio.Event()
-        is_admitted, link = False, None
+        is_admitted, is_duplicate, link = False, False, None
 
         def take_turn(round_trip_s: float) -> None:
             nonlocal is_admitted
@@ -146,9 +146,15 @@ class LinkOpener:
                 check = partial(self._check_outbound, sock, dial_done=dial_done)
                 link = await self._open(sock, check, is_dialer=True)
                 return link
+        except DuplicateLinkError:
+            is_duplicate = True
+            raise
         finally:
             if is_admitted:
-                self._pacer.finish(address, self._loop.time(), is_complete=link is not None)
+                has_failed = not (link or is_duplicate or self._link_to(address))
+                self._pacer.finish(
+                    address, self._loop.time(), is_complete=link is not None, has_failed=has_failed
+                )
             self._proofs_sent = {
                 other: event for other, event in self._proofs_sent.items() if event is not dial_done
             }

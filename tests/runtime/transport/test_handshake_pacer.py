@@ -113,6 +113,61 @@ def test_a_silent_peer_loses_its_turn_and_is_no_longer_excused(is_frozen):
     assert all(map(pacer.may_dial, PEERS))
 
 
+def test_a_frozen_peer_that_is_redialed_starves_no_other():
+    pacer, dialed = healed(writes=[(PEERS[0], -1.0, 300)])
+    for tick in range(50):
+        pacer.record_frame(PEERS[0], tick / 10, write_bytes=300)
+        pacer.admit(PEERS[0], tick / 10, connect_s=RTT_S)
+        pacer.poll(tick / 10)
+    assert dialed[: len(PEERS)] == PEERS
+
+
+def test_a_failed_handshake_ends_the_excuse_until_a_heal():
+    pacer, _ = healed()
+    assert pacer.admit(PEERS[0], RTT_S, connect_s=RTT_S)
+    pacer.finish(PEERS[0], 0.2, is_complete=False, has_failed=True)
+    assert not pacer.admit(PEERS[0], 0.3, connect_s=RTT_S)
+    assert [*filter(pacer.is_excused, PEERS)] == PEERS[1:]
+    pacer.handle_linked(PEERS[2], 0.4, was_lost=True)
+    assert pacer.is_excused(PEERS[0])
+
+
+def test_a_peer_that_fails_each_handshake_does_not_make_the_dead_ones_wait_again():
+    pacer, _ = healed()
+    assert pacer.admit(PEERS[0], RTT_S, connect_s=RTT_S)
+    for tick in range(50):
+        pacer.poll(tick / 10)
+    assert pacer.admit(PEERS[0], 5.0, connect_s=RTT_S)
+    assert not any(map(pacer.is_excused, PEERS))
+
+
+@pytest.mark.parametrize("is_frozen", [True, False], ids=["frozen", "behind a proxy"])
+def test_a_far_peer_that_only_accepts_connections_can_be_suspected(monkeypatch, is_frozen):
+    monkeypatch.setattr(handshake_pacer, "TURN_S", 0.1 if is_frozen else NEVER_S)
+    monkeypatch.setattr(handshake_pacer, "CONNECT_S", NEVER_S)
+    monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.0)
+    monkeypatch.setattr("kvgossip.runtime.transport.dial_scheduler.STARVED_S", NEVER_S)
+    accepted = []
+
+    async def accept(reader, writer):
+        accepted.append(writer)
+        if len(accepted) == 1 and not is_frozen:
+            writer.write(b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+
+    async def main():
+        async with LoopbackPeer() as near, await asyncio.start_server(accept, "127.0.0.1", 0) as server:
+            far, pacer = Address(f"127.0.0.1:{server.sockets[0].getsockname()[1]}"), near.transport._pacer
+            pacer.record_round_trip(far, RTT_S)
+            await until_async(lambda: near.send(far) or (len(accepted) > 1 and pacer.is_pending(far)))
+            is_awaited = near.transport.is_awaiting_link(far)
+            for writer in accepted:
+                writer.close()
+        assert not is_awaited
+
+    run(main())
+
+
 def test_a_peer_that_has_dialed_this_node_needs_no_turn():
     pacer, dialed = healed()
     pacer.handle_linked(PEERS[1], 0.1, was_lost=True)

@@ -150,7 +150,7 @@ class Network:
                     self._open(stream)
 
     def is_awaiting_link(self, source: Address, target: Address) -> bool:
-        return self._pacers[source].is_pending(target)
+        return self._pacers[source].is_excused(target)
 
     def send(self, source: Address, send: Send) -> None:
         stream = self._streams[source][send.to]
