@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
-from io import StringIO
+from io import BytesIO, TextIOWrapper
 from pathlib import Path
 
 import pytest
@@ -326,7 +326,7 @@ def test_invite_and_join_work_with_environment_variables_only(nodes: list[NodeSp
 
 
 def test_an_invitation_can_come_from_stdin(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sys, "stdin", StringIO("kvgossip serve --invitation X\n"))
+    monkeypatch.setattr(sys, "stdin", TextIOWrapper(BytesIO(b"kvgossip serve --invitation X\n")))
     assert _read_text(Path("-")) == "kvgossip serve --invitation X\n"
 
 

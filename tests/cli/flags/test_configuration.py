@@ -219,7 +219,7 @@ def test_unknown_variable_is_rejected_with_a_suggestion(
         ("[tuning]\nfanout = 'x'", "tuning.fanout: 'x' is not an integer"),
         ("output = 'xml'", "is not a setting"),
         ("= 1", "is not valid TOML"),
-        ("a = '\udcff'", "is not valid TOML"),
+        ("a = '\udcff'", "is not valid UTF-8 at line 1"),
     ],
 )
 def test_invalid_file_gives_a_one_line_error(

@@ -261,6 +261,8 @@ def test_a_first_node_that_has_lost_its_database_founds_no_second_cluster(
     nodes.start("b", "--invitation", nodes.invite("a"))
     with Client(credentials_file=admin) as client:
         client.set("k", "v", replicas=2)
+        at_b = ("--credentials-file", admin, "--url", f"https://{nodes.addresses['b'][0]}")
+        until(lambda: run_in_process("get", "k", *at_b).stdout == "v", "the survivor accepts the accounts")
         first.kill()
         first.wait()
         for file in database_files(tmp_path / "a"):
