@@ -16,7 +16,7 @@ RELATIVE_LINK = r"\[([^\]]+)\]\((?!https?://)[^)]+\)"
 # requires-python cannot express this, and pip would only report a dependency that it cannot install.
 if sys.implementation.name != "cpython" or "t" in getattr(sys, "abiflags", ""):
     sys.exit(
-        "kvgossip needs Python 3.11 or later (CPython, not free-threaded) for its compiled dependencies."
+        "kvgossip needs Python 3.15 or later (CPython, not free-threaded) for its compiled dependencies."
         " The client has none: pip install ./client"
     )
 

@@ -1,11 +1,11 @@
 # The image of a kvgossip node. Build it with docker/build.sh, or from the root of the repository:
 #   docker build -f docker/Dockerfile -t kvgossip .
 #
-# BASE is any image that has Python 3.11 or later as python3, with sqlite3. The default is pulled from a registry;
+# BASE is any image that has Python 3.15 or later as python3, with sqlite3. The default is pulled from a registry;
 # docker/base-image.sh builds one without a registry. If docker/wheels contains wheels, they are used and the build
 # needs no network. Only wheels are installed, so nothing is compiled on either amd64 or arm64.
 
-ARG BASE=python:3.13-slim-trixie
+ARG BASE=python:3.15-slim-trixie
 
 FROM ${BASE} AS build
 WORKDIR /src

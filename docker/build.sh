@@ -20,7 +20,7 @@ fetch_wheels() { # Download wheels for the base image's Python, unless the requi
     [ "$(cat "$checksum_file" 2>/dev/null)" = "$sum" ] && return
     rm -f docker/wheels/*.whl
     ${PIP:-python3 -m pip} download -qq --disable-pip-version-check --dest docker/wheels \
-        --only-binary :all: --python-version 3.13 --implementation cp --abi cp313 --abi abi3 --abi none \
+        --only-binary :all: --python-version 3.15 --implementation cp --abi cp315 --abi abi3 --abi none \
         $(platforms) --requirement <(requirements) >&2
     echo "$sum" >"$checksum_file"
 }

@@ -8,7 +8,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# These use the image's builds of SQLite, msgpack, xxhash and llhttp. `make test-oldest` and `test-newest` cover the rest.
+# These use the image's builds of SQLite, msgpack, xxhash and llhttp. `make test` covers the rest.
 QUICK=(tests/model/encoding tests/wire tests/store tests/api/http_server)
 
 [ $# -gt 0 ] || set -- "${QUICK[@]}"
@@ -18,7 +18,7 @@ tools=$(mktemp -d "${TMPDIR:-/var/tmp}/kvgossip-tools-XXXXXX")
 trap 'rm -rf --one-file-system "$tools"' EXIT
 hypothesis=$(grep -o 'hypothesis==[0-9.]*' pyproject.toml)
 ${PIP:-python3 -m pip} install --quiet --disable-pip-version-check --target "$tools" \
-    --only-binary :all: --python-version 3.13 pytest pytest-timeout pytest-xdist "$hypothesis" trustme django
+    --only-binary :all: --python-version 3.15 pytest pytest-timeout pytest-xdist "$hypothesis" trustme django
 
 # Run as root, so that the checkout is readable regardless of its owner. The container has only a loopback interface.
 docker run --rm --init --no-healthcheck --network none --user root --workdir /src --entrypoint python \

@@ -18,7 +18,7 @@ is_supported() { # command; prints the reason if not. Any version of Python must
     "$@" -c '
 import platform, sys
 kind = "free-threaded Python" if "t" in getattr(sys, "abiflags", "") else platform.python_implementation()
-if kind != "CPython" or sys.version_info < (3, 11):
+if kind != "CPython" or sys.version_info < (3, 15):
     print("is %s %s" % (kind, platform.python_version()))
     sys.exit(3)
 try:
@@ -95,7 +95,7 @@ try_installed() {
     set -- $PATH "${PYENV_ROOT:-${HOME:-}/.pyenv}"/versions/3.*/bin "${UV_PYTHON_INSTALL_DIR:-${HOME:-}/.local/share/uv/python}"/*/bin
     unset IFS
     for directory; do
-        for path in "$directory"/python3 "$directory"/python3.1[1-9] "$directory"/python3.[2-9][0-9] "$directory"/python; do
+        for path in "$directory"/python3 "$directory"/python3.1[5-9] "$directory"/python3.[2-9][0-9] "$directory"/python; do
             if [ "$path" != "$directory/python3" ] && [ "$path" -ef "$directory/python3" ]; then continue; fi
             if [ -x "$path" ]; then try "$path"; fi
         done
@@ -124,5 +124,5 @@ fi
 rmdir "$venv" 2>/dev/null || true
 fail "Found no usable Python${rejected:+:}$rejected" \
     "Install one with your package manager (Debian and Ubuntu: apt install python3-venv, or python3.N-venv)," \
-    "with \`uv python install 3.14\` or with \`pyenv install 3.14\`. Then run make again, without PYTHON= or with its path." \
-    "kvgossip needs Python 3.11 or later (CPython, not free-threaded) with the modules sqlite3 and venv."
+    "with \`uv python install 3.15\` or with \`pyenv install 3.15\`. Then run make again, without PYTHON= or with its path." \
+    "kvgossip needs Python 3.15 or later (CPython, not free-threaded) with the modules sqlite3 and venv."

@@ -37,7 +37,6 @@ SOURCES: dict[str, dict[str, str]] = {
 """Each source, with the passages whose synchronous version does not follow from ``RULES``."""
 
 RULES = {
-    r"\bAsyncGenerator\[(.+), None\]": r"Generator[\1, None, None]",
     r"\bAwaitable\[(\w+)\]": r"\1",
     r"\bAsync(?=[A-Z])|\basync_|\basync |\bawait ": "",
     r"\b__a(enter|exit|iter)__\b": r"__\1__",

@@ -31,7 +31,6 @@ from tests.timers import read_timers
 from tests.waiting import DEADLINE_S
 
 PROGRAM = (sys.executable, "-m", "kvgossip")
-_PROGRAMS = (PROGRAM, (sys.executable, "-P", "-m", "kvgossip"))
 _SERVER = Path(__file__).with_name("fork_server.py")
 _SET_HOST_NAME = (
     "import os, socket, sys; socket.sethostname(sys.argv[1]); os.execvp(sys.argv[2], sys.argv[2:])"
@@ -63,7 +62,7 @@ class PatientProcess(subprocess.Popen):
         words = [os.fspath(word) for word in command]
         for start in range(len(words)):
             if timers := _timers_for(words[start:]):
-                words[start:start] = [sys.executable, "-P", str(_SERVER), json.dumps(timers)]
+                words[start:start] = [words[start], "-P", str(_SERVER), json.dumps(timers)]
                 break
         super()._execute_child(words, *arguments)
 
@@ -120,7 +119,8 @@ def starting_nodes_as(process_type: type[PatientProcess]) -> Iterator[None]:
 
 
 def _starts_with_program(command: Sequence[str], *arguments: str) -> bool:
-    beginnings = ([*program, *arguments] for program in _PROGRAMS)
+    """Only a release has an interpreter of its own, and it always runs with ``-P``."""
+    beginnings = ([*PROGRAM, *arguments], [command[0], "-P", "-m", "kvgossip", *arguments])
     return any(list(command[: len(words)]) == words for words in beginnings)
 
 
@@ -139,7 +139,7 @@ def _fork(
     if Path(cwd, "kvgossip", "__main__.py").exists():
         settings.setdefault("PYTHONPATH", cwd)  # where ``python -m`` looks first
     with _lock, _adopting_orphans():
-        control = _connect(frozenset(settings.items()))
+        control = _connect(command[0], frozenset(settings.items()))
         socket.send_fds(control, [request], streams)
         response = control.recv(32)
     assert response, "the fork server has exited"
@@ -147,13 +147,13 @@ def _fork(
 
 
 @cache
-def _connect(interpreter_settings: frozenset[tuple[str, str]]) -> socket.socket:
+def _connect(interpreter: str, interpreter_settings: frozenset[tuple[str, str]]) -> socket.socket:
     """Start the server for these ``PYTHON*`` variables, which an interpreter reads only when it starts."""
     control, server_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
     inherited = {name: text for name, text in os.environ.items() if not name.startswith("PYTHON")}
     with server_end:
         server = subprocess.Popen(
-            [sys.executable, "-P", _SERVER],
+            [interpreter, "-P", _SERVER],
             stdin=server_end,
             stdout=subprocess.DEVNULL,
             env=inherited | dict(interpreter_settings),

@@ -32,7 +32,7 @@ jobs:
       fail-fast: false
       matrix:
         # The suite `kubernetes` is missing because it needs cgroups v1, which GitHub's runners do not have.
-        suite: [gate, eslint, test, sim, mutants, lag, oldest, newest, long, faults, package, clients, redis, image, docker, extended, sweep]
+        suite: [gate, eslint, test, sim, mutants, lag, oldest, long, faults, package, clients, redis, image, docker, extended, sweep]
         nightly:
           - ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
         exclude:

@@ -29,7 +29,6 @@ QUEUE_S = 0.25
 TUN = "/dev/net/tun"
 
 _OWN_NAMESPACE = "/proc/thread-self/ns/net"
-_CLONE_NEWNET = 0x40000000
 _TUNSETIFF = 0x400454CA
 _IFF_TUN_NO_PI = 0x1001
 _PACKET_BYTES_MAX = 2_048
@@ -113,7 +112,7 @@ class Sites:
     def inside(self, site: int) -> Iterator[None]:
         """Sockets and processes that this thread creates in the block belong to the site."""
         with _restoring_namespace():
-            _call_libc("setns", self._namespaces[site], _CLONE_NEWNET)
+            os.setns(self._namespaces[site], os.CLONE_NEWNET)
             yield
 
     def force_congestion_control(self, algorithm: str) -> None:
@@ -132,7 +131,7 @@ class Sites:
 
     def _add_site(self, host: str, cleanup: ExitStack) -> None:
         with _restoring_namespace():
-            _call_libc("unshare", _CLONE_NEWNET)
+            os.unshare(os.CLONE_NEWNET)
             for opened, path, mode in (
                 (self._namespaces, _OWN_NAMESPACE, os.O_RDONLY),
                 (self._devices, TUN, os.O_RDWR),
@@ -179,7 +178,7 @@ class Loopback:
 def private_loopback() -> Iterator[None]:
     """Sockets and processes that this thread creates in the block get a loopback interface of their own."""
     with _restoring_namespace():
-        _call_libc("unshare", _CLONE_NEWNET)
+        os.unshare(os.CLONE_NEWNET)
         _run("ip link set lo up")
         yield
 
@@ -196,14 +195,7 @@ def _restoring_namespace() -> Iterator[None]:
         try:
             yield
         finally:
-            _call_libc("setns", original.fileno(), _CLONE_NEWNET)
-
-
-def _call_libc(function: str, *arguments: int) -> None:
-    """``os.setns`` and ``os.unshare`` need Python 3.12."""
-    if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments) != 0:
-        code = ctypes.get_errno()
-        raise OSError(code, f"{function}: {os.strerror(code)}")
+            os.setns(original.fileno(), os.CLONE_NEWNET)
 
 
 def _run(command: str) -> str:

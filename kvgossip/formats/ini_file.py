@@ -139,8 +139,7 @@ class _LineNumberParser(configparser.RawConfigParser):
     def read_sections(self, text: str) -> _Sections:
         try:
             self.read_file(self._counted_lines(text))
-        # Before Python 3.13, an indented line after an option without a value raises AttributeError.
-        except (configparser.Error, AttributeError):
+        except configparser.Error:
             raise _IniSyntaxError(self._line, f"; the file may need {_ADVICE}") from None
         return {section: list(self._members(section)) for section in self.sections()}
 

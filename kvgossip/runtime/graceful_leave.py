@@ -42,9 +42,8 @@ async def leave_cluster(
     timeout_ms = max(LEAVE_TIMEOUT_MS - round(1_000 * (time.monotonic() - started_s)), GRACE_MS)
     left = None
     with suppress(TimeoutError, KvGossipError):
-        leave_request = await_reply(partial(engine.leave, timeout_ms, will_return=will_return))
-        # A canceled task may be stopping the node, and ``asyncio.timeout`` mishandles that before 3.11.3.
-        left = await asyncio.wait_for(leave_request, timeout_ms / 1_000 + LEAVE_MARGIN_S)  # noqa: TID251
+        async with asyncio.timeout(timeout_ms / 1_000 + LEAVE_MARGIN_S):
+            left = await await_reply(partial(engine.leave, timeout_ms, will_return=will_return))
     if not isinstance(left, LeaveResult):
         # The leave did not finish. Report no notified peers, and estimate the unreplicated writes from
         # earlier anti-entropy exchanges.

@@ -1,6 +1,6 @@
 """Virtual environments with third-party packages, for tests that need other versions than the project has.
 
-    environment = build_environment(tmp_path / "venv", "django==4.2.*")
+    environment = build_environment(tmp_path / "venv", "django==6.1.*")
     environment.run("-c", "import django, kvgossip")
 
 An environment imports ``kvgossip`` from this checkout, but has none of the node's dependencies. It is
@@ -67,8 +67,6 @@ class Environment:
         (archive,) = downloads.glob("*.tar.gz")
         prefixes = tuple(f"{directory}/" for directory in directories)
         with tarfile.open(archive) as opened:
-            # From Python 3.11.4 on, this filter rejects paths that escape the directory.
-            opened.extraction_filter = getattr(tarfile, "data_filter", lambda member, path: member)
             members = [member for member in opened if member.name.partition("/")[2].startswith(prefixes)]
             opened.extractall(downloads, members)
         return downloads / members[0].name.partition("/")[0]

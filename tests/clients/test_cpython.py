@@ -1,7 +1,7 @@
 """CPython's own tests of mappings and sets, run against ``Map`` and ``Set`` on a real node.
 
-The tests are imported from the interpreter's ``test`` package. Debian ships most of it separately, in a
-package whose installation would also upgrade the interpreter under test, so that package is only unpacked.
+The tests are imported from the interpreter's ``test`` package. Many builds omit most of it, and then the tests
+of Debian's own Python are unpacked instead.
 
 A stored collection has no constructor, so the adapters below supply one.
 ``DIFFERENCES`` lists the tests that fail by design, and each of those must keep failing.
@@ -13,6 +13,7 @@ import sysconfig
 import unittest
 from importlib import import_module
 from importlib.util import find_spec
+from pathlib import Path
 from types import FunctionType
 
 import pytest
@@ -99,12 +100,13 @@ def kv():
 
 
 def load(module):
-    name, version = f"test.{module}", sysconfig.get_python_version()
+    name = f"test.{module}"
     if not find_spec("test"):
         cannot_run("this Python lacks the package test")
     if not find_spec(name):
-        root = debian_files(f"libpython{version}-testsuite")
-        import_module("test").__path__.append(str(root / f"usr/lib/python{version}/test"))
+        python = Path("/usr/bin/python3").resolve().name
+        root = debian_files(f"lib{python}-testsuite")
+        import_module("test").__path__.append(str(root / f"usr/lib/{python}/test"))
     return import_module(name)
 
 

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.skipif(not SCRIPT.exists(), reason="the source distribu
 
 def install_stand_ins(directory: Path, scripts: dict[str, str]) -> dict[str, str]:
     """Return an environment in which these scripts replace programs, and the installers do nothing."""
-    others = ("git", "apt-get", "python3", "docker", "debootstrap")
+    others = ("git", "apt-get", "python3", "node", "docker", "debootstrap")
     for name, script in (dict.fromkeys(others, "") | scripts).items():
         (directory / name).write_text(f"#!/bin/sh\n{script}\n")
         (directory / name).chmod(0o755)
@@ -81,13 +81,6 @@ def test_a_shallow_clone_fetches_the_history_if_a_suite_needs_it_and_survives_a_
     assert ("git fetch --quiet --unshallow" in result.stdout) == fetches
     assert ("could not fetch the history" in result.stderr) == fetches
     assert f"{suite}: passed in " in result.stdout
-
-
-def test_a_skipped_test_fails_the_newest_python(tmp_path: Path) -> None:
-    programs = {"id": "echo 0", "make": 'echo "$1 $PYTEST_FLAGS"'}
-    environment = install_stand_ins(tmp_path, programs) | {"NEWEST_PYTHON": "python3"}
-    output = subprocess.check_output([SCRIPT, "newest"], env=environment, text=True)
-    assert "test-newest --durations=25 --no-skips\n" in output
 
 
 def test_a_failing_gate_ends_the_run(tmp_path: Path) -> None:

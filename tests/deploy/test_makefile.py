@@ -15,7 +15,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 TOOLS = ("make", "sh", "dirname", "find", "flock", "grep", "head", "ls", "mkdir", "rm", "rmdir", "touch")
 PACKAGES = f".venv/lib/python3.{sys.version_info.minor}/site-packages"
-TOO_OLD = "sys.version_info = (3, 10, 9)"
+TOO_OLD = "sys.version_info = (3, 14, 9)"
 UNUSABLE = {
     "too old": TOO_OLD,
     "free-threaded": "sys.abiflags = 't'",
@@ -79,22 +79,22 @@ def installed(machine: Machine) -> Machine:
 @pytest.mark.parametrize("kind", UNUSABLE)
 def test_make_names_the_supported_versions_until_one_is_installed(machine: Machine, kind: str) -> None:
     machine.add_python("python3", UNUSABLE[kind])
-    assert "needs Python 3.11 or later" in machine.make("demo", fails=True)
+    assert "needs Python 3.15 or later" in machine.make("demo", fails=True)
     assert not (machine.checkout / ".venv").exists()
-    machine.add_python("python3.12")
-    assert "bin/python3.12 ..." in machine.make()
+    machine.add_python("python3.16")
+    assert "bin/python3.16 ..." in machine.make()
 
 
 @pytest.mark.parametrize("name", ["python3", "python3.15", "python3.20"])
 def test_the_first_python_on_the_path_is_used_however_new_it_is(machine: Machine, name: str) -> None:
     machine.add_python(name, "sys.version_info = (3, 20, 0)")
-    machine.add_python("../.pyenv/versions/3.14.0/bin/python3", "sys.version_info = (3, 14, 0)")
+    machine.add_python("../.pyenv/versions/3.15.0/bin/python3", "sys.version_info = (3, 15, 0)")
     assert f"with {machine.home}/bin/{name} ..." in machine.make()
 
 
 def test_an_inactive_version_of_pyenv_is_found(machine: Machine) -> None:
-    machine.add_python("../.pyenv/versions/3.12.1/bin/python3")
-    assert "3.12.1/bin/python3 ..." in machine.make(PYTHON="missing")
+    machine.add_python("../.pyenv/versions/3.15.1/bin/python3")
+    assert "3.15.1/bin/python3 ..." in machine.make(PYTHON="missing")
 
 
 def test_only_another_supported_python_as_an_argument_replaces_a_working_environment(

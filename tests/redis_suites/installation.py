@@ -16,7 +16,7 @@ from tests.faults.conftest import cannot_run, need
 
 HERE = Path(__file__).parent
 
-PYTHON = "python=3.13"  # Django 6 does not run on 3.11, the oldest Python that kvgossip supports
+PYTHON = "python=3.15"
 TRAEFIK = "traefik=3.7.1"
 NODE_PACKAGES = (
     "express@5.3.0",

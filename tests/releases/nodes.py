@@ -27,10 +27,11 @@ class Code:
     """One version of the program, identified by the directory that contains its package."""
 
     directory: Path
+    find_interpreter: Callable[[], str] = lambda: sys.executable
 
     def python(self, *arguments: str) -> list[str]:
         """A command that imports this version: ``-P`` keeps the working directory out of the search."""
-        return ["env", f"PYTHONPATH={self.directory}", sys.executable, "-P", *arguments]
+        return ["env", f"PYTHONPATH={self.directory}", self.find_interpreter(), "-P", *arguments]
 
     def run(self, *arguments: str | Path) -> str:
         """Run Python with this version, assert that it succeeds, and return its output."""

@@ -167,7 +167,7 @@ def _start_thread(run: Callable[[], None]) -> bool:
         return False
     try:
         _thread_module().start_new_thread(run, ())
-    except RuntimeError:  # the thread limit, or an ``atexit`` handler in Python 3.12
+    except RuntimeError:  # the thread limit, or the interpreter is shutting down
         return False
     return True
 

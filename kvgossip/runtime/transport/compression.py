@@ -5,8 +5,7 @@ independently. A link therefore keeps no compression state, may start or stop co
 the size of a frame depends on no other frame. Only open links call this module, so the handshake is
 never compressed, and nothing is decompressed for a peer that is not authenticated.
 
-WebSocket's ``permessage-deflate`` has none of these properties in aiohttp. Zstandard compresses better, but
-is an additional dependency before Python 3.14.
+WebSocket's ``permessage-deflate`` has none of these properties in aiohttp.
 """
 
 import zlib

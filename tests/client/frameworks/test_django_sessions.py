@@ -51,20 +51,18 @@ def test_cycle_key_keeps_the_data_under_a_hashed_key_and_ends_the_old_session(co
     assert only_entry(store).key.startswith(f"{PREFIX}sha256.")
 
 
-if django.VERSION >= (5, 1):  # earlier versions have no asynchronous API for sessions
+def test_the_async_methods_work(cookie):
+    async def login_and_logout():
+        session = SessionStore(cookie)
+        await session.acycle_key()
+        await session.aset("page", 2)
+        await session.asave()
+        new = session.session_key
+        assert dict(await SessionStore(new).aitems()) == {"user": "ada", "page": 2}
+        await session.aflush()
+        assert [await session.aexists(key) for key in (cookie, new)] == [False, False]
 
-    def test_the_async_methods_work(cookie):
-        async def login_and_logout():
-            session = SessionStore(cookie)
-            await session.acycle_key()
-            await session.aset("page", 2)
-            await session.asave()
-            new = session.session_key
-            assert dict(await SessionStore(new).aitems()) == {"user": "ada", "page": 2}
-            await session.aflush()
-            assert [await session.aexists(key) for key in (cookie, new)] == [False, False]
-
-        asyncio.run(login_and_logout())
+    asyncio.run(login_and_logout())
 
 
 @pytest.mark.long

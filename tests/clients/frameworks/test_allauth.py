@@ -17,7 +17,7 @@ from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.clients
 
-REQUIREMENTS = ("django==5.2.20", "django-allauth==65.24.0", "django-axes==9.1.1")
+REQUIREMENTS = ("django==6.1.4", "django-allauth==65.24.0", "django-axes==9.1.1")
 
 
 def login(worker: str) -> Browser:

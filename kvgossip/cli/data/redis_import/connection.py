@@ -88,7 +88,7 @@ class RedisConnection:
         }
         if url.uses_tls:
             options |= {"ssl_check_hostname": True, **url.tls_files}
-        # Like nodes, skip Python 3.13's strict checks for an explicit CA. That needs redis-py 7 or later.
+        # Like nodes, skip Python's strict checks for an explicit CA.
         if (
             "ssl_ca_certs" in options
             and "ssl_exclude_verify_flags" in signature(redis.SSLConnection).parameters
