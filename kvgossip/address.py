@@ -56,5 +56,5 @@ def decode_zone(host: str) -> str:
 def _is_interface(zone: str) -> bool:
     try:
         return bool(socket.if_indextoname(int(zone)) if zone.isdecimal() else socket.if_nametoindex(zone))
-    except (OSError, OverflowError, ValueError):
+    except OSError, OverflowError, ValueError:
         return False

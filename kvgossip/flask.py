@@ -259,7 +259,7 @@ class Sessions(SessionInterface):
             if session:
                 self._set_cookie(app, session, self._create(session, self._ttl_s(app)), response)
                 old.client.delete(old.key, retry=True)
-        except (UnreachableError, Unavailable):
+        except UnreachableError, Unavailable:
             if is_changed:
                 raise
 

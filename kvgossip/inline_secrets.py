@@ -7,7 +7,6 @@ repeated and trailing slashes, and so shortens a secret.
 
 import os
 import re
-from typing import TypeVar
 
 HIDDEN = "***"
 
@@ -22,8 +21,6 @@ _KNOWN_FORMAT = (
 _BASE64 = r"[A-Za-z0-9+/=]{32,}"
 _LINE_BREAK = r"\\[rn]|[\r\n]|(?<=[A-Za-z0-9+/=]{32}) +"
 """A line break, which may be escaped, or folded into a space by YAML or a shell."""
-
-T = TypeVar("T")
 
 
 def is_inline_secret(name: object) -> bool:
@@ -44,7 +41,7 @@ def is_inline_secret(name: object) -> bool:
     return re.fullmatch(_BASE64, re.sub(_LINE_BREAK, "", text)) is not None
 
 
-def hide_inline_secret(name: T) -> T | str:
+def hide_inline_secret[T](name: T) -> T | str:
     """Return ``HIDDEN`` for a key, token or secret, and any other name unchanged."""
     return HIDDEN if is_inline_secret(name) else name
 

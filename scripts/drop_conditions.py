@@ -193,7 +193,7 @@ class Result(NamedTuple):
 class Runner:
     """A pytest plugin that replaces the test loop. Every test runs in a fork of the collecting process."""
 
-    current: "Runner"
+    current: Runner
 
     def __init__(self, importer: Importer, *, jobs: int, budget_s: float) -> None:
         self._switch = importer.switch

@@ -76,7 +76,7 @@ def replica_rows(replica: Replica) -> Rows:
     return {key_label(key): entry for key, entry, _ in rows}
 
 
-def differing_exports(exports: Iterable[tuple[str, "subprocess.CompletedProcess[str]"]]) -> str:
+def differing_exports(exports: Iterable[tuple[str, subprocess.CompletedProcess[str]]]) -> str:
     """Like ``differing_keys``, for each node's ``kvgossip export``, which omits tombstones."""
     held, failures = [], ""
     for name, done in exports:
@@ -96,7 +96,7 @@ def differing_at(addresses: Iterable[str], *, token: str | None = None) -> str:
     command = [sys.executable, "-m", "kvgossip", "export", "--allow-partial", "--url"]
     environment = os.environ | ({"KVGOSSIP_TOKEN": token} if token else {})
 
-    def export(address: str) -> "subprocess.CompletedProcess[str]":
+    def export(address: str) -> subprocess.CompletedProcess[str]:
         try:
             return subprocess.run(
                 [*command, f"http://{address}"],

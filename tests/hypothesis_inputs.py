@@ -5,14 +5,12 @@ To search further, choose another seed: ``ALL_EXAMPLES=1 pytest -m hypothesis --
 
 import os
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.constants_ast import Constants
-
-Test = TypeVar("Test", bound=Callable[..., Any])
 
 # Settings inherit from the profile when they are created, so it is loaded on import. It replaces the one that
 # Hypothesis selects if ``CI`` is set, replays nothing from earlier runs, and has no time limits.
@@ -48,7 +46,7 @@ def examples(count: int) -> int:
     return count // (3 if os.environ.get("MORE_EXAMPLES") == "1" else 12)
 
 
-def seeded_examples(rng_seed: int, examples: int) -> Callable[[Test], Test]:
+def seeded_examples[Test: Callable[..., Any]](rng_seed: int, examples: int) -> Callable[[Test], Test]:
     """Decorate a ``@given`` function to run ``examples`` times, on inputs that ``rng_seed`` fixes.
 
     A failure is raised as it comes: nothing is shrunk, stored or replayed from an earlier run.

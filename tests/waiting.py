@@ -12,11 +12,9 @@ import os
 import time
 from collections.abc import Callable, Generator
 from contextlib import suppress
-from typing import TypeVar
 
 from tests.condition_report import describe
 
-T = TypeVar("T")
 Errors = type[Exception] | tuple[type[Exception], ...]
 
 DEADLINE_S = 180.0
@@ -26,7 +24,7 @@ _PAUSE_S_MIN = 0.002
 _PAUSE_S_MAX = 0.05
 
 
-def until(
+def until[T](
     condition: Callable[[], T], description: str = "", *, ignoring: Errors = (), pause_s: float = _PAUSE_S_MAX
 ) -> T:
     """Call ``condition`` until it returns a true value, and return that value.
@@ -41,7 +39,7 @@ def until(
     return step[0]
 
 
-async def until_async(
+async def until_async[T](
     condition: Callable[[], T], description: str = "", *, ignoring: Errors = (), pause_s: float = 0.005
 ) -> T:
     """Like ``until``, but let the event loop run between calls."""
@@ -66,9 +64,9 @@ def polling_deadline_s() -> float:
     )
 
 
-def _poll(
+def _poll[T](
     condition: Callable[[], T], description: str, ignoring: Errors, pause_s_max: float
-) -> Generator[float | tuple[T], None, None]:
+) -> Generator[float | tuple[T]]:
     """Yield the length of each pause, and finally the result in a tuple."""
     __tracebackhide__ = True
     limit_s = polling_deadline_s()

@@ -83,8 +83,8 @@ class Listing:
         items = body.split(self.prefix)[1:]
         return (
             len(items) == len(self.names)
-            and all(map(bytes.startswith, items, self.names))
-            and all(map(contains, items, self.values))
+            and all(map(bytes.startswith, items, self.names, strict=False))
+            and all(map(contains, items, self.values, strict=False))
         )
 
 

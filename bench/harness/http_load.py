@@ -38,7 +38,7 @@ class Connection:
         self._host = host.encode()
 
     @staticmethod
-    async def open(address: str) -> "Connection":
+    async def open(address: str) -> Connection:
         host, port = address.rsplit(":", 1)
         reader, writer = await asyncio.open_connection(host, int(port))
         return Connection(reader, writer, address)

@@ -34,7 +34,7 @@ def read_table(path: Path) -> Table:
             fields = (field.split("=") for field in figures.split())
             row = {figure: Summary(*map(int, values.split("/"))) for figure, values in fields}
             table[Combination(*name.split())] = row
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise TableError(f"{path}:{number}: not a row of a lag table") from None
     return table
 

@@ -146,7 +146,7 @@ def describe_writers(store: str, trials: Sequence[Result]) -> str:
     return " or ".join(sorted({names[each["majority_accepts"], each["minority_accepts"]] for each in trials}))
 
 
-def _draw_row(axes: "Axes", row: int, point: Result, timeout_s: float) -> None:
+def _draw_row(axes: Axes, row: int, point: Result, timeout_s: float) -> None:
     color = "tab:blue" if point["parameters"]["store"] == "kvgossip" else "tab:gray"
     trials, median_s = point["trials"], point["median"]["heal_s"]
     for index, trial in enumerate(trials):

@@ -93,7 +93,7 @@ async def settle(meters: Iterable[Meter]) -> list[float]:
     while True:
         await asyncio.sleep(POLL_S)
         latest = [meter.take_ms() for meter in meters]
-        longest = list(map(max, longest, latest))
+        longest = list(map(max, longest, latest, strict=False))
         if max(latest) < IDLE_MS or time.monotonic() > until_s:
             return longest
 

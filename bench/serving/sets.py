@@ -52,7 +52,7 @@ def main(arguments: list[str]) -> None:
     write_result("sets", {"members": options.members, "adds": options.adds, "member_bytes": 20}, runs)
 
 
-def measure(node: "NodeClient", redis_client: "Redis", first: int, adds: int) -> Figures:
+def measure(node: NodeClient, redis_client: Redis, first: int, adds: int) -> Figures:
     """Measure one run. ``first`` is the number of the first member to add."""
     names = [member_of(number) for number in range(first, first + adds)]
     sent = node.sent_bytes()

@@ -10,7 +10,7 @@ import signal
 import sys
 import time
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
@@ -19,8 +19,6 @@ from kvgossip.store.sqlite.database import Database
 
 MIB = 1 << 20
 SAMPLE_TIMEOUT_S = 30.0
-
-T = TypeVar("T")
 
 
 def attach_probe(node: NodeProcess) -> None:
@@ -46,7 +44,7 @@ def _sample_path(node: NodeProcess) -> Path:
     return node.log.with_suffix(".memory")
 
 
-def _record_instances(cls: type[T]) -> list[T]:
+def _record_instances[T](cls: type[T]) -> list[T]:
     """Return a list to which every new instance of ``cls`` is appended."""
     instances: list[T] = []
     initialize = cls.__init__

@@ -49,7 +49,7 @@ class WanCase:
     large_value_bytes: int = 1_000_000
     runs: int = 5
 
-    def shrunk(self) -> "WanCase":
+    def shrunk(self) -> WanCase:
         """The same row with little data and one run, which only shows that the benchmark works."""
         return replace(
             self,

@@ -116,7 +116,7 @@ class NodeProcess:
                 response = connection.getresponse()
                 if response.status == 200 or b'"/problems/catching-up"' in response.read():
                     return time.monotonic() - started_s
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 pass
             finally:
                 connection.close()
@@ -231,7 +231,7 @@ class LocalCluster:
                 except subprocess.TimeoutExpired:
                     continue
 
-    def __enter__(self) -> "LocalCluster":
+    def __enter__(self) -> LocalCluster:
         return self
 
     def __exit__(self, *_: object) -> None:

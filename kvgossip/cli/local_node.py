@@ -40,5 +40,5 @@ def _address_of(host: str) -> str:
 
     try:
         return resolve_interface_or_subnet(host) or host
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return host

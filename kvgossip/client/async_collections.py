@@ -10,7 +10,7 @@ They have the methods of their synchronous counterparts. Operators cannot be awa
 """
 
 from collections.abc import AsyncIterator, Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from kvgossip.client import element_calls, listings, procedures
 from kvgossip.client.arguments import Duration, check_not_text
@@ -26,8 +26,6 @@ from kvgossip.client.async_handles import (
 )
 from kvgossip.client.procedures import MISSING
 
-CollectionT = TypeVar("CollectionT")
-
 
 class AsyncCounter(AsyncCounterHandle):
     """A handle to a counter CRDT. Concurrent increments on different nodes all count."""
@@ -36,7 +34,7 @@ class AsyncCounter(AsyncCounterHandle):
         return f"<async counter {self.key!r}>"
 
 
-class AsyncNamed(Generic[CollectionT]):
+class AsyncNamed[CollectionT]:
     """All sets or all maps of a client, by name. A collection exists while it has an element."""
 
     __iter__ = None  # otherwise ``in`` and ``for`` would index it with 0, 1, 2, ... without end

@@ -8,7 +8,7 @@ import re
 from base64 import b64encode
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from kvgossip.client.arguments import Duration, duration_text
 from kvgossip.client.calls import ELEMENT_NAMES, unconfirmed_write_error
@@ -25,7 +25,6 @@ from kvgossip.client.http.request import (
 from kvgossip.client.http.urls import key_text
 from kvgossip.client.values import encode
 
-T = TypeVar("T")
 _ESCAPED = re.compile(rb'[\x00-\x1f"\\]')
 """The bytes that JSON must escape, which makes each up to six times as long."""
 SMALL_BODY_BYTES_MAX = 32 << 10
@@ -141,7 +140,7 @@ def _value_field(body: bytes) -> dict[str, str]:
     return {"value_base64": b64encode(body).decode()}
 
 
-def batch_call(
+def batch_call[T](
     lines: Sequence[BatchLine],
     convert: Callable[[list[Any]], T],
     *,

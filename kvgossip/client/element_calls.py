@@ -141,7 +141,7 @@ def storable_members(name: str, members: Iterable[object]) -> list[str]:
     for member in members:
         try:
             valid[_validate_member(name, member)] = None
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             continue
     return list(valid)
 

@@ -37,7 +37,7 @@ class EntryFollower(Follower):
         prefix: str,
         cache_file: str | os.PathLike[str] | None,
         on_change: Callable[[str, Any], object],
-        on_state: Callable[["EntryFollower", RequestError | None], None],
+        on_state: Callable[[EntryFollower, RequestError | None], None],
     ) -> None:
         self._on_state = on_state
         super().__init__(client._pool, prefix, on_change=on_change, cache_file=cache_file, wait_s=0)

@@ -19,10 +19,6 @@ from contextlib import suppress
 from functools import cache
 from importlib import import_module
 from time import monotonic, sleep
-from typing import TypeVar
-
-A = TypeVar("A")
-T = TypeVar("T")
 
 BLOCK_TIMEOUT_S = 1.0
 """A fork does not wait for a block that is older than this, which is probably waiting for the network."""
@@ -34,7 +30,7 @@ _LAZY_MODULES = (
     *(f"encodings.utf_{name}" for name in ("8_sig", "16", "16_be", "16_le", "32", "32_be", "32_le")),  # JSON
 )
 
-_blocks: dict["ForkGuard", tuple[int, float]] = {}
+_blocks: dict[ForkGuard, tuple[int, float]] = {}
 """The native thread and the deadline of each running block."""
 _forking_threads: set[int] = set()
 
@@ -63,7 +59,7 @@ class ForkGuard:
             _blocks[self] = thread, monotonic() + BLOCK_TIMEOUT_S
 
 
-def guarded(function: Callable[[A], T]) -> Callable[[A], T]:
+def guarded[A, T](function: Callable[[A], T]) -> Callable[[A], T]:
     """Wrap ``function``, so that each call is a ``ForkGuard`` block."""
 
     def call(argument: A) -> T:

@@ -9,7 +9,7 @@ A cursor is valid on every node, so a listing continues where it was after a fai
 """
 
 from collections.abc import Callable, Iterator
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 from kvgossip.client.http.request import (
     Call,
@@ -32,8 +32,8 @@ from kvgossip.client.http.urls import (
 PAGE_MAX = 1_000
 """The longest page that a node returns."""
 
-Page: TypeAlias = Call[list[Any]]
-Listing: TypeAlias = Iterator[Page]
+type Page = Call[list[Any]]
+type Listing = Iterator[Page]
 """Send each call before you take the next one, which needs the cursor in its response."""
 
 

@@ -2,14 +2,12 @@
 
 import re
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from kvgossip.client.calls import read_simple_put, read_written
 from kvgossip.client.errors import Unavailable
 from kvgossip.client.http.request import Call, HttpResponse, Request
 from kvgossip.client.http.urls import query_of
-
-T = TypeVar("T")
 
 _DATA_PATH = re.compile(r"/v1/(kv|mv|set|map|keys|batch)\b")
 _HISTORY_PATH = re.compile(r"/v1/(history|purges)\b")
@@ -40,7 +38,7 @@ class ReplicaGoal(NamedTuple):
             )
         return request._replace(target=target, operation=operation, wait_s=self.wait_s or request.wait_s)
 
-    def apply(self, call: Call[T]) -> Call[T]:
+    def apply[T](self, call: Call[T]) -> Call[T]:
         """Return ``call`` with this goal. A write that misses it raises ``TooFewReplicasError``."""
         # The parser of an unconditional write skips the replica count.
         parse: Callable[[HttpResponse], Any] = read_written if call.read is read_simple_put else call.read
@@ -57,5 +55,5 @@ class ReplicaGoal(NamedTuple):
         return Call(self.apply_to_request(call.request), read, call.finish)
 
 
-def with_replicas(call: Call[T], replicas: int | str | None) -> Call[T]:
+def with_replicas[T](call: Call[T], replicas: int | str | None) -> Call[T]:
     return call if replicas is None else ReplicaGoal(replicas).apply(call)

@@ -32,7 +32,7 @@ def decode(body: bytes, content_type: str) -> Any:
             return body.decode(_charset(parameters) if parameters else "utf-8")
         if media_type == FORM and 0 not in body:
             return body.decode()
-    except (ValueError, LookupError, RecursionError):  # the body does not match its content type
+    except ValueError, LookupError, RecursionError:  # the body does not match its content type
         pass
     return body
 

@@ -10,12 +10,10 @@ import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from concurrent.futures import Future, wait
 from contextlib import aclosing, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from kvgossip.client.errors import UnreachableError
 from kvgossip.client.settings import TIMEOUT_S
-
-T = TypeVar("T")
 
 PING_INTERVAL_S = 0.05
 START_TIMEOUT_S = 1.0
@@ -41,7 +39,7 @@ class NodeLoop:
         """A faster ``is_current`` for plain reads, a sixth of whose time would go to its ``getpid`` call."""
         return getattr(self._loop, "_thread_id", None) == threading.get_ident() or self.is_current
 
-    async def run(self, call: Callable[[], Coroutine[Any, Any, T]], *, is_write: bool = False) -> T:
+    async def run[T](self, call: Callable[[], Coroutine[Any, Any, T]], *, is_write: bool = False) -> T:
         """Run ``call`` on the node's loop. Raises ``LoopStalledError``."""
         if self.is_current:
             return await call()
@@ -52,7 +50,7 @@ class NodeLoop:
         result = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call(), self._loop))
         return await self._wait(result, TIMEOUT_S, maybe_applied=is_write)
 
-    def run_blocking(self, call: Callable[[], T]) -> T:
+    def run_blocking[T](self, call: Callable[[], T]) -> T:
         """Like ``run``, for properties and methods that cannot be awaited."""
         if self._is_owner:
             return call()
@@ -73,7 +71,7 @@ class NodeLoop:
         """Run ``call`` on the node's loop, without waiting for it."""
         _call_unless_closed(self._loop, call)
 
-    async def supervise_each(self, items: AsyncGenerator[T, None]) -> AsyncGenerator[T, None]:
+    async def supervise_each[T](self, items: AsyncGenerator[T]) -> AsyncGenerator[T]:
         """Yield ``items``, none of which is None, in any loop. Raises ``LoopStalledError``."""
         async with aclosing(items):
             while True:
@@ -104,7 +102,7 @@ class NodeLoop:
             maybe_applied=maybe_applied,
         )
 
-    async def _wait(self, call: Awaitable[T], silence_s_max: float, *, maybe_applied: bool = False) -> T:
+    async def _wait[T](self, call: Awaitable[T], silence_s_max: float, *, maybe_applied: bool = False) -> T:
         # Pings are counted and not timed, so that a pause of the caller's loop is not blamed on the node's.
         pings: list[None] = []
         result = asyncio.ensure_future(call)

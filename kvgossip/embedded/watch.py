@@ -42,7 +42,7 @@ class InProcessWatchPool(AsyncConnectionPool):
         await anext(events)  # a watch that cannot begin fails here
         return HttpResponse(200, Headers(f"\n{CLUSTER_ID_HEADER}: {self.cluster_id}\n"), b"", events)
 
-    async def _events(self, watch: "_Watch") -> AsyncGenerator[Event, None]:
+    async def _events(self, watch: _Watch) -> AsyncGenerator[Event]:
         try:
             self.cluster_id = await self._loop.run(watch.open)
             yield {}  # ``send`` consumes this empty event, which signals that the watch has started

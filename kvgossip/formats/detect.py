@@ -95,7 +95,7 @@ def is_native(first: bytes, second: bytes, options: ReadOptions) -> bool:
     check_json_size(first.decode("latin-1"), options)
     try:
         fields = json.loads(first)
-    except (ValueError, RecursionError):  # a damaged line, or an object that continues on the next one
+    except ValueError, RecursionError:  # a damaged line, or an object that continues on the next one
         return first.startswith(_NATIVE_PREFIXES) and second[:1] in b"{" and not options.expects_settings
     if second:  # more text after a complete object rules out a single JSON document
         return not _NATIVE_FIELDS.isdisjoint(fields)

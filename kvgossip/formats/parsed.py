@@ -47,7 +47,7 @@ class ParsedKey(NamedTuple):
     problem: str = ""
 
     @staticmethod
-    def from_value(key: str, value: bytes | str, location: str = "", content_type: str = "") -> "ParsedKey":
+    def from_value(key: str, value: bytes | str, location: str = "", content_type: str = "") -> ParsedKey:
         """Build a key. By default, its content type is inferred from its extension or from the value."""
         location = location or key_location(key)
         try:
@@ -60,14 +60,14 @@ class ParsedKey(NamedTuple):
         return ParsedKey(location, {"key": key, **fields, "type": content_type})
 
     @staticmethod
-    def from_base64(key: str, value: Any) -> "ParsedKey":
+    def from_base64(key: str, value: Any) -> ParsedKey:
         try:
             return ParsedKey.from_value(key, b64decode(value or "", validate=True))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return ParsedKey.invalid(key, "its value is not base64")
 
     @staticmethod
-    def invalid(key: str, problem: str) -> "ParsedKey":
+    def invalid(key: str, problem: str) -> ParsedKey:
         return ParsedKey(key_location(key), {}, problem)
 
 

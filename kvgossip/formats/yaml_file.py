@@ -154,7 +154,7 @@ def read_yaml(text: str, options: ReadOptions, *, like_kubectl: bool = False) ->
             advice = "; indent with spaces instead of tabs"
         problem = _QUOTED_TEXT.sub("", str(error.problem))
         raise ImportFormatError(f"is not valid YAML{location}: {problem}{advice}") from None
-    except (yaml.YAMLError, ValueError, OverflowError):
+    except yaml.YAMLError, ValueError, OverflowError:
         raise ImportFormatError("is not valid YAML: it has a zero byte or an invalid escape") from None
 
 

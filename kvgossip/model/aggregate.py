@@ -38,18 +38,18 @@ class Mass:
     least: tuple[int, ...]
     greatest: tuple[int, ...]
 
-    def halved(self) -> "Mass":
+    def halved(self) -> Mass:
         """Half of this mass. Exact for some 1,000 halvings in a row: only the exponents change."""
         sums = tuple(total / 2 for total in self.sums)
         return Mass(self.weight / 2, self.count / 2, sums, self.least, self.greatest)
 
-    def plus(self, other: "Mass") -> "Mass":
+    def plus(self, other: Mass) -> Mass:
         return Mass(
             self.weight + other.weight,
             self.count + other.count,
             tuple(left + right for left, right in zip(self.sums, other.sums, strict=True)),
-            tuple(map(min, self.least, other.least)),
-            tuple(map(max, self.greatest, other.greatest)),
+            tuple(map(min, self.least, other.least, strict=False)),
+            tuple(map(max, self.greatest, other.greatest, strict=False)),
         )
 
     @property

@@ -47,11 +47,11 @@ class ClusterSecret:
     """Authenticates nodes to each other. Derived from the normalized secret, under the label ``plain``."""
     context_keys: tuple[bytes, ...]
     """All keys accepted for client tokens: one per encoding variant of this secret and of ``others``."""
-    others: "tuple[ClusterSecret, ...]" = ()
+    others: tuple[ClusterSecret, ...] = ()
     """Secondary secrets, which are accepted but never used for signing."""
 
     @staticmethod
-    def derive(cluster: str, secret: bytes | None = None, *others: bytes) -> "ClusterSecret":
+    def derive(cluster: str, secret: bytes | None = None, *others: bytes) -> ClusterSecret:
         """Derive the keys of a cluster that signs with ``secret`` and also accepts ``others``.
 
         Without a secret they derive from the cluster name, which only protects against accidents.
@@ -121,7 +121,7 @@ class ClusterIdentity:
     """The 64-bit seed of all key hashes and digests. It is derived from the first secret, and then kept."""
 
     @staticmethod
-    def generate(rng: Random, *, wall_ms: int, digest_seed: int) -> "ClusterIdentity":
+    def generate(rng: Random, *, wall_ms: int, digest_seed: int) -> ClusterIdentity:
         """``wall_ms`` is 0 for a cluster that predates identities, which thus counts as the oldest."""
         is_clock_wrong = wall_ms < 0 or 0 < wall_ms < CREATED_MS_MIN
         time = _TIME_MAX if is_clock_wrong else min(wall_ms, _TIME_MAX)
@@ -133,7 +133,7 @@ class ClusterIdentity:
     def created_ms(self) -> int:
         return int.from_bytes(self.id[:_TIME_BYTES], "big")
 
-    def renamed(self, name: str) -> "ClusterIdentity":
+    def renamed(self, name: str) -> ClusterIdentity:
         """Derive the identity for a new cluster name. Every node derives the same one.
 
         A renamed copy thus becomes a separate cluster, while nodes with the old name keep the old identity.
@@ -142,7 +142,7 @@ class ClusterIdentity:
         return ClusterIdentity(self.id[:_TIME_BYTES] + random_part, self.digest_seed)
 
     @staticmethod
-    def restored(id_: bytes, rng: Random) -> "ClusterIdentity":
+    def restored(id_: bytes, rng: Random) -> ClusterIdentity:
         """Build the identity of a node restored from a backup, with a new random digest seed.
 
         Backups omit the seed, because it derives from the secret. If two nodes have the same ID and different
@@ -163,11 +163,11 @@ class ClusterRecord:
         return self.identity.id + _SEED.pack(self.identity.digest_seed) + self.name.encode()
 
     @staticmethod
-    def decode(raw: bytes) -> "ClusterRecord":
+    def decode(raw: bytes) -> ClusterRecord:
         """Raises ``EncodingError``."""
         name_offset = ID_BYTES + _SEED.size
         try:
             (digest_seed,) = _SEED.unpack_from(raw, ID_BYTES)
             return ClusterRecord(raw[name_offset:].decode(), ClusterIdentity(raw[:ID_BYTES], digest_seed))
-        except (struct.error, UnicodeDecodeError):
+        except struct.error, UnicodeDecodeError:
             raise EncodingError("the cluster identity record in the data directory is corrupt") from None

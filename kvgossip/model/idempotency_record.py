@@ -40,7 +40,7 @@ class IdempotencyRecord(NamedTuple):
         return packed
 
     @staticmethod
-    def decode(data: bytes) -> "IdempotencyRecord":
+    def decode(data: bytes) -> IdempotencyRecord:
         amount, counter_value, writer, dot_counter, stamp, etag, created, expires_ms = msgpack.unpackb(data)
         dot = Dot(ReplicaId(writer), dot_counter)
         return IdempotencyRecord(amount, counter_value, dot, Stamp(stamp), etag, created, expires_ms)

@@ -40,7 +40,7 @@ class Permission:
     prefix: str = ""
 
     @staticmethod
-    def parse(line: str) -> "Permission":
+    def parse(line: str) -> Permission:
         """Parse one line. Raises ``InvalidPermissionError``.
 
         A prefix with leading or trailing spaces, or with a line break, must be written as a JSON string.

@@ -33,7 +33,7 @@ class WriteRange(NamedTuple):
     last: int
 
     @staticmethod
-    def latest_of(writer: ReplicaId, clock: NodeClock) -> "WriteRange | None":
+    def latest_of(writer: ReplicaId, clock: NodeClock) -> WriteRange | None:
         """Return the last gap-free run of the writer's writes in ``clock``, or None if it has none."""
         ranges = clock.ranges.get(writer)
         return WriteRange(writer, *ranges[-1]) if ranges else None

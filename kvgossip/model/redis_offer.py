@@ -65,7 +65,7 @@ class RedisOffer(NamedTuple):
     def fits(self) -> bool:
         return sum(map(_item_bytes, self.advertised)) <= ADDRESSES_BYTES_MAX and self.listener.isascii()
 
-    def advertising(self, addresses: Mapping[bytes, Address]) -> "RedisOffer":
+    def advertising(self, addresses: Mapping[bytes, Address]) -> RedisOffer:
         """Return a copy with as many of ``addresses`` as fit, the default one first."""
         kept, bytes_left = [], ADDRESSES_BYTES_MAX
         for service in sorted(addresses, key=bool):

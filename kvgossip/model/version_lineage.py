@@ -32,7 +32,7 @@ class VersionLineage(NamedTuple):
     superseded: tuple[Dot, ...]
     """The overwritten writes that were still being gossiped, oldest first."""
 
-    def includes(self, other: "VersionLineage") -> bool:
+    def includes(self, other: VersionLineage) -> bool:
         """Return True if this version incorporates ``other``. The caller passes an earlier version."""
         if self.version_vector is not None:
             return all(map(self.version_vector.covers, other.own_dots))
@@ -46,7 +46,7 @@ class VersionLineage(NamedTuple):
         """The start of an LWW register's order. Two nodes that write in the same millisecond can tie."""
         return self.stamp, self.own_dots[0].writer if self.own_dots else 0
 
-    def replacing(self, earlier: "VersionLineage") -> "VersionLineage":
+    def replacing(self, earlier: VersionLineage) -> VersionLineage:
         """Return this version with the dots of ``earlier``, which it replaced, recorded as superseded.
 
         The dots are omitted if this version does not incorporate ``earlier``, as happens when a node loses a
@@ -59,7 +59,7 @@ class VersionLineage(NamedTuple):
         oldest_first = (*earlier.superseded, *earlier.own_dots, *superseded)
         return VersionLineage(dots, stamp, version_vector, oldest_first[-SUPERSEDED_DOTS_MAX:])
 
-    def absorbing(self, other: "VersionLineage") -> "VersionLineage":
+    def absorbing(self, other: VersionLineage) -> VersionLineage:
         """Like ``replacing``, but ``other`` may also be this same version, with other superseded dots."""
         if self[:3] != other[:3]:
             return self.replacing(other)

@@ -73,15 +73,15 @@ class EpochId(NamedTuple):
     number: int
     starter: ReplicaId
 
-    def is_later(self, other: "EpochId") -> bool:
+    def is_later(self, other: EpochId) -> bool:
         """Compare epoch numbers. A tie goes to the lower starter ID, which normally starts the epochs."""
         ahead = self.ahead_of(other)
         return 0 < ahead < EPOCH_MODULUS // 2 or (not ahead and self.starter < other.starter)
 
-    def ahead_of(self, other: "EpochId") -> int:
+    def ahead_of(self, other: EpochId) -> int:
         return (self.number - other.number) % EPOCH_MODULUS
 
-    def next(self, starter: ReplicaId) -> "EpochId":
+    def next(self, starter: ReplicaId) -> EpochId:
         return EpochId((self.number + 1) % EPOCH_MODULUS, starter)
 
 

@@ -12,12 +12,9 @@ The cost depends on the number of peers drawn, not on the cluster size.
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from random import Random
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def choose_by_zone(
+def choose_by_zone[T](
     rng: Random,
     same_zone: Sequence[T],
     other_zone: Sequence[T],
@@ -34,14 +31,14 @@ def choose_by_zone(
     return same_zone_picks[: count - len(other_zone_picks)] + other_zone_picks
 
 
-def choose_at_random(
+def choose_at_random[T](
     rng: Random, items: Sequence[T], *, count: int, is_eligible: Callable[[T], bool]
 ) -> list[T]:
     """Return up to ``count`` distinct eligible items, chosen uniformly."""
     return list(islice(filter(is_eligible, _in_random_order(rng, items)), count))
 
 
-def _in_random_order(rng: Random, items: Sequence[T]) -> Iterator[T]:
+def _in_random_order[T](rng: Random, items: Sequence[T]) -> Iterator[T]:
     """Yield each item once, by a lazy Fisher-Yates shuffle that stores only the swaps."""
     moved: dict[int, int] = {}
     for last in range(len(items) - 1, -1, -1):

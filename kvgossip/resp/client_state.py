@@ -6,7 +6,7 @@ from dataclasses import InitVar, dataclass, field
 from enum import Enum
 from time import monotonic
 from types import GeneratorType
-from typing import NamedTuple, Protocol, TypeAlias, TypeVar, cast
+from typing import NamedTuple, Protocol, cast
 
 from kvgossip.model.database_names import DatabaseKey
 from kvgossip.model.permissions import Action
@@ -26,8 +26,7 @@ from kvgossip.service.keyspace.fingerprint import KeyFingerprint
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
 from kvgossip.service.service import Service
 
-Handler: TypeAlias = "Callable[..., Reply | Steps[Reply] | Coroutine[None, None, Reply]]"
-H = TypeVar("H", bound=Handler)
+type Handler = Callable[..., Reply | Steps[Reply] | Coroutine[None, None, Reply]]
 EVAL_COMMANDS = frozenset({"eval", "eval_ro", "evalsha", "evalsha_ro"})
 KEY_COUNT_POSITIONS = {"sintercard": 1, **dict.fromkeys(EVAL_COMMANDS, 2)}
 """The commands in which an argument says how many keys follow it, with the position of that argument."""
@@ -91,7 +90,7 @@ def _counted_keys(arguments: Sequence[bytes]) -> Sequence[bytes]:
 class CommandTable(dict[bytes, RedisCommand]):
     """A table of commands by their names in lower case."""
 
-    def add(
+    def add[H: Handler](
         self, name: str, arity: int, mode: CommandMode, keys: tuple[int, int, int] | None = None
     ) -> Callable[[H], H]:
         """Return a decorator that registers a command handler.
@@ -107,7 +106,7 @@ class CommandTable(dict[bytes, RedisCommand]):
         return register
 
 
-def as_steps(result: "Reply | Steps[Reply] | Coroutine[None, None, Reply]") -> Steps[Reply]:
+def as_steps(result: Reply | Steps[Reply] | Coroutine[None, None, Reply]) -> Steps[Reply]:
     return result if isinstance(result, GeneratorType) else _finished(cast("Reply", result))
 
 
@@ -191,7 +190,7 @@ class ServerState:
     zone: bytes
     """The setting ``availability-zone``, by which some clients choose a nearby server."""
     listener: InitVar[Endpoint]
-    clients: dict["RedisClient", None] = field(default_factory=dict)
+    clients: dict[RedisClient, None] = field(default_factory=dict)
     failover: FailoverCoordinator = field(init=False)
     torn_reads: TornReads = field(default_factory=TornReads)
     subscriber_count: int = 0

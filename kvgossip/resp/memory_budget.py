@@ -12,7 +12,6 @@ connection that holds the most. The total is thus bounded by the budget plus the
 import asyncio
 from collections.abc import Hashable
 from time import monotonic
-from typing import Generic, TypeVar
 
 OVERDRAFT_TIMEOUT_S = 30.0
 """How long a client may keep others waiting for the overdraft."""
@@ -21,10 +20,8 @@ SETTLED_BYTES = 2 << 20
 UNTRACKED_BYTES_MAX = 32 << 10
 """A connection that holds no more than this does not count toward the budget."""
 
-C = TypeVar("C", bound=Hashable)
 
-
-class MemoryBudget(Generic[C]):
+class MemoryBudget[C: Hashable]:
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
         self.used_bytes = 0

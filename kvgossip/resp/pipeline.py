@@ -163,7 +163,7 @@ class Execution:
         client.keyspace.is_atomic = False
         client.keyspace.result.reserved_bytes = 0
 
-    def restart(self) -> "Execution":
+    def restart(self) -> Execution:
         """Discard this attempt, which must not have written anything, and return a new one."""
         self.release()
         return Execution(

@@ -6,7 +6,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from kvgossip.errors import KvGossipError
 from kvgossip.runtime.admission import ClientRefusal
@@ -59,9 +59,7 @@ class PushMessages(list[list[bytes | int | None] | bytes]):
     """
 
 
-Reply: TypeAlias = (
-    bytes | int | EncodedReply | ChunkedReply | Sequence["Reply"] | Mapping[bytes, "Reply"] | None
-)
+type Reply = bytes | int | EncodedReply | ChunkedReply | Sequence["Reply"] | Mapping[bytes, "Reply"] | None
 AGGREGATE_TYPES = (list, dict, SetReply)
 
 

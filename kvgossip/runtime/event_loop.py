@@ -14,7 +14,6 @@ import gc
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from time import monotonic
-from typing import TypeVar
 
 LARGE_COMMIT_ROWS = 512
 GC_PAUSE_S = 0.25
@@ -22,10 +21,8 @@ POSTPONE_S = 10.0
 POSTPONE_S_MAX = 300.0
 _NEVER = 1 << 30
 
-T = TypeVar("T")
 
-
-def run(main: Coroutine[None, None, T]) -> T:
+def run[T](main: Coroutine[None, None, T]) -> T:
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         return runner.run(main)
 

@@ -176,7 +176,7 @@ class ListingIndex:
         assert self._key_bytes == sum(ROW_BYTES + len(key) for key in self._keys)
         assert len(self.changed) <= CHANGES_MAX
 
-    def _measure_items(self, json_array: bytes) -> "array[int]":
+    def _measure_items(self, json_array: bytes) -> array[int]:
         sizes = array("I", [0]) * len(self._keys)
         live = [*compress(count(), self._is_live)]
         # If there is a next page, the last live rows are on it.
@@ -224,7 +224,7 @@ class ListingIndex:
             self._remove_row(index)
         return True
 
-    def _offset_of(self, index: int, sizes: "array[int]") -> int:
+    def _offset_of(self, index: int, sizes: array[int]) -> int:
         """Return the total size of the rows that the scan reads before the one at ``index``."""
         return sum(sizes[index + 1 :] if self._reverse else sizes[:index])
 

@@ -63,7 +63,7 @@ class Invitation:
     addresses: tuple[str, ...]
 
     @staticmethod
-    def parse(text: str) -> "Invitation":
+    def parse(text: str) -> Invitation:
         """Parse an invitation, or a command line that contains one. Raises ``InvitationError``."""
         match = _TEXT.search(text)
         if match is None:
@@ -103,7 +103,7 @@ class IssuedInvitation:
     redemption: Redemption | None = None
 
     @staticmethod
-    def generate(now_s: float, ttl_s: float) -> "IssuedInvitation":
+    def generate(now_s: float, ttl_s: float) -> IssuedInvitation:
         return IssuedInvitation(token_hex(ID_BYTES), token_bytes(KEY_BYTES), now_s, now_s + ttl_s)
 
     def encode(self) -> bytes:
@@ -114,9 +114,7 @@ class IssuedInvitation:
         return json.dumps(fields).encode()
 
     @staticmethod
-    def decode(
-        id_: str, raw: bytes, *, is_revoked: bool = False, applicant_id: str = ""
-    ) -> "IssuedInvitation":
+    def decode(id_: str, raw: bytes, *, is_revoked: bool = False, applicant_id: str = "") -> IssuedInvitation:
         """Decode an invitation file. Raises ``InvitationError`` if it is corrupt."""
         try:
             fields = json.loads(raw)
@@ -131,7 +129,7 @@ class IssuedInvitation:
                 str(fields.get("by", "")),
                 str(fields.get("from", "")),
             )
-        except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
+        except ValueError, KeyError, TypeError, AttributeError, RecursionError:
             raise InvitationError(f"invitation {id_} is corrupt") from None
         if len(key) != KEY_BYTES:
             raise InvitationError(f"invitation {id_} is corrupt")
@@ -146,7 +144,7 @@ class IssuedInvitation:
             return InvitationState.REVOKED
         return InvitationState.EXPIRED if now_s >= self.expires_s else InvitationState.OPEN
 
-    def with_redemption(self, redemption: Redemption) -> "IssuedInvitation":
+    def with_redemption(self, redemption: Redemption) -> IssuedInvitation:
         return replace(self, redemption=redemption)
 
     def is_redeemable_by(self, applicant_id: str, now_s: float) -> bool:

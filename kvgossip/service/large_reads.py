@@ -13,7 +13,6 @@ The front end must hand a result to its connection before it next awaits, so tha
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TypeVar
 
 from kvgossip.model.ids import Key
 from kvgossip.node.read_path.view import View
@@ -26,8 +25,6 @@ from kvgossip.service.ranges import PageTooLargeError
 RECORDED_TOTALS_MAX = 4
 PAGE_BUILD_BYTES = 16 << 20
 """A page can take several times its 4 MiB to build."""
-
-T = TypeVar("T")
 
 
 async def read(caller: Caller, key: Key) -> View:
@@ -42,7 +39,7 @@ async def read(caller: Caller, key: Key) -> View:
         return operations.read(caller, key)
 
 
-async def build_page(caller: Caller, build: Callable[[int | None], Awaitable[T]]) -> T:
+async def build_page[T](caller: Caller, build: Callable[[int | None], Awaitable[T]]) -> T:
     """Return the result of ``build``, which raises ``PageTooLargeError`` beyond the size that it is given.
 
     It may be called twice, and must begin a new scan each time. It must wait for nothing but the event loop.

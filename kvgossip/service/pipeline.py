@@ -16,7 +16,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import takewhile
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 from kvgossip.model.ids import Key, collection_of, is_element
 from kvgossip.node.interface.results import NoChange, Written
@@ -56,7 +56,7 @@ ResultEncoder = Callable[[Outcome], tuple[R, int]]
 """Converts an operation's outcome to its result and that result's size in bytes. Must not raise."""
 
 
-class _Slot(Generic[R]):
+class _Slot[R]:
     """One operation and, once it is done, its result.
 
     ``change`` is None for a read. ``size`` is what the slot counts toward the memory limit: first the bytes
@@ -78,7 +78,7 @@ class _Slot(Generic[R]):
 _Committed = list[tuple[_Slot[R], Written | NoChange]]
 
 
-class Pipeline(Generic[R]):
+class Pipeline[R]:
     """One task calls ``add``, ``flush`` and ``close``, while another one calls ``take_results``."""
 
     def __init__(

@@ -11,7 +11,7 @@ import asyncio
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable, Iterator
 from itertools import chain
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from kvgossip.model.crdt.value import parse_integer
 from kvgossip.model.ids import Key, Kind, element_bounds, make_element_key
@@ -35,7 +35,6 @@ ITEM_BYTES = 150
 """About what a listed key takes in addition to its name and value."""
 
 _ELEMENT_SEPARATOR = b"\0"
-T = TypeVar("T")
 
 
 class PageTooLargeError(Exception):
@@ -106,7 +105,7 @@ def read_batches(caller: Caller, scan: Scan) -> Iterator[list[View]]:
             yield _step(caller, scan)
 
 
-async def read_page(
+async def read_page[T](
     caller: Caller,
     scan: Scan,
     limit: int,
@@ -125,7 +124,7 @@ async def read_page(
     return [*chain.from_iterable(steps)], cursor
 
 
-async def read_page_steps(
+async def read_page_steps[T](
     caller: Caller,
     scan: Scan,
     limit: int,

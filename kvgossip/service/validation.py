@@ -179,7 +179,7 @@ def with_implied_context(change: Change, transaction: Transaction) -> Change:
         return change
     try:
         view = read_view(transaction.rows, change.key, lambda: transaction.wall_ms)
-    except (CorruptRowError, EncodingError):
+    except CorruptRowError, EncodingError:
         return change  # the write reads the same row, and reports the error
     if _etag_implies_value(view) and change.condition.holds(view.version, is_live=True):
         return change._replace(context=view.context)

@@ -216,7 +216,7 @@ class BackupReader:
                 name, end = _decode_bytes(payload, end)
                 data, end = _decode_bytes(payload, end)
                 pairs.append((name, data))
-        except (struct.error, ValueError):
+        except struct.error, ValueError:
             raise BackupError(f"the block before byte {self._position} is corrupt") from None
         return pairs
 
@@ -241,7 +241,7 @@ def _decode_about(payload: bytes) -> About:
         return About(
             **{field.name: document[field.name] for field in fields(About) if field.name in document}
         )
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise BackupError("its header is corrupt") from None
 
 

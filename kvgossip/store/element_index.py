@@ -176,7 +176,7 @@ class ElementIndexes:
             if index is None or not index.live.is_valid_for(cutoff, wall_ms):
                 index = ElementIndex(self._store, collection, cutoff, self._memory_bytes_max)
             is_usable = index.catch_up(position, wall_ms, staged_rows)
-        except (CorruptRowError, EncodingError):
+        except CorruptRowError, EncodingError:
             return None  # the reader gets the error from its own scan, if it needs that row
         self._indexes[collection] = index
         self.memory_bytes += index.live.memory_bytes

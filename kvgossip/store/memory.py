@@ -52,7 +52,7 @@ class MemorySnapshot:
         self,
         rows: SortedDict[Key, bytes],
         meta: Iterable[tuple[str, bytes]],
-        handle_closed: Callable[["MemorySnapshot"], None],
+        handle_closed: Callable[[MemorySnapshot], None],
     ) -> None:
         self._rows = rows
         self._meta = sorted(meta)
@@ -290,11 +290,11 @@ class MemoryStore:
 
     # -- faults
 
-    def copy(self) -> "MemoryStore":
+    def copy(self) -> MemoryStore:
         """Return an independent store with all written data, like a copy of the data directory."""
         return self.reopen()
 
-    def reopen(self, digest_seed: int | None = None) -> "MemoryStore":
+    def reopen(self, digest_seed: int | None = None) -> MemoryStore:
         """Return a new store with all written data, as a restart after a crash would find it.
 
         Passing ``digest_seed`` models a restart with a different cluster secret.
@@ -384,7 +384,7 @@ class MemoryStore:
             fingerprints.append(Fingerprint(sum(digests) & DIGEST_MASK, len(digests)) if digests else EMPTY)
         return fingerprints
 
-    def _index_rows(self, seed: int) -> "MemoryStore":
+    def _index_rows(self, seed: int) -> MemoryStore:
         """Compute the digests and the Merkle tree for ``seed``, without changing this store.
 
         It works in batches, because one long call into a container would keep other threads from running.
@@ -403,7 +403,7 @@ class MemoryStore:
             if len(changes) < INDEXED_ROWS_MAX:
                 return indexes
 
-    def _take_indexes(self, indexes: "MemoryStore") -> None:
+    def _take_indexes(self, indexes: MemoryStore) -> None:
         self.digest_seed, self._digests, self._leaves = indexes.digest_seed, indexes._digests, indexes._leaves
         tree = MerkleTree.load(self.digest_seed, self._read_fingerprints, self._leaves)
         assert tree is not None

@@ -72,7 +72,7 @@ class TreeHeader:
     def leaf_count(self) -> int:
         return (1 << self.depth) + self.split_count
 
-    def grown(self, total: int, row_count: int, new_splits: int) -> "TreeHeader":
+    def grown(self, total: int, row_count: int, new_splits: int) -> TreeHeader:
         """Return the header after ``new_splits`` more splits, with the root (``total``, ``row_count``)."""
         depth, split_count = self.depth, self.split_count + new_splits
         if split_count == (1 << depth):
@@ -84,7 +84,7 @@ class TreeHeader:
         return _HEADER.pack(TREE_FORMAT, self.seed_check, self.depth, self.split_count, total, self.row_count)
 
     @staticmethod
-    def decode(data: bytes) -> "TreeHeader | None":
+    def decode(data: bytes) -> TreeHeader | None:
         """None if ``data`` is not a header of this format."""
         if len(data) != _HEADER.size or data[0] != TREE_FORMAT:
             return None

@@ -55,7 +55,7 @@ class SnapshotHeader(NamedTuple):
         *,
         disk_format: bytes = b"",
         disk_bytes: int = 0,
-    ) -> "SnapshotHeader":
+    ) -> SnapshotHeader:
         check, total = seed_check(digest_seed), root.sum.to_bytes(16)
         return cls(layout, check, total, root.row_count, disk_format, disk_bytes, tuple(metadata.items()))
 

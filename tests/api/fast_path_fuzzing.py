@@ -180,7 +180,9 @@ async def compare(rng_seeds: range, seconds: float = 1e9) -> Counter[str]:
             )
             assert outputs[0] == outputs[1], f"{replay}\n{stream}\nshort: {outputs[0]}\nlong:  {outputs[1]}"
             times = [target.expiry_times for target in pairs[rng_seed % 2]]
-            assert all(map(_is_same_expiry, *times)), f"{replay}\n{stream}\nexpiry times: {times}"
+            assert all(map(_is_same_expiry, *times, strict=False)), (
+                f"{replay}\n{stream}\nexpiry times: {times}"
+            )
             counts.update(streams=1, answers=outputs[0][0].count(b"HTTP/1.1 "))
         for fast, routed in pairs:
             assert fast.node.measures.requests == routed.node.measures.requests

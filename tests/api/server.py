@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from http.client import HTTPConnection
 from io import StringIO
 from pathlib import Path
-from typing import Any, TextIO, TypeVar, cast
+from typing import Any, TextIO, cast
 from unittest.mock import patch
 
 from kvgossip.api.server import ApiServer, start_api
@@ -23,8 +23,6 @@ from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport.websocket import bind
 from tests.waiting import DEADLINE_S
-
-T = TypeVar("T")
 
 TRANSPORT_HEADERS = {"connection", "content-length", "content-type", "keep-alive", "transfer-encoding"}
 """Headers that an OpenAPI document need not name."""
@@ -89,7 +87,7 @@ class RunningServer:
     def get(self, target: str) -> HttpResult:
         return self.call("GET", target)
 
-    def in_loop(self, step: Callable[[], T]) -> T:
+    def in_loop[T](self, step: Callable[[], T]) -> T:
         """Run ``step`` on the node's event loop, which cannot read sockets in the meantime."""
 
         async def run() -> T:
@@ -235,7 +233,7 @@ class _SingleWriteConnection(HTTPConnection):
         super().send(data + body)
 
 
-def _run(loop: asyncio.AbstractEventLoop, work: Coroutine[object, object, T]) -> T:
+def _run[T](loop: asyncio.AbstractEventLoop, work: Coroutine[object, object, T]) -> T:
     return asyncio.run_coroutine_threadsafe(work, loop).result(DEADLINE_S)
 
 

@@ -74,7 +74,7 @@ def send_until_done(nodes: list[NodeProcess], rng: Random, method: str, target: 
             connection.request(method, target, b"1" if "field=" in target else None, headers)
             if rng.random() >= RESPONSE_LOSS_RATE and connection.getresponse().status in (200, 201, 204):
                 return
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             time.sleep(0.02)  # the node is down or restarting
         finally:
             connection.close()
@@ -105,7 +105,7 @@ def write_under_faults(cluster: LocalCluster, write: Callable[[int, int, Random]
 
     def wait_for_writes() -> None:
         targets = [count + WRITES_BETWEEN_FAULTS for count in counts]
-        until(lambda: all(map(ge, counts, targets)), "every client makes progress")
+        until(lambda: all(map(ge, counts, targets, strict=False)), "every client makes progress")
 
     clients = [threading.Thread(target=work, args=(client,), daemon=True) for client in range(3)]
     for thread in clients:

@@ -1,7 +1,7 @@
 """CPython's own tests of mappings and sets, run against ``Map`` and ``Set`` on a real node.
 
-The tests are imported from the interpreter's ``test`` package. Many builds omit most of it, and then the tests
-of Debian's own Python are unpacked instead.
+The tests are imported from the interpreter's ``test`` package. Many builds omit most of it, and then the
+tests of Debian's own Python are unpacked instead.
 
 A stored collection has no constructor, so the adapters below supply one.
 ``DIFFERENCES`` lists the tests that fail by design, and each of those must keep failing.
@@ -9,7 +9,6 @@ A stored collection has no constructor, so the adapters below supply one.
 
 import itertools
 import json
-import sysconfig
 import unittest
 from importlib import import_module
 from importlib.util import find_spec

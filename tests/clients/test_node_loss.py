@@ -63,7 +63,10 @@ def test_the_application_survives_the_loss_of_its_node(make_cluster, fault):
 
     def wait_for_progress():
         goal = [count + 20 for count in rounds]
-        until(lambda: any(w.done() for w in working) or all(map(int.__ge__, rounds, goal)), "all go on")
+        until(
+            lambda: any(w.done() for w in working) or all(map(int.__ge__, rounds, goal, strict=False)),
+            "all go on",
+        )
 
     with kv.follow("flags/") as flags, ThreadPoolExecutor(THREADS) as pool:
         working = [pool.submit(work, thread) for thread in range(THREADS)]
@@ -110,7 +113,7 @@ def test_no_request_at_a_site_fails_if_its_link_is_cut_after_its_node_has_restar
 def _is_fully_replicated(kv, count=3):
     try:
         return kv.set("config", "fixed", replicas=count).replicas == count
-    except (TooFewReplicasError, Unavailable):
+    except TooFewReplicasError, Unavailable:
         return False
 
 

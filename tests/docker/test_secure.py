@@ -38,7 +38,7 @@ def secure(image: str) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def curl(secure: Cluster, tmp_path: Path) -> "Curl":
+def curl(secure: Cluster, tmp_path: Path) -> Curl:
     return Curl(secure, tmp_path / "ca.pem")
 
 

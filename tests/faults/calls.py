@@ -52,7 +52,7 @@ class Client:
             response = self._connection.getresponse()
             response_headers = {name.lower(): value for name, value in response.getheaders()}
             return Response(response.status, response_headers, response.read())
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             self._connection.close()
             raise
 
@@ -171,7 +171,7 @@ class WriteLoad:
         self._stopped = Event()
         self._workers = [Thread(target=self._work, args=(i,), daemon=True) for i in range(self.threads)]
 
-    def __enter__(self) -> "WriteLoad":
+    def __enter__(self) -> WriteLoad:
         for worker in self._workers:
             worker.start()
         return self
@@ -193,7 +193,7 @@ class WriteLoad:
             value = f"{key} {self.value}"
             try:
                 response = client.put(key, value)
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 self.unanswered.append(key)
                 break
             if response.status in ACKNOWLEDGED:

@@ -35,7 +35,7 @@ class FailoverLoad:
         self._stopped = Event()
         self._workers = [Thread(target=self._work, args=(i,), daemon=True) for i in range(threads)]
 
-    def __enter__(self) -> "FailoverLoad":
+    def __enter__(self) -> FailoverLoad:
         for worker in self._workers:
             worker.start()
         return self

@@ -19,7 +19,7 @@ class ForkedNode(NodeProcess):
     """If set, the process starts the node only after a tracer has attached to it."""
 
     @classmethod
-    def like(cls, node: NodeProcess) -> "ForkedNode":
+    def like(cls, node: NodeProcess) -> ForkedNode:
         return cls(**{each.name: getattr(node, each.name) for each in fields(node)})
 
     @property

@@ -61,7 +61,7 @@ class Reader:
         self._stopped = Event()
         self._thread = Thread(target=self._work, daemon=True)
 
-    def __enter__(self) -> "Reader":
+    def __enter__(self) -> Reader:
         self._thread.start()
         return self
 

@@ -43,7 +43,7 @@ class Watcher:
                 if response.status == 200:
                     self.moves += 1
                     self.read(response.readline)
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 self.ended.wait(0.1)
             finally:
                 connection.close()

@@ -40,7 +40,7 @@ class Router:
             assert process.stdout is not None
             self._pipes[process.stdout.fileno()] = node_id
 
-    def __enter__(self) -> "Router":
+    def __enter__(self) -> Router:
         for node_id in self.node_ids:
             body = {"type": "init", "node_id": node_id, "node_ids": self.node_ids}
             assert self.request(node_id, body)["type"] == "init_ok"

@@ -154,14 +154,14 @@ class ManualReplica:
         assert isinstance(result, Written), result
         return result
 
-    def receive(self, sender: "ManualReplica", message: messages.Message) -> None:
+    def receive(self, sender: ManualReplica, message: messages.Message) -> None:
         self.receive_bytes(sender, codec.encode(message))
 
-    def receive_bytes(self, sender: "ManualReplica", data: bytes) -> None:
+    def receive_bytes(self, sender: ManualReplica, data: bytes) -> None:
         self.replica.receive(sender.address, data, self.now)
         self.pump()
 
-    def meet(self, other: "ManualReplica") -> None:
+    def meet(self, other: ManualReplica) -> None:
         """Complete the Hello handshake in both directions."""
         for receiver, sender in ((self, other), (other, self)):
             receiver_id = receiver.replica._local_member.replica_info()
@@ -214,7 +214,7 @@ class ManualReplica:
 
     def crash_and_restart(
         self, *, start: int, wall_ms: int | None = None, seeds: Iterable[str] = ()
-    ) -> "ManualReplica":
+    ) -> ManualReplica:
         """Return a new replica on the same data directory. Uncommitted writes are lost."""
         name = self.address.split(":")[0]
         wall_ms = self.wall_ms + self.ms if wall_ms is None else wall_ms

@@ -69,7 +69,7 @@ class LoadClient:
     def _read(self, node: NodeProcess, key: str) -> None:
         try:
             response = self._client(node).call("GET", path_of("mv", key), headers=JSON)
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return
         if "kv-context" in response.headers:
             self._reads[key] = response.headers["kv-context"], frozenset(values_of("mv", response))
@@ -88,7 +88,7 @@ class LoadClient:
             )
         except ConnectionRefusedError:
             return  # nothing was sent
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             pass  # it may have been stored
         else:
             if response.status in ACKNOWLEDGED:

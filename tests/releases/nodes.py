@@ -125,7 +125,7 @@ class MixedCluster:
         finally:  # a rejected message would explain a timeout
             check_no_errors(self.nodes)
 
-    def __enter__(self) -> "MixedCluster":
+    def __enter__(self) -> MixedCluster:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -31,7 +31,7 @@ class ReadResult(NamedTuple):
     expires_ms: str | None = None
 
     @staticmethod
-    def of(response: Response) -> "ReadResult":
+    def of(response: Response) -> ReadResult:
         if response.status == 404:
             return ReadResult(None)
         return ReadResult(response.body, response.headers.get("kv-expires"))

@@ -40,7 +40,7 @@ class VisibleRow:
     is_deleted: bool
     values: tuple[VisibleValue, ...]
 
-    def at(self, now_ms: int) -> "VisibleRow":
+    def at(self, now_ms: int) -> VisibleRow:
         """The row without the values that have expired."""
         values = tuple(value for value in self.values if not value.expires_ms or value.expires_ms > now_ms)
         if values == self.values:
@@ -49,7 +49,7 @@ class VisibleRow:
         etag = f'{self.etag[:-1]}-{expired_count}"' if values else self.etag  # release 0.1.0 kept it
         return replace(self, values=values, etag=etag, status=(404, 200, 300)[min(len(values), 2)])
 
-    def after_gc(self) -> "VisibleRow":
+    def after_gc(self) -> VisibleRow:
         """Return this row as it appears once its tombstone has been collected."""
         return replace(self, etag="", is_deleted=False) if self.status == 404 else self
 
@@ -105,7 +105,7 @@ class Contents:
         return text.replace('{"kind"', '\n{"kind"').replace('{"target"', '\n{"target"') + "\n"
 
     @staticmethod
-    def from_json(text: str) -> "Contents":
+    def from_json(text: str) -> Contents:
         return msgspec.json.decode(text, type=Contents)
 
 

@@ -65,7 +65,7 @@ def named_by(port):
     with closing(connect_from(port, "127.0.0.9")) as client:
         try:
             reply = client(ASK, "mymaster")
-        except (EOFError, ConnectionError):  # the node has only now found that it is unfit
+        except EOFError, ConnectionError:  # the node has only now found that it is unfit
             return None
     return int(reply[1]) if isinstance(reply, list) else None
 

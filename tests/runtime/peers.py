@@ -77,7 +77,7 @@ class LoopbackPeer:
             ),
         )
 
-    async def __aenter__(self) -> "LoopbackPeer":
+    async def __aenter__(self) -> LoopbackPeer:
         await self.transport.start(self.sock)
         return self
 
@@ -86,7 +86,7 @@ class LoopbackPeer:
     ) -> None:
         await self.transport.stop()
 
-    def send(self, to: "LoopbackPeer | Address", data: bytes = b"hello", *, is_bulk: bool = False) -> None:
+    def send(self, to: LoopbackPeer | Address, data: bytes = b"hello", *, is_bulk: bool = False) -> None:
         address = to.address if isinstance(to, LoopbackPeer) else to
         self.transport.send(address, data, Lane.BULK if is_bulk else Lane.CONTROL)
 

@@ -26,7 +26,7 @@ class Issued:
     def __init__(
         self,
         name: str,
-        issuer: "Issued | None" = None,
+        issuer: Issued | None = None,
         *,
         days: tuple[float, float] = (-900, 900),
         key: PrivateKey | None = None,

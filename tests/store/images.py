@@ -10,7 +10,7 @@ def take_image(directory: Path, image: Path) -> Path:
         before = _names_and_sizes(directory)
         try:
             copytree(directory, image)
-        except (Error, FileNotFoundError):
+        except Error, FileNotFoundError:
             pass
         else:
             if _names_and_sizes(directory) == before:

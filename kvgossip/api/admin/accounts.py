@@ -5,7 +5,7 @@ A change responds with 200 once all members enforce it, and otherwise with 202 a
 
 import asyncio
 from shlex import quote
-from typing import Literal, TypeVar
+from typing import Literal
 
 import msgspec
 
@@ -54,9 +54,6 @@ class _Patch(_Addition):
     drop_old: Literal["token", "password"] | None = None
     revoke_credentials: tuple[str, ...] = ()
     wait: bool = False
-
-
-_Body = TypeVar("_Body", bound=_Addition)
 
 
 async def get(node: Node, request: Request) -> BufferedResponse:
@@ -122,7 +119,7 @@ def _account_json(node: Node, account: AccountDefinition) -> Json:
     return {**account.summary(credentials), "is_replicated": account.name in ledger}
 
 
-async def _read(request: Request, body_type: type[_Body]) -> _Body:
+async def _read[Body: _Addition](request: Request, body_type: type[Body]) -> Body:
     data = await read_body(
         request, problem=Problem.BAD_BODY, limit="account_bytes_max", bytes_max=BODY_BYTES_MAX
     )

@@ -75,7 +75,7 @@ def is_session_line(raw: bytes) -> bool:
         return False
     try:
         fields = json.loads(raw)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return isinstance(fields, dict) and fields.keys() == {"session"}
 
@@ -86,7 +86,7 @@ def diagnose_line(raw: bytes) -> tuple[str | None, Exception]:
         return _find_name(raw), ProblemError(Problem.BAD_LINE, _diagnose_costly_line(raw))
     try:
         fields = json.loads(raw.decode())
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None, ProblemError(Problem.BAD_LINE, _diagnose_invalid_json(raw))
     if not isinstance(fields, dict):
         return None, ProblemError(
@@ -143,7 +143,7 @@ def _diagnose_invalid_json(raw: bytes) -> str:
         return "the line contains zero bytes and may be UTF-16; save the file as UTF-8"
     try:
         _, end = json.JSONDecoder().raw_decode(raw.decode().lstrip())
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         end = 0
     rest = raw.decode(errors="replace").lstrip()[end:].lstrip() if end else ""
     if rest.startswith("{"):

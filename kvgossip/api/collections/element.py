@@ -88,7 +88,7 @@ def to_json(value: Value) -> Json:
         if not value.content_type and 0 in value.body:
             raise ValueError("these are bytes")
         return value.body.decode()
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {"base64": b64encode(value.body).decode()}
 
 
@@ -100,7 +100,7 @@ def from_json(value: Json) -> Value:
         if value.keys() == {"base64"} and isinstance(value["base64"], str):
             try:
                 return Value(b64decode(value["base64"], validate=True), "")
-            except (Base64Error, ValueError):
+            except Base64Error, ValueError:
                 raise ProblemError(
                     Problem.BAD_BODY, "the base64 field is not valid base64 (RFC 4648, section 4)"
                 ) from None

@@ -93,7 +93,7 @@ def check_origin(
     raw_target: str,
     headers: MultiMapping[str],
     allowed: Collection[Origin],
-    allowed_hosts: "AllowedHosts | None" = None,
+    allowed_hosts: AllowedHosts | None = None,
 ) -> None:
     """Raise ``ProblemError``: 400 for an invalid ``Host``, 403 for a cross-origin write.
 
@@ -165,7 +165,7 @@ def preflight_response(
     )
 
 
-def _is_trusted_host(host: Host, allowed: Collection[Origin], allowed_hosts: "AllowedHosts | None") -> bool:
+def _is_trusted_host(host: Host, allowed: Collection[Origin], allowed_hosts: AllowedHosts | None) -> bool:
     """Return True if an untrusted page cannot use ``host`` for DNS rebinding."""
     is_known = allowed_hosts is not None and allowed_hosts.allows(host.name)
     return is_known or host.is_rebinding_safe or host.name in {origin.name for origin in allowed}
@@ -236,7 +236,7 @@ def _check_host(headers: MultiMapping[str]) -> None:
 
 
 async def check_allowed_host(
-    raw_target: str, headers: MultiMapping[str], allowed_hosts: "AllowedHosts"
+    raw_target: str, headers: MultiMapping[str], allowed_hosts: AllowedHosts
 ) -> None:
     """Raise ``ProblemError`` (421) unless ``allowed_hosts`` accepts the requested host."""
     authority = split_authority(raw_target)

@@ -65,7 +65,7 @@ async def get(caller: Caller, request: Request, key: Key, query: Query) -> Respo
 
 def build_get_response(
     secret: ClusterSecret, request: Request, view: View, condition: Condition
-) -> "BufferedResponse | StreamedSiblings":
+) -> BufferedResponse | StreamedSiblings:
     """Return the response to a GET or HEAD. Raises ``ProblemError`` or ``ContextError``."""
     client_context = request.headers.get("Kv-Context")
     value = view.value

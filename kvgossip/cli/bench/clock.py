@@ -26,7 +26,7 @@ def now_s() -> float:
 class SimulatedLoop(asyncio.SelectorEventLoop):
     """An event loop in the time of ``scheduler``. It performs no I/O, so it is deterministic."""
 
-    def __init__(self, scheduler: "Scheduler") -> None:
+    def __init__(self, scheduler: Scheduler) -> None:
         self.scheduler = scheduler
         self._is_woken = False
         super().__init__(_Waiter(self._simulate))

@@ -16,7 +16,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import mean
-from typing import TypeVar
 
 from kvgossip.cli.bench.clock import now_s
 from kvgossip.cli.remote.concurrency import task_group
@@ -31,8 +30,6 @@ CPU_WAIT_SHARE_MAX = 0.5
 LOAD_PER_CORE_MAX = 3.0
 PROC = Path("/proc")
 
-Item = TypeVar("Item")
-
 
 @dataclass(slots=True)
 class RequestStats:
@@ -43,7 +40,7 @@ class RequestStats:
     started_at_s: list[float] = field(default_factory=list)
     """The monotonic time at which each request in ``latencies_ms`` began."""
 
-    async def send(
+    async def send[Item](
         self, items: Iterable[Item], rate_hz: float, request: Callable[[Item], Awaitable[None]]
     ) -> None:
         """Start a request for each item at its scheduled time, and wait for all of them."""

@@ -19,7 +19,7 @@ class Sides:
     is_one_way: bool = False
 
     @classmethod
-    def separating(cls, side: Collection[int], node_count: int, *, is_one_way: bool = False) -> "Sides":
+    def separating(cls, side: Collection[int], node_count: int, *, is_one_way: bool = False) -> Sides:
         """Put the nodes in ``side`` on the first side, and all others on the second."""
         return cls((sorted(side), [node for node in range(node_count) if node not in side]), is_one_way)
 

@@ -6,17 +6,15 @@ import sys
 import time
 from collections.abc import Awaitable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TypeVar
 
 from kvgossip.cli.terminal.output import escape
 from kvgossip.runtime.event_loop import run
 
-T = TypeVar("T")
 DUPLICATE_SIGNAL_S = 0.5
 REPORT_INTERVAL_S = 5.0
 
 
-def run_interruptibly(main: Coroutine[None, None, T]) -> T:
+def run_interruptibly[T](main: Coroutine[None, None, T]) -> T:
     """Run ``main``, and cancel it on SIGINT, SIGTERM or SIGHUP. Raises ``KeyboardInterrupt`` in that case.
 
     Only a later SIGINT cancels it a second time, which abandons the cleanup. Under a supervisor such as
@@ -62,7 +60,7 @@ async def run_shielded(work: Awaitable[None]) -> None:
         raise
 
 
-async def gather_all(awaitables: Iterable[Awaitable[T]]) -> list[T]:
+async def gather_all[T](awaitables: Iterable[Awaitable[T]]) -> list[T]:
     """Like ``asyncio.gather``, but wait for all awaitables to finish before raising an error."""
     results = []
     for outcome in await asyncio.gather(*awaitables, return_exceptions=True):

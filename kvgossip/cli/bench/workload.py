@@ -108,7 +108,7 @@ class Workload:
         self.earlier_versions: set[str] = set()
         """The version IDs of the writes during earlier partitions."""
 
-    def for_next_partition(self) -> "Workload":
+    def for_next_partition(self) -> Workload:
         """Continue from the healed data. This workload then still has its writes, but cannot verify keys."""
         for name, by_side in self._written.items():
             self._settled[name] = self.expected(name) or frozenset()

@@ -6,7 +6,7 @@ node's starts on its data directory, and INCARNATION is SWIM's counter for refut
 
 import argparse
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from kvgossip.cli.cluster import status_format as member_format
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, add_wide
@@ -16,7 +16,7 @@ from kvgossip.model.health import BLOCKED_BY_FAULT_RULES
 if TYPE_CHECKING:
     from kvgossip.cli.remote.client import Client
 
-TableRow: TypeAlias = tuple[str, ...]
+type TableRow = tuple[str, ...]
 
 WATCH_INTERVAL_S = 1.0
 HEADER = ("NODE", "STATE", "LAST SEEN", "ZONE", "API", "HEALTH")
@@ -73,7 +73,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     return ExitCode.OK
 
 
-def _poll_members(client: "Client") -> Iterator[dict[str, Any]]:
+def _poll_members(client: Client) -> Iterator[dict[str, Any]]:
     from time import sleep
 
     from kvgossip.client.http.failback import Failback
@@ -87,7 +87,7 @@ def _poll_members(client: "Client") -> Iterator[dict[str, Any]]:
         sleep(WATCH_INTERVAL_S)
 
 
-def _draw_live(client: "Client", *, is_wide: bool) -> None:
+def _draw_live(client: Client, *, is_wide: bool) -> None:
     from rich.live import Live
     from rich.text import Text
 
@@ -99,7 +99,7 @@ def _draw_live(client: "Client", *, is_wide: bool) -> None:
             live.update(Text("\n".join(lines)), refresh=True)
 
 
-def _print_changes(client: "Client", arguments: argparse.Namespace) -> None:
+def _print_changes(client: Client, arguments: argparse.Namespace) -> None:
     import sys
 
     previous: list[member_format.Member] = []

@@ -214,6 +214,6 @@ def _read_not_found(line: TextLine) -> ParsedLine:
     except json.JSONDecodeError as error:
         if not line.has_newline and line.text.startswith(b"{") and error.msg != "Extra data":
             raise InvalidLineError("it is truncated, so the file is incomplete") from None
-    except (ValueError, TypeError, LookupError, AttributeError, RecursionError, LocalError):
+    except ValueError, TypeError, LookupError, AttributeError, RecursionError, LocalError:
         pass
     raise InvalidLineError(diagnose_line(line.text)[1])

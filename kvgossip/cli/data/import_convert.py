@@ -174,7 +174,7 @@ def _add_prefix(file: IO[bytes], name: str, prefix: str, lines: IO[bytes]) -> No
                 if "key" in fields
                 else line.text
             )
-        except (ValueError, TypeError, AttributeError, RecursionError):
+        except ValueError, TypeError, AttributeError, RecursionError:
             text = line.text
         lines.write(text + b"\n" * line.has_newline)
     if not previous_number and file.seek(0, SEEK_END):  # blank lines, as in an export without keys

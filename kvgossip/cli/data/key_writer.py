@@ -13,7 +13,6 @@ from heapq import merge
 from itertools import groupby
 from math import inf
 from operator import itemgetter
-from typing import TypeVar
 
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.remote.batches import (
@@ -43,8 +42,6 @@ SIBLING_OVERHEAD_BYTES = 64
 OVERLOAD_TRIES_MAX = 10
 RETRY_DELAY_S = 1.0
 
-
-State = TypeVar("State")
 
 Values = tuple[Value, ...]
 KeyValues = tuple[Key, Values]
@@ -89,7 +86,7 @@ class _WritesRejectedError(CommandError):
 # -- planning
 
 
-def merge_join(
+def merge_join[State](
     left: Iterable[tuple[Key, State]], right: Iterable[tuple[Key, State]], *, absent: State
 ) -> Iterator[tuple[Key, State, State]]:
     """Yield every key of two sorted sequences in order, with its state on the left and on the right.

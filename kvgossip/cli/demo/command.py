@@ -86,7 +86,7 @@ def _stop_on_hangup(*_: object) -> None:
 
 
 @contextmanager
-def _running_cluster() -> "Iterator[LocalCluster]":
+def _running_cluster() -> Iterator[LocalCluster]:
     """Start the nodes, on other ports if one has been taken. Raises ``ClusterError``."""
     from kvgossip.cli.local_cluster import START_ATTEMPTS, ClusterError, LocalCluster
 

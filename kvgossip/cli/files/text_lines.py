@@ -71,5 +71,5 @@ def _read_chunks(file: IO[bytes]) -> Iterator[bytes]:
             chunk = read(_CHUNK_BYTES)
     except EOFError:
         raise ImportFormatError("is truncated") from None
-    except (gzip.BadGzipFile, zlib.error):
+    except gzip.BadGzipFile, zlib.error:
         raise ImportFormatError("has corrupt gzip data") from None

@@ -61,14 +61,14 @@ class Nodes:
         """
         return NodeOrder(self._urls()[: 1 if self._first_only else None])
 
-    def with_timeout(self, timeout_s: float) -> "Nodes":
+    def with_timeout(self, timeout_s: float) -> Nodes:
         return self._with(timeout_s=timeout_s)
 
-    def split(self) -> "list[Nodes]":
+    def split(self) -> list[Nodes]:
         """Return a copy for each URL, which never fails over. Raises ``SettingError`` if one is invalid."""
         return [self._with(node_order=NodeOrder([url])) for url in self._urls()]
 
-    def anonymous(self) -> "Nodes":
+    def anonymous(self) -> Nodes:
         """Return a copy for public endpoints, which sends no credentials and accepts any certificate."""
         return self._with(credentials=ANONYMOUS_CREDENTIALS)
 
@@ -78,7 +78,7 @@ class Nodes:
             return "; this command targets a single node, so only the first URL was tried"
         return ""
 
-    def _with(self, **overrides: object) -> "Nodes":
+    def _with(self, **overrides: object) -> Nodes:
         from copy import copy
 
         _ = self.node_order  # compute it now, so that the copy shares it

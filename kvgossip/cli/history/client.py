@@ -1,7 +1,6 @@
 """The client of ``history`` and ``revert``. It rewords a node's errors in terms of their flags."""
 
 import re
-from typing import TypeVar
 
 from kvgossip.cli.remote.client import Client
 from kvgossip.cli.remote.reply import exit_code_of
@@ -9,7 +8,6 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client.errors import RejectedError
 from kvgossip.client.http.request import Call, HttpResponse
 
-T = TypeVar("T")
 _PARAMETER = re.compile(r"^(?=(keep|versions|since|to|ttl) (must|applies) )")
 """Matches where ``--`` is inserted, so that the node's "keep must ..." becomes "--keep must ..."."""
 _SELF_EXPLANATORY = ("bad-parameter", "no-history", "no-version-value", "unknown-version", "version-expired")
@@ -20,7 +18,7 @@ Their ``title`` field would only repeat the detail, or name a part of the HTTP r
 
 
 class HistoryClient(Client):
-    def call(self, call: Call[T]) -> T:
+    def call[T](self, call: Call[T]) -> T:
         def read(reply: HttpResponse) -> T:
             try:
                 return call.read(reply)

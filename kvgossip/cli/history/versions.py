@@ -129,7 +129,7 @@ def _print_lines(lines: Sequence[str]) -> None:
         print("\t".join(map(escape, line.split("\t"))))
 
 
-def _document(version: Version, differ: "Differ | None") -> dict[str, object]:
+def _document(version: Version, differ: Differ | None) -> dict[str, object]:
     """Return a version in the HTTP API's JSON format, including its value even if that is large."""
     document: dict[str, object] = {
         "key": version.key,
@@ -308,7 +308,7 @@ class ShortIds:
             self._counter_chars += 1
 
     @classmethod
-    def of_versions(cls, versions: Iterable[Version]) -> "ShortIds":
+    def of_versions(cls, versions: Iterable[Version]) -> ShortIds:
         return cls(
             version_id
             for version in versions

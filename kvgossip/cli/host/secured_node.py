@@ -72,7 +72,7 @@ def issue_certificate(settings: Settings) -> None:
             raise SettingsError(describe_failure(settings.data_dir, error)) from None
 
 
-def start_renewal(node: "Node", log: "Log") -> Callable[[], None]:
+def start_renewal(node: Node, log: Log) -> Callable[[], None]:
     """Keep the certificate of a started node current. Return the function that ends this."""
     stopped, loop = ThreadEvent(), asyncio.get_running_loop()
 
@@ -88,7 +88,7 @@ def start_renewal(node: "Node", log: "Log") -> Callable[[], None]:
     return stopped.set
 
 
-def record_peer_address(node: "Node") -> None:
+def record_peer_address(node: Node) -> None:
     settings = node.settings
     if settings.data_dir is not None and is_secured(settings.data_dir):
         peer = node.replica.members(node.now())[0].member.peer

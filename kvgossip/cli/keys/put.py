@@ -39,7 +39,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     return run_write(arguments, _read_value(arguments))
 
 
-def _read_value(arguments: argparse.Namespace) -> "TypedValue":
+def _read_value(arguments: argparse.Namespace) -> TypedValue:
     from kvgossip.cli.keys.values import NoSuchFileError, from_file, from_json, from_text, is_input_reference
 
     if arguments.file is None and arguments.value is not None:

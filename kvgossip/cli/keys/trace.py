@@ -44,7 +44,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     return ExitCode.OK
 
 
-def _last_writes(client: "Client", arguments: argparse.Namespace) -> list[str]:
+def _last_writes(client: Client, arguments: argparse.Namespace) -> list[str]:
     """Return the dots of a key's latest writes. Raises ``CommandError`` if the node has none."""
     from json import loads
 

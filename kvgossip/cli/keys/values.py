@@ -67,7 +67,7 @@ def from_json(name: str) -> TypedValue:
         (value,) = siblings
         expires_ms = int(value["expires_ms"]) if "expires_ms" in value else None
         return TypedValue(_body_of(value, document), header_text(value["type"]), expires_ms)
-    except (AttributeError, KeyError, TypeError, ValueError, ArgumentTypeError):
+    except AttributeError, KeyError, TypeError, ValueError, ArgumentTypeError:
         raise CommandError(
             "--from-json expects the output of `kvgossip get KEY -o json`; to store other JSON, use"
             " --type application/json"

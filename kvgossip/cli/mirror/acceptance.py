@@ -87,7 +87,7 @@ class Acceptance:
         self._session: str | None = None
         """A session at the destination that covers the markers, once this process has claimed them."""
 
-    def continue_from(self, earlier: "Acceptance") -> None:
+    def continue_from(self, earlier: Acceptance) -> None:
         """After a reconnection, remember that the destination has already accepted this mirror."""
         if (earlier.destination_id, earlier._source.cluster_id) == (
             self.destination_id,

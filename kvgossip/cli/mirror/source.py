@@ -83,7 +83,7 @@ def read_markers(client: Client, prefixes: Sequence[str]) -> tuple[str, list[Mar
         )
     try:
         listing = msgspec.json.decode(reply.check(200).body, type=_MarkerListing)
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         raise CommandError(f"{client.url} is not a kvgossip node; correct the URL") from None
     return listing.cluster_id, listing.mirrors
 

@@ -45,7 +45,7 @@ class SourceRecord(msgspec.Struct, omit_defaults=True):
             unpacker.feed(urlsafe_b64decode(self.watch_token.partition(".")[0] + "=="))
             _format, _scope, _base, wall_ms, *_ = unpacker.unpack()
             return int(wall_ms)
-        except (ValueError, TypeError, msgpack.UnpackException):
+        except ValueError, TypeError, msgpack.UnpackException:
             return 0
 
     def names_destination(self, cluster_id: str, addresses: Iterable[str]) -> bool:
@@ -72,7 +72,7 @@ class RecordFile:
             return SourceRecord(sessions=[])
         except OSError as error:
             raise CommandError(f"{self._path}: {error.strerror}; choose another --state-file") from None
-        except (msgspec.DecodeError, UnicodeError):
+        except msgspec.DecodeError, UnicodeError:
             raise CommandError(
                 f"{self._path} is not the state file of a mirror; remove it, or choose another --state-file"
             ) from None

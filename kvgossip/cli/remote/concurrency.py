@@ -3,12 +3,9 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
-from typing import TypeVar
-
-Item = TypeVar("Item")
 
 
-async def for_all(
+async def for_all[Item](
     items: Iterable[Item], action: Callable[[Item], Awaitable[None]], *, in_flight: int
 ) -> None:
     """Run ``action`` on each item, ``in_flight`` at a time. The first error cancels the rest."""

@@ -30,7 +30,7 @@ class Reply(request.HttpResponse):
         """Return the node's problem description as a one-line error."""
         return command_error(self.error())
 
-    def check(self, *statuses: int) -> "Reply":
+    def check(self, *statuses: int) -> Reply:
         """Return this response if it has one of ``statuses``. Otherwise raise ``CommandError``."""
         if self.status not in statuses:
             raise self.to_command_error()

@@ -36,7 +36,7 @@ class SingleNodeClient:
         reply = await self.send(Request(method, target, body), 200)
         try:
             return reply.json()
-        except (ValueError, RequestError):
+        except ValueError, RequestError:
             raise CommandError(f"{self.url} is not a kvgossip node: {target} is not JSON") from None
 
     def close(self) -> None:

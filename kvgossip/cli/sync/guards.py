@@ -48,7 +48,7 @@ def check_permissions(client: Client, action: Action, prefixes: Sequence[str]) -
     """
     try:
         permissions = Permissions(map(Permission.parse, client.read_account()["rights"]))
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         raise CommandError(f"{client.url} is not a kvgossip node; correct the URL", ExitCode.USAGE) from None
     for prefix in prefixes:
         required = Permission(action, prefix)

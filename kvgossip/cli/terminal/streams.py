@@ -88,7 +88,7 @@ class _ClosedInput(RawIOBase):
 
 
 class _LossyOutput(FileIO):
-    def write(self, data: "ReadableBuffer", /) -> int:
+    def write(self, data: ReadableBuffer, /) -> int:
         try:
             return super().write(data)
         except OSError:

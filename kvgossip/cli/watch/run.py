@@ -178,7 +178,7 @@ class ProgramRunner:
         executable: str,
         argv: Sequence[str],
         prefixes: Sequence[str],
-        builder: "EnvironmentBuilder",
+        builder: EnvironmentBuilder,
         *,
         forwards_hup: bool,
     ) -> None:
@@ -192,7 +192,7 @@ class ProgramRunner:
         self._environment: dict[bytes, bytes] | None = None
         self._supervisor = Supervisor([signal.SIGHUP] if forwards_hup else [])
 
-    def handler(self, prefix: str) -> "Handler":
+    def handler(self, prefix: str) -> Handler:
         return lambda event: self._trackers[prefix].handle_event(event["event"], event)
 
     def wait_s(self) -> float | None:
@@ -243,7 +243,7 @@ class EnvironmentBuilder:
         self._allowed = allowed
         self._warnings: set[str] = set()
 
-    def build(self, items_by_prefix: "Mapping[str, Iterable[Event]]") -> dict[bytes, bytes]:
+    def build(self, items_by_prefix: Mapping[str, Iterable[Event]]) -> dict[bytes, bytes]:
         """Return this process's environment, overlaid with a variable for each eligible key."""
         environment = dict(os.environb)
         warnings: list[str] = []
@@ -263,7 +263,7 @@ class EnvironmentBuilder:
         self._warnings = set(warnings)
         return environment
 
-    def _variables(self, prefix: str, items: "Iterable[Event]", warnings: list[str]) -> dict[bytes, bytes]:
+    def _variables(self, prefix: str, items: Iterable[Event], warnings: list[str]) -> dict[bytes, bytes]:
         from kvgossip.client.values import JSON
 
         variables: dict[bytes, bytes] = {}

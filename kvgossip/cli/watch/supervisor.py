@@ -119,6 +119,6 @@ def _signal_group(group_id: int, signum: int) -> bool:
     """Return False if the group has no process left that this process may signal."""
     try:
         os.killpg(group_id, signum)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return False
     return True

@@ -5,7 +5,7 @@ A ``Subscription`` converts each event to a list of items, which is empty for a 
 
 import asyncio
 from collections.abc import AsyncGenerator
-from typing import Any, TypeVar
+from typing import Any
 
 from kvgossip.client.errors import AccessDeniedError, RequestError
 from kvgossip.client.following.node_search import AsyncBackgroundSearch
@@ -17,12 +17,10 @@ from kvgossip.client.following.subscription import (
 )
 from kvgossip.client.http.async_pool import AsyncConnectionPool
 
-T = TypeVar("T")
 
-
-async def read_forever(
+async def read_forever[T](
     pool: AsyncConnectionPool, subscription: Subscription[T], reconnect_policy: ReconnectPolicy
-) -> AsyncGenerator[Connected | list[T] | Interrupted, None]:
+) -> AsyncGenerator[Connected | list[T] | Interrupted]:
     """For one stream after another, yield ``Connected``, the items of each event, and ``Interrupted``.
 
     After ``Interrupted``, the caller either gives up or sleeps for ``reconnect_policy.next_delay_s``. A move
@@ -72,7 +70,7 @@ async def read_forever(
             yield Interrupted(failure)
 
 
-async def watch(pool: AsyncConnectionPool, subscription: Subscription[T]) -> AsyncGenerator[T, None]:
+async def watch[T](pool: AsyncConnectionPool, subscription: Subscription[T]) -> AsyncGenerator[T]:
     """Yield the items. Raises ``RequestError`` if the first request fails, and retries forever after that."""
     reconnect_policy = ReconnectPolicy(pool.node_order)
     async for step in read_forever(pool, subscription, reconnect_policy):
@@ -85,7 +83,9 @@ async def watch(pool: AsyncConnectionPool, subscription: Subscription[T]) -> Asy
             await asyncio.sleep(reconnect_policy.next_delay_s(subscription, step.error))
 
 
-async def _leave_if_unhealthy(pool: AsyncConnectionPool, subscription: Subscription[T], stream: Any) -> bool:
+async def _leave_if_unhealthy[T](
+    pool: AsyncConnectionPool, subscription: Subscription[T], stream: Any
+) -> bool:
     """Close the stream, and return True, if its node is unhealthy and another one is better."""
     if not subscription.is_health_check_due:
         return False

@@ -144,7 +144,7 @@ class NodeSearch:
     def _is_current(self, unprobed: set[NodeUrl]) -> bool:
         return unprobed is self._unprobed and self.move is None
 
-    def _pauses_s(self, url: NodeUrl) -> Generator[float, None, None]:
+    def _pauses_s(self, url: NodeUrl) -> Generator[float]:
         """Yield the pause before each probe of ``url``."""
         while probation := self._probations.get(url):
             yield probation.pause_s
@@ -286,7 +286,7 @@ class BackgroundSearch(NodeSearch):
 
 
 class AsyncBackgroundSearch(NodeSearch):
-    def __init__(self, pool: "AsyncConnectionPool", subscription: Subscription[Any], stream: Any) -> None:
+    def __init__(self, pool: AsyncConnectionPool, subscription: Subscription[Any], stream: Any) -> None:
         import asyncio
 
         super().__init__(subscription, pool.node_order)

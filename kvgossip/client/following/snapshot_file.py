@@ -123,7 +123,7 @@ def read_snapshot(path: str, prefix: str, nodes: Sequence[StreamSource]) -> Foll
         source = StreamSource(str(document.get("url", "")), str(document.get("cluster_id", "")))
         renewed = {name for name, item in document["items"].items() if item.get("renewed")}
         return FollowerSnapshot(str(document["token"]), age_s, entries, _find_source(source, nodes), renewed)
-    except (KeyError, TypeError, AttributeError):
+    except KeyError, TypeError, AttributeError:
         raise ValueError("the file is damaged") from None
 
 
@@ -178,6 +178,6 @@ def _has_all_fields(content: bytes) -> bool:
     """Whether ``content`` is a snapshot in another layout, as after a JSON formatter."""
     try:
         document = json.loads(content)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return isinstance(document, dict) and document.keys() >= _FIELDS

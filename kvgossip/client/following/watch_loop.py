@@ -7,7 +7,7 @@ A ``Subscription`` converts each event to a list of items, which is empty for a 
 
 import time
 from collections.abc import Generator
-from typing import Any, TypeVar
+from typing import Any
 
 from kvgossip.client.errors import AccessDeniedError, RequestError
 from kvgossip.client.following.node_search import BackgroundSearch
@@ -19,12 +19,10 @@ from kvgossip.client.following.subscription import (
 )
 from kvgossip.client.http.pool import ConnectionPool
 
-T = TypeVar("T")
 
-
-def read_forever(
+def read_forever[T](
     pool: ConnectionPool, subscription: Subscription[T], reconnect_policy: ReconnectPolicy
-) -> Generator[Connected | list[T] | Interrupted, None, None]:
+) -> Generator[Connected | list[T] | Interrupted]:
     """For one stream after another, yield ``Connected``, the items of each event, and ``Interrupted``.
 
     After ``Interrupted``, the caller either gives up or sleeps for ``reconnect_policy.next_delay_s``. A move
@@ -74,7 +72,7 @@ def read_forever(
             yield Interrupted(failure)
 
 
-def watch(pool: ConnectionPool, subscription: Subscription[T]) -> Generator[T, None, None]:
+def watch[T](pool: ConnectionPool, subscription: Subscription[T]) -> Generator[T]:
     """Yield the items. Raises ``RequestError`` if the first request fails, and retries forever after that."""
     reconnect_policy = ReconnectPolicy(pool.node_order)
     for step in read_forever(pool, subscription, reconnect_policy):
@@ -86,7 +84,7 @@ def watch(pool: ConnectionPool, subscription: Subscription[T]) -> Generator[T, N
             time.sleep(reconnect_policy.next_delay_s(subscription, step.error))
 
 
-def _leave_if_unhealthy(pool: ConnectionPool, subscription: Subscription[T], stream: Any) -> bool:
+def _leave_if_unhealthy[T](pool: ConnectionPool, subscription: Subscription[T], stream: Any) -> bool:
     """Close the stream, and return True, if its node is unhealthy and another one is better."""
     if not subscription.is_health_check_due:
         return False

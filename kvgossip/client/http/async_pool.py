@@ -8,7 +8,6 @@ from copy import copy
 from dataclasses import dataclass, field
 from math import inf
 from ssl import SSLContext, SSLError
-from typing import TypeVar
 
 from kvgossip.address import without_zone
 from kvgossip.client.errors import RequestError
@@ -42,8 +41,6 @@ from kvgossip.client.http.transport import wait_for_socket
 from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import NodeUrl
 
-T = TypeVar("T")
-
 CONCURRENT_REQUESTS_MAX = 64
 """Further requests wait for a slot, so that a program can safely start thousands at once."""
 
@@ -59,7 +56,7 @@ class _LoopPool:
         default_factory=lambda: asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
     )
     """For ``send_to``, whose renewals must not queue behind requests that wait for a frozen node."""
-    idle: dict[NodeUrl, list["AsyncConnection"]] = field(default_factory=dict)
+    idle: dict[NodeUrl, list[AsyncConnection]] = field(default_factory=dict)
 
 
 class AsyncConnectionPool:
@@ -103,7 +100,7 @@ class AsyncConnectionPool:
             for connection in connections:
                 connection.close()
 
-    async def run_attempts(self, attempts: Generator[Attempt, AttemptResult, T]) -> T:
+    async def run_attempts[T](self, attempts: Generator[Attempt, AttemptResult, T]) -> T:
         """Perform the attempts that a failover generator yields, and return its result.
 
         Raises ``RequestError``.
@@ -252,7 +249,7 @@ class AsyncConnection:
                 for address in others:
                     try:
                         return await self._open_streams(address, context)
-                    except (SSLError, ConnectionResetError):
+                    except SSLError, ConnectionResetError:
                         raise  # the node was reached, and the next address would hide this error
                     except OSError:
                         continue

@@ -65,5 +65,5 @@ class InFlightGuard:
         try:
             if self._socket is not None:
                 self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
-        except (OSError, ValueError):  # ValueError: uvloop has closed the socket
+        except OSError, ValueError:  # ValueError: uvloop has closed the socket
             pass

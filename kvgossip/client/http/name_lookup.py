@@ -31,7 +31,7 @@ LOOKUPS_MAX = 512
 """The limit on concurrent lookups, each of which occupies a thread, and on remembered results."""
 _GREEN_THREAD_MODULES = {"gevent": "gevent.thread", "eventlet": "eventlet.green.thread"}
 
-_running: dict[tuple[int, int, Address], "_Lookup"] = {}
+_running: dict[tuple[int, int, Address], _Lookup] = {}
 _previous_results: dict[Address, list[Address]] = {}
 
 
@@ -74,7 +74,7 @@ async def resolve_async(host: str, port: int, timeout_s: float) -> list[Address]
 def _is_ip_address(host: str) -> bool:
     try:
         socket.inet_pton(socket.AF_INET6 if ":" in host else socket.AF_INET, without_zone(host))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True
 
@@ -91,7 +91,7 @@ class _Lookup:
         self._waiters: set[Callable[[], None]] = set()
 
     @classmethod
-    def join(cls, name: Address) -> "_Lookup":
+    def join(cls, name: Address) -> _Lookup:
         """Return the running lookup of ``name``, after starting one if there is none."""
         new = cls(name)
         if len(_running) >= LOOKUPS_MAX and new._key not in _running:

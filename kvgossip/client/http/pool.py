@@ -8,7 +8,7 @@ import os
 from collections.abc import Generator
 from contextlib import suppress
 from copy import copy
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from kvgossip.client.errors import RequestError
 from kvgossip.client.fork import never_close
@@ -30,7 +30,6 @@ from kvgossip.client.nodes.node_url import NodeUrl
 if TYPE_CHECKING:  # CLI commands use no session, and start faster without this import
     from kvgossip.client.http.session import Session
 
-T = TypeVar("T")
 
 IDLE_CONNECTIONS_MAX = 64
 """The maximum number of idle connections per node."""
@@ -56,7 +55,7 @@ class ConnectionPool:
         """Send a request with failover. Raises ``RequestError`` if no node responds."""
         return self.run_attempts(send_with_failover(self.node_order, request, self.timeout_s))
 
-    def send_in_session(self, session: "Session", request: Request) -> HttpResponse:
+    def send_in_session(self, session: Session, request: Request) -> HttpResponse:
         """Send a request with failover and session guarantees.
 
         Raises ``RequestError`` if no node responds.
@@ -100,7 +99,7 @@ class ConnectionPool:
                 while True:
                     idle.pop().close()
 
-    def run_attempts(
+    def run_attempts[T](
         self, attempts: Generator[Attempt, AttemptResult, T], outcome: AttemptResult | None = None
     ) -> T:
         """Perform the attempts that a failover generator yields, and return its result.

@@ -91,7 +91,7 @@ class Session:
         self._is_strict = is_strict
         self._abandoned = _AbandonedSessions()
 
-    def resume(self, token: str | None) -> "Session":
+    def resume(self, token: str | None) -> Session:
         """Return another session of the same client."""
         resumed = Session(token, is_strict=self._is_strict)
         resumed._abandoned = self._abandoned

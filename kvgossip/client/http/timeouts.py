@@ -54,7 +54,7 @@ class DeleteProgress:
         """Record the count from the last progress probe. The first has no predecessor, and always passes."""
         try:
             count = int(response.json()["count"])
-        except (ValueError, KeyError, TypeError, RequestError):  # the account may lack the permission to read
+        except ValueError, KeyError, TypeError, RequestError:  # the account may lack the permission to read
             return False
         previous_count, self._remaining_count = self._remaining_count, count
         return count < previous_count

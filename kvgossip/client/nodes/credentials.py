@@ -267,7 +267,7 @@ def _context_from_file(
             context = _context_from_der([_without_trust_settings(a2b_base64(body))])
         else:
             context = _context_from_blocks(file, blocks)
-    except (ValueError, ssl.SSLError):
+    except ValueError, ssl.SSLError:
         is_damaged = b"CERTIFICATE-----" in content
         problem = "is truncated or corrupt; copy it again" if is_damaged else "contains no certificate"
         raise SettingError(f"{setting} {file} {problem}") from None

@@ -28,14 +28,14 @@ class CredentialsFile(NamedTuple):
     """Certificates in PEM form. Without any, the system's CAs are trusted."""
 
     @staticmethod
-    def read(path: Path) -> "CredentialsFile":
+    def read(path: Path) -> CredentialsFile:
         """Raises ``SettingError``, whose message never contains the token."""
         import tomllib
 
         text = read_setting_text(path, "credentials-file")
         try:
             document = tomllib.loads(text)
-        except (tomllib.TOMLDecodeError, RecursionError):
+        except tomllib.TOMLDecodeError, RecursionError:
             raise SettingError(f"{path} is not a credentials file, or is truncated: {_REMEDY}") from None
         for key, value in document.items():
             if key not in _KEYS or not isinstance(value, str):

@@ -40,7 +40,7 @@ class VersionVector:
     intervals: Mapping[ReplicaId, Intervals] = field(default_factory=dict)
 
     @staticmethod
-    def up_to(dots: Iterable[Dot]) -> "VersionVector":
+    def up_to(dots: Iterable[Dot]) -> VersionVector:
         """The vector that covers, for each writer, all dots up to the greatest one in ``dots``."""
         counters: dict[ReplicaId, int] = {}
         for writer, counter in dots:
@@ -74,7 +74,7 @@ class VersionVector:
         intervals = self.intervals.get(dot[0])
         return intervals is not None and contains(intervals, dot[1])
 
-    def includes(self, other: "VersionVector") -> bool:
+    def includes(self, other: VersionVector) -> bool:
         return all(
             contains_all(self.intervals.get(writer, ()), intervals)
             for writer, intervals in other.intervals.items()
@@ -89,7 +89,7 @@ class VersionVector:
         """Return the last dot of each interval, the only one that is certain to be a write to this key."""
         return [Dot(writer, last) for writer, intervals in self.intervals.items() for _, last in intervals]
 
-    def join(self, other: "VersionVector") -> "VersionVector":
+    def join(self, other: VersionVector) -> VersionVector:
         """Return the union, or ``self`` if ``other`` adds nothing."""
         changed: dict[ReplicaId, Intervals] = {}
         for writer, remote in other.intervals.items():
@@ -100,19 +100,19 @@ class VersionVector:
                     changed[writer] = joined
         return VersionVector({**self.intervals, **changed}) if changed else self
 
-    def with_interval(self, writer: ReplicaId, first: int, last: int) -> "VersionVector":
+    def with_interval(self, writer: ReplicaId, first: int, last: int) -> VersionVector:
         return VersionVector(
             {**self.intervals, writer: add_interval(self.intervals.get(writer, ()), first, last)}
         )
 
-    def with_dots(self, dots: Iterable[Dot]) -> "VersionVector":
+    def with_dots(self, dots: Iterable[Dot]) -> VersionVector:
         """Return a copy that also covers ``dots``, but not their predecessors."""
         result = self
         for writer, counter in dots:
             result = result.with_interval(writer, counter, counter)
         return result
 
-    def bounded(self, cloud_size_max: int, *, newest_of: ReplicaId) -> "VersionVector":
+    def bounded(self, cloud_size_max: int, *, newest_of: ReplicaId) -> VersionVector:
         """Limit the dot cloud to ``cloud_size_max`` intervals.
 
         This bounds the causal context that a client receives after a write. Covering less is safe: the

@@ -59,7 +59,7 @@ class LwwRegister(NamedTuple):
     def known_dots(self) -> tuple[Dot, ...]:
         return self.dots()
 
-    def merge(self, other: "LwwRegister") -> "LwwRegister":
+    def merge(self, other: LwwRegister) -> LwwRegister:
         if other.stamp != self.stamp:  # decides nearly always, at a tenth of the cost of ``_rank``
             return other if other.stamp > self.stamp else self
         return other if other._rank() > self._rank() else self
@@ -67,7 +67,7 @@ class LwwRegister(NamedTuple):
     def live(self, wall_ms: int) -> Value | None:
         return None if self.value is None or self.value.is_expired(wall_ms) else self.value
 
-    def after_expiry(self, expired_ms: int) -> "LwwRegister":
+    def after_expiry(self, expired_ms: int) -> LwwRegister:
         """Return a tombstone if the value had expired by ``expired_ms``, and otherwise ``self``.
 
         The tombstone keeps the dot and timestamp and wins a merge with the value, so every node can create it
@@ -77,12 +77,12 @@ class LwwRegister(NamedTuple):
             return self
         return self.without_value()
 
-    def without_value(self) -> "LwwRegister":
+    def without_value(self) -> LwwRegister:
         """The same write and touch, as a tombstone."""
         touch = None if self.touch is None else self.touch._replace(original_expires_ms=0)
         return LwwRegister(self.dot, self.stamp, None, touch)
 
-    def with_touch(self, dot: Dot, stamp: Stamp, expires_ms: int) -> "LwwRegister":
+    def with_touch(self, dot: Dot, stamp: Stamp, expires_ms: int) -> LwwRegister:
         """Return this register with a new expiry time (0 for never)."""
         assert self.value is not None
         original_expires_ms = self.value.expires_ms if self.touch is None else self.touch.original_expires_ms
@@ -90,7 +90,7 @@ class LwwRegister(NamedTuple):
         touch = Touch(dot, stamp, original_expires_ms)
         return LwwRegister(self.dot, self.stamp, value, touch)
 
-    def without_touch(self) -> "LwwRegister":
+    def without_touch(self) -> LwwRegister:
         """Return this register with its original expiry time."""
         if self.touch is None:
             return self

@@ -92,7 +92,7 @@ class MvRegister:
             return stored_version
         return f"{stored_version}-{are_expired.count(True)}"
 
-    def merge(self, other: "MvRegister") -> "MvRegister":
+    def merge(self, other: MvRegister) -> MvRegister:
         """Keep the siblings that neither side has superseded. Return ``self`` if ``other`` adds nothing."""
         local = {sibling.dot: sibling for sibling in self.siblings}
         remote = {sibling.dot: sibling for sibling in other.siblings}
@@ -110,12 +110,12 @@ class MvRegister:
         merged = MvRegister(self.version_vector.join(other.version_vector), tuple(kept))
         return self if merged == self else merged
 
-    def without_expired(self, wall_ms: int) -> "MvRegister":
+    def without_expired(self, wall_ms: int) -> MvRegister:
         """Drop expired siblings to make room for a write. Unlike ``after_expiry``, leave no tombstones."""
         kept = tuple(sibling for sibling in self.siblings if not sibling.is_expired(wall_ms))
         return MvRegister(self.version_vector, kept)
 
-    def after_expiry(self, expired_ms: int) -> "MvRegister":
+    def after_expiry(self, expired_ms: int) -> MvRegister:
         """Replace values that had expired by ``expired_ms`` with tombstones. Return ``self`` if none had.
 
         As in ``LwwRegister.after_expiry``, every node can create these tombstones independently.
@@ -123,21 +123,21 @@ class MvRegister:
         expired = {sibling.dot for sibling in self.siblings if sibling.is_expired(expired_ms)}
         return self.with_tombstones(expired) if expired else self
 
-    def delete_before(self, cutoff: Stamp) -> "MvRegister":
+    def delete_before(self, cutoff: Stamp) -> MvRegister:
         """Replace an element's values from before ``cutoff`` with tombstones, or else return ``self``."""
         old = {
             sibling.dot for sibling in self.siblings if sibling.value is not None and sibling.stamp < cutoff
         }
         return self.with_tombstones(old) if old else self
 
-    def with_tombstones(self, dots: Collection[Dot]) -> "MvRegister":
+    def with_tombstones(self, dots: Collection[Dot]) -> MvRegister:
         siblings = (
             Sibling(sibling.dot, sibling.stamp, None) if sibling.dot in dots else sibling
             for sibling in self.siblings
         )
         return MvRegister(self.version_vector, tuple(siblings))
 
-    def without_touch(self) -> "MvRegister":
+    def without_touch(self) -> MvRegister:
         """Return ``self``, because a multi-value register cannot be touched."""
         return self
 

@@ -26,7 +26,7 @@ class Value(NamedTuple):
     def is_expired(self, wall_ms: int) -> bool:
         return 0 < self.expires_ms <= wall_ms
 
-    def subsumes(self, other: "Value") -> bool:
+    def subsumes(self, other: Value) -> bool:
         """True if this value has the body and content type of ``other``, and expires no sooner."""
         if self.body != other.body or self.content_type != other.content_type:
             return False

@@ -59,7 +59,7 @@ class GcHorizon:
         """True if phase 2 has begun, so that members may have removed expiry rows."""
         return self.cleared_ms != _NOT_AGREED
 
-    def including(self, writes: NodeClock) -> "GcHorizon":
+    def including(self, writes: NodeClock) -> GcHorizon:
         """Return this horizon if it has these writes of an earlier one, or else a successor that adds them.
 
         Suppose that A and B are partitioned, remove each other from the cluster, and reach horizons 5 and 6.
@@ -108,7 +108,7 @@ class GcHorizon:
         return header + _EXPIRY_TIMES.pack(self.expired_ms, self.cleared_ms) + seen
 
     @staticmethod
-    def decode(data: bytes) -> "GcHorizon":
+    def decode(data: bytes) -> GcHorizon:
         """Decode a horizon in either format. Raises ``EncodingError``."""
         (format_, number, stable_stamp), rest = _unpack_prefix(_HEADER, data)
         is_known_format = format_ in (HORIZON_FORMAT, HORIZON_WITH_EXPIRY_FORMAT)

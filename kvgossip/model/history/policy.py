@@ -57,7 +57,7 @@ class Policy(NamedTuple):
         cutoff_ms = wall_ms - self.retention.keep_ms
         return max(self.since_ms, cutoff_ms, old_cutoff_ms)
 
-    def extended_at(self, wall_ms: int) -> "Policy":
+    def extended_at(self, wall_ms: int) -> Policy:
         """Return a copy which notes that a longer period replaces the present one at ``wall_ms``."""
         keep_ms = self.retention.keep_ms
         shortest_ms = min(self.previous_keep_ms, keep_ms) if self.previous_keep_ms else keep_ms

@@ -148,7 +148,7 @@ class Record(NamedTuple):
         """True if the value predates the purge. A later TTL change must not preserve a leaked secret."""
         return self.value_stamp < purged_before
 
-    def purged(self) -> "Record":
+    def purged(self) -> Record:
         """This record without the bytes of its value."""
         if self.value is None:
             return self
@@ -286,7 +286,7 @@ def record_count_of(body: bytes) -> int:
         _, header_size = _PREFIX.unpack_from(body)
         fields = msgpack.unpackb(body[_PREFIX.size : _PREFIX.size + header_size])
         record_count = fields[_RECORD_COUNT_FIELD]
-    except (struct.error, ValueError, TypeError, LookupError):
+    except struct.error, ValueError, TypeError, LookupError:
         return 1
     return record_count if type(record_count) is int and 0 < record_count < 1 << 62 else 1
 

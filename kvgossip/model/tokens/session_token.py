@@ -65,11 +65,11 @@ class Session:
     written: DotSpans = field(default_factory=dict)
     """The spans of the client's own writes, which are the last to be dropped. It is never mutated."""
 
-    def with_own_writes(self, spans: DotSpans) -> "Session":
+    def with_own_writes(self, spans: DotSpans) -> Session:
         """Mark these writes as the client's own. ``with_dots`` must then add them."""
         return Session(self.observed, self.gc_horizon_id, written=_join_spans(self.written, spans))
 
-    def with_dots(self, dots: Iterable[Dot], clock: NodeClock, gc_horizon: GcHorizon) -> "Session":
+    def with_dots(self, dots: Iterable[Dot], clock: NodeClock, gc_horizon: GcHorizon) -> Session:
         """Return the session after a node with the given clock and GC horizon has returned ``dots``.
 
         Any other key that the client requested was absent, which the session records by requiring this
@@ -93,7 +93,7 @@ class Session:
             observed[writer] = intervals
         return Session(NodeClock(observed), max(horizon_id, self.gc_horizon_id), written=self.written)
 
-    def with_spans(self, spans: DotSpans, clock: NodeClock) -> "Session":
+    def with_spans(self, spans: DotSpans, clock: NodeClock) -> Session:
         """Return the session after a read of a set or map whose dots are known only as ``spans``.
 
         A span of 3-9 says that the result reflects writes 3 and 9 for certain, and possibly some of 4-8. To
@@ -109,13 +109,13 @@ class Session:
             observed[writer] = intervals
         return Session(NodeClock(observed), self.gc_horizon_id, written=self.written)
 
-    def join(self, other: "Session") -> "Session":
+    def join(self, other: Session) -> Session:
         """Return a session that has observed the writes of both sessions."""
         horizon_id = max(self.gc_horizon_id, other.gc_horizon_id)
         written = _join_spans(self.written, other.written)
         return Session(self.observed.join(other.observed), horizon_id, written=written)
 
-    def requiring_horizon(self, gc_horizon_id: int) -> "Session":
+    def requiring_horizon(self, gc_horizon_id: int) -> Session:
         if gc_horizon_id <= self.gc_horizon_id:
             return self
         return Session(self.observed, gc_horizon_id, written=self.written)

@@ -253,6 +253,6 @@ def _decode_source(raw: bytes) -> tuple[Introducer, bool]:
     try:
         replica, joined_first, keeps_serving = _SOURCE_HEADER.unpack_from(raw)
         address = Address(raw[_SOURCE_HEADER.size :].decode())
-    except (struct.error, UnicodeDecodeError):
+    except struct.error, UnicodeDecodeError:
         raise EncodingError("the bootstrap record in the data directory is corrupt") from None
     return Introducer(address, ReplicaId(replica), joined_first), keeps_serving

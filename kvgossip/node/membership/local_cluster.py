@@ -117,7 +117,7 @@ class LocalCluster:
         """The identity that this node has once any planned adoption is done."""
         return self.identity if self._planned is None else self._planned.identity
 
-    def as_contender(self) -> "Contender":
+    def as_contender(self) -> Contender:
         """Describe this node for the choice between two identities. A planned adoption counts as done."""
         identity = self.next_identity
         if self._discovery.is_settled or self._planned_cluster_has_data:
@@ -132,7 +132,7 @@ class LocalCluster:
 
     # -- the steps of an adoption
 
-    def plan_adoption(self, identity: ClusterIdentity, peer: "Introducer", *, has_data: bool) -> None:
+    def plan_adoption(self, identity: ClusterIdentity, peer: Introducer, *, has_data: bool) -> None:
         """Step 1: decide to adopt the identity of ``peer``, in place of any that was planned before."""
         self._planned = _Adoption(identity, has_data or self._planned_cluster_has_data)
         if has_data:
@@ -177,7 +177,7 @@ class LocalCluster:
         peers, self._peers_to_notify = self._peers_to_notify, set()
         return peers
 
-    def take_join(self) -> "Join | None":
+    def take_join(self) -> Join | None:
         """Return the last join, unless the bootstrap has already taken it."""
         join, self._unhandled_join = self._unhandled_join, None
         return join
@@ -260,7 +260,7 @@ class Contender(NamedTuple):
     def rank(self) -> int:
         return self.discovery if self.has_data else _NO_DATA_RANK
 
-    def beats(self, other: "Contender") -> bool:
+    def beats(self, other: Contender) -> bool:
         if self.identity.id == other.identity.id:
             # One cluster can have two hash seeds, as after a restore. The lower one wins.
             return self.identity.digest_seed < other.identity.digest_seed

@@ -214,6 +214,6 @@ class ExpiryPoller:
             return False
         try:
             entry = RowReader(self._store).get(key)
-        except (CorruptRowError, EncodingError):
+        except CorruptRowError, EncodingError:
             return False  # each watch handles the error when it reads the row
         return entry is not None and entry.is_tombstone

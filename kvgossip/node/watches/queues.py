@@ -54,16 +54,16 @@ class QueueBudget:
     def are_logs_half_full(self) -> bool:
         return self.log_bytes > self.bytes_max // 4
 
-    def has_room_for(self, round_: "Round") -> bool:
+    def has_room_for(self, round_: Round) -> bool:
         is_free = round_.holder_count > 0 or round_.size <= SMALL_ROUND_BYTES
         return is_free or self.round_bytes + round_.size <= self.bytes_max // 2
 
-    def hold(self, round_: "Round") -> None:
+    def hold(self, round_: Round) -> None:
         if not round_.holder_count:
             self.round_bytes += round_.size
         round_.holder_count += 1
 
-    def release(self, round_: "Round") -> None:
+    def release(self, round_: Round) -> None:
         round_.holder_count -= 1
         if not round_.holder_count:
             self.round_bytes -= round_.size

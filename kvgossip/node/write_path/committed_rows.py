@@ -84,7 +84,7 @@ class RowReader:
                 may_have_touch = data[0] == COUNTER_FORMAT or data[1] & TOUCH_FLAG
                 untouched = encode_without_touch(entry, data) if may_have_touch else data
                 results[index] = entry, entry_version(seed, key, untouched)
-        except (CorruptRowError, EncodingError):
+        except CorruptRowError, EncodingError:
             return [self._read_isolated(key) for key in keys]
         return results
 

@@ -95,11 +95,11 @@ class Savepoint:
     clock: NodeClock
     dots: list[Dot]
     """The staged dots that were not in ``clock`` yet."""
-    enclosing: "Savepoint | None"
+    enclosing: Savepoint | None
     overwritten: dict[Key, StagedRow] = field(default_factory=dict)
     """For each key, the first staged row that was overwritten after the savepoint."""
 
-    def release(self) -> "Savepoint | None":
+    def release(self) -> Savepoint | None:
         """Return the enclosing savepoint, which can from now on undo the writes that this one has kept."""
         if self.enclosing is not None:
             for key, row in self.overwritten.items():

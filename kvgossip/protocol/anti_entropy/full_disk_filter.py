@@ -10,7 +10,6 @@ clock. The peer would otherwise adopt that clock, and claim to have writes that 
 """
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from msgspec import structs
 
@@ -22,7 +21,6 @@ from kvgossip.wire.messages import Compared, Fetched, Give, InlineEntry, Offer
 
 IsDiskFull = Callable[[Address], bool]
 """True if the member at an address, which may be this node, reports a full disk."""
-A = TypeVar("A", Compared, Fetched)
 
 
 def fits_full_disk(entry: InlineEntry) -> bool:
@@ -41,7 +39,7 @@ class FullDiskFilter:
         self._has_probed = False
         self.has_withheld = False
 
-    def filter_response(self, response: A) -> A:
+    def filter_response[A: (Compared, Fetched)](self, response: A) -> A:
         if not self._is_peer_full():
             return response
         entries = tuple(filter(self._admit, response.entries))

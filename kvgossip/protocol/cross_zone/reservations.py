@@ -131,7 +131,7 @@ class ZoneReservations:
             if has_transferred:
                 reservation.stage = _Stage.TRANSFERRING
 
-    def _running_with(self, peer: ZoneMember) -> "_Reservation | None":
+    def _running_with(self, peer: ZoneMember) -> _Reservation | None:
         """Return the reservation that ``peer`` holds, unless its exchange has ended."""
         reservation = self._reservations.get(peer.zone)
         if reservation is None or reservation.peer != peer.address or reservation.stage is _Stage.ENDED:

@@ -40,7 +40,7 @@ class PubSubRouter:
     def __init__(
         self,
         local: ProcessId,
-        limits: "PubSubLimits",
+        limits: PubSubLimits,
         *,
         send: Callable[[Address, ChannelMessage], None],
         has_link: Callable[[Address], bool],

@@ -3,7 +3,6 @@
 from collections.abc import Container, Hashable
 from math import inf
 from time import monotonic
-from typing import Generic, TypeVar
 
 from kvgossip.model.member import Member
 from kvgossip.model.redis_offer import SERVICE_BYTES_MAX
@@ -20,10 +19,8 @@ ROLE_WINDOW_S = 60.0
 HOSTS_MAX = 10_000
 SERVICES_MAX = 64
 
-K = TypeVar("K", bound=Hashable)
 
-
-class LastSeen(Generic[K]):
+class LastSeen[K: Hashable]:
     """When each key was last recorded. The oldest keys are dropped."""
 
     def __init__(self, count_max: int) -> None:

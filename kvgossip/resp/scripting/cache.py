@@ -22,7 +22,7 @@ class Script(NamedTuple):
     is_read_only: bool
 
     @classmethod
-    def parse(cls, source: bytes) -> "Script":
+    def parse(cls, source: bytes) -> Script:
         """Read the optional first line, such as ``#!lua flags=no-writes``. The Lua code is not checked."""
         flags = _shebang_flags(source) if source.startswith(b"#!") else []
         return cls(sha1_hex(source), source, is_read_only=b"no-writes" in flags)

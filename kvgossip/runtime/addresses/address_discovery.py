@@ -18,7 +18,6 @@ from contextlib import suppress
 from enum import IntEnum
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from pathlib import Path
-from typing import TypeAlias
 
 from kvgossip.address import without_zone
 from kvgossip.runtime.addresses.endpoint import Endpoint
@@ -122,7 +121,7 @@ def _is_loopback(host: str) -> bool:
 # -- the addresses of this host
 
 
-IpAddress: TypeAlias = IPv4Address | IPv6Address
+type IpAddress = IPv4Address | IPv6Address
 
 _IPV4_OFFSET, _IPV6_OFFSET = 4, 8
 """The offset of the address in a ``sockaddr_in`` and in a ``sockaddr_in6``."""
@@ -179,7 +178,7 @@ def interface_addresses() -> list[tuple[str, IpAddress]]:
         libc.freeifaddrs(first)
 
 
-def _iter_addresses(entry: "ctypes._Pointer[_IfAddrs]") -> Iterator[tuple[str, IpAddress]]:
+def _iter_addresses(entry: ctypes._Pointer[_IfAddrs]) -> Iterator[tuple[str, IpAddress]]:
     while entry:
         ifaddr = entry.contents
         if ifaddr.address:

@@ -132,7 +132,7 @@ class FollowedAddress:
         self._change_count = monitor.change_count
 
     @staticmethod
-    def from_setting(configured: str, chosen: str, monitor: AddressMonitor) -> "FollowedAddress | None":
+    def from_setting(configured: str, chosen: str, monitor: AddressMonitor) -> FollowedAddress | None:
         """Follow the host ``chosen`` for an interface, a subnet or a name. Return None for any other host."""
         given = Endpoint(configured, 0)
         if given.is_numeric or given.is_wildcard or not Endpoint(chosen, 0).is_numeric:

@@ -48,7 +48,7 @@ def look_up_canonical_name() -> str | None:
     """Return the name, or None if the lookup fails. This may block for many seconds."""
     try:
         return socket.getaddrinfo(socket.gethostname(), None, flags=socket.AI_CANONNAME)[0][3]
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return None
 
 

@@ -39,7 +39,7 @@ class Endpoint(NamedTuple):
     port: int
 
     @staticmethod
-    def parse(text: str) -> "Endpoint":
+    def parse(text: str) -> Endpoint:
         """Parse ``host:port``. Raises ``EndpointError``."""
         text = text.strip()
         _check_single_address(text)
@@ -66,7 +66,7 @@ class Endpoint(NamedTuple):
         return Endpoint(host, port)
 
     @staticmethod
-    def parse_remote(text: str) -> "Endpoint":
+    def parse_remote(text: str) -> Endpoint:
         """Parse an address to connect to. Raises ``EndpointError``, also for a listen-only address."""
         endpoint = Endpoint.parse(text)
         if endpoint.is_subnet:
@@ -76,7 +76,7 @@ class Endpoint(NamedTuple):
         return endpoint
 
     @staticmethod
-    def parse_seed(text: str) -> "Endpoint":
+    def parse_seed(text: str) -> Endpoint:
         """Parse a seed address, whose port defaults to ``PEER_PORT``.
 
         An IPv6 address without a port needs no brackets. Raises ``EndpointError``.
@@ -95,7 +95,7 @@ class Endpoint(NamedTuple):
         return Endpoint.parse_remote(text)
 
     @staticmethod
-    def from_socket(sock: socket) -> "Endpoint":
+    def from_socket(sock: socket) -> Endpoint:
         sockaddr = sock.getsockname()
         has_zone = len(sockaddr) > 3 and sockaddr[3]
         host = getnameinfo(sockaddr, NI_NUMERICHOST | NI_NUMERICSERV)[0] if has_zone else sockaddr[0]

@@ -34,7 +34,7 @@ class Host(NamedTuple):
     port: int | None
 
     @staticmethod
-    def parse(text: str) -> "Host | None":
+    def parse(text: str) -> Host | None:
         """Parse ``host[:port]``. Return None if it is malformed."""
         match = _HOST.fullmatch(text)
         if match is None:
@@ -65,7 +65,7 @@ class Origin(NamedTuple):
     port: int | None
 
     @staticmethod
-    def parse(text: str) -> "Origin":
+    def parse(text: str) -> Origin:
         """Parse an origin. Raises ``OriginError``, whose message says what to write instead."""
         if text == "*":
             raise OriginError(

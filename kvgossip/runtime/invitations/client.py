@@ -110,7 +110,7 @@ class InvitationClient:
         try:
             response = self._post(body, proof)
             response_body = response.read(_RESPONSE_BYTES_MAX)
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             raise InviterUnreachableError(_CLOSED_MESSAGE) from None
         except (OSError, HTTPException) as error:
             raise InviterUnreachableError(connect_failure_reason(error)) from None

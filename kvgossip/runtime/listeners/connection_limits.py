@@ -18,7 +18,7 @@ from contextlib import suppress
 from math import inf
 from operator import attrgetter, itemgetter
 from time import monotonic
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from kvgossip.runtime.telemetry.resource_usage import resident_bytes
 
@@ -45,8 +45,6 @@ TLS_CONNECTION_BYTES = 64 << 10
 """With TLS, its buffers stay small whatever its messages were (``security/tls/acceptor.py``)."""
 SCARCE_MEMORY_SHARE = 0.75
 """Memory is scarce once this share of the limit is resident."""
-
-C = TypeVar("C", bound=Hashable)
 
 
 class Port(Protocol):
@@ -137,7 +135,7 @@ class ConnectionLimits:
         return self._files_max - max(RESERVED_FILES, self._other_files + SPARE_FILES) - held
 
 
-class EvictionOrder(Generic[C]):
+class EvictionOrder[C: Hashable]:
     """Finds the connection that has been idle longest, without a scan per new client or work per request.
 
     It works through a sorted snapshot. A connection that is missing from it, or has been used since, cannot

@@ -29,7 +29,7 @@ class ReplicaReporter:
         *,
         on_member_event: Callable[[MemberEvent], None],
         on_arrived: Callable[[Arrived], None] | None = None,
-        trace: "VisibilityTrace | None" = None,
+        trace: VisibilityTrace | None = None,
     ) -> None:
         """``on_member_event`` must not raise.
 

@@ -111,6 +111,6 @@ class AddressRechecker:
             dialed, named = Endpoint.parse(address), Endpoint.parse(advertised or self._peers.advertised)
             if dialed.port != named.port or not await self._resolver.share_a_name(dialed.host, named.host):
                 return False
-        except (EndpointError, LookupFailedError):
+        except EndpointError, LookupFailedError:
             return False
         return advertised is not None or is_local_address(dialed.host)  # no link shows when this node moves

@@ -33,7 +33,7 @@ class Compression(StrEnum):
     ALWAYS = "always"
     NEVER = "never"
 
-    def negotiate(self, offered: str) -> "Compression":
+    def negotiate(self, offered: str) -> Compression:
         """Return a link's mode, given the mode that the peer ``offered``, if any.
 
         ``NEVER`` on either side wins, then ``ALWAYS``.

@@ -141,7 +141,7 @@ class Link:
         if self._wakeup is not None and not self._wakeup.done():
             self._wakeup.set_result(None)
 
-    def poll_keepalive(self, now_s: float) -> "KeepaliveAction":
+    def poll_keepalive(self, now_s: float) -> KeepaliveAction:
         """Ping or abort a silent link, and return what was done. Call it at least once a second."""
         action = self.keepalive.poll(now_s)
         if action is KeepaliveAction.ABORT:
@@ -241,7 +241,7 @@ class Link:
                 elif not await self._write_next():
                     self._wakeup = self._loop.create_future()
                     await self._wakeup
-        except (ClientError, OSError, RuntimeError):
+        except ClientError, OSError, RuntimeError:
             self.abort()  # also stops the reader
 
     def _should_defer_bulk(self) -> bool:

@@ -112,7 +112,7 @@ class LinkState:
     """Why the kernel refused BBR although the link is slow."""
 
     @staticmethod
-    def from_peer(peer: PeerState) -> "LinkState":
+    def from_peer(peer: PeerState) -> LinkState:
         if peer.link is None:
             return LinkState(last_error=peer.last_error)
         tuner = peer.link.tuner

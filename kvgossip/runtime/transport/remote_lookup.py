@@ -79,7 +79,7 @@ class RemoteNameLookup:
                 if response.status != 200:
                     return None
                 addresses = json.loads(await response.content.read(_RESPONSE_BYTES_MAX))
-        except (ClientError, OSError, ValueError):
+        except ClientError, OSError, ValueError:
             return None
         return [text for text in addresses if isinstance(text, str)] if isinstance(addresses, list) else None
 

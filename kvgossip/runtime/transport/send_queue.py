@@ -138,7 +138,7 @@ class SendQueue:
         self._overtaking_bytes = 0
         return dropped
 
-    def move_from(self, other: "SendQueue") -> int:
+    def move_from(self, other: SendQueue) -> int:
         """Move all frames from ``other`` to this queue. Return how many were dropped for lack of space."""
         frames = [(frame, lane) for lane, fifo in other._lanes.items() for frame in fifo.frames]
         other.clear()

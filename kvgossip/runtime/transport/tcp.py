@@ -230,7 +230,7 @@ def read_congestion_control(sock: Socket | None) -> str | None:
         return None
     try:
         name = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, _ALGORITHM_BYTES_MAX)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return name.partition(b"\0")[0].decode(errors="replace")
 
@@ -259,6 +259,6 @@ def _read_info(sock: Socket | None) -> bytes | None:
         return None
     try:
         info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO_BYTES)
-    except (OSError, ValueError):  # uvloop raises ``ValueError`` for a closed socket
+    except OSError, ValueError:  # uvloop raises ``ValueError`` for a closed socket
         return None
     return info if len(info) >= _NOTSENT_OFFSET + _U32.size else None

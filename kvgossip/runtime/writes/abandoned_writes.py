@@ -108,7 +108,7 @@ class CoroutineOrigin:
 
     __slots__ = ("_is_canceled", "client", "commit_wait", "is_delayed", "submitted_count")
 
-    def __init__(self, future: "asyncio.Future[Any]") -> None:
+    def __init__(self, future: asyncio.Future[Any]) -> None:
         self.is_delayed = True  # the check costs less than tracking the waits would
         self.submitted_count = 0
         self.commit_wait: Stopwatch | None = None

@@ -76,7 +76,7 @@ class ActiveAccounts:
             return (), False  # no account has a password, so all attempts are equally fast
         return self._decoy_hashes[decoy_seed % len(self._decoy_hashes)], False
 
-    def changes_to(self, other: "ActiveAccounts") -> AccountChanges:
+    def changes_to(self, other: ActiveAccounts) -> AccountChanges:
         before, after = self.definitions, other.definitions
         return AccountChanges(
             added=sorted(after.keys() - before.keys()),

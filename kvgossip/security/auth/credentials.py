@@ -18,7 +18,7 @@ class Credentials(NamedTuple):
     secret: str
 
     @staticmethod
-    def parse(header: str) -> "Credentials":
+    def parse(header: str) -> Credentials:
         """Parse an ``Authorization`` header. Raises ``CredentialsError``."""
         scheme, _, rest = header.strip().partition(" ")
         rest = rest.strip()

@@ -50,13 +50,13 @@ class PasswordHash:
     key: bytes
 
     @staticmethod
-    def from_password(password: str, *, log_n: int = 14, r: int = 8, p: int = 5) -> "PasswordHash":
+    def from_password(password: str, *, log_n: int = 14, r: int = 8, p: int = 5) -> PasswordHash:
         """Hash a password. The defaults follow OWASP's low-memory advice: about 0.2 s and 16 MiB."""
         salt = urandom(_SALT_BYTES)
         return PasswordHash(log_n, r, p, salt, _derive(password, salt, log_n=log_n, r=r, p=p))
 
     @staticmethod
-    def parse(text: str) -> "PasswordHash":
+    def parse(text: str) -> PasswordHash:
         """Parse a stored hash. Raises ``CredentialFormatError`` if it is malformed or too expensive."""
         if not text.startswith(_SCRYPT):
             raise CredentialFormatError(

@@ -59,7 +59,7 @@ class _QueueEntry:
 class PasswordVerifier:
     def __init__(
         self,
-        cache: "CredentialCache",
+        cache: CredentialCache,
         report: ReportEvent,
         *,
         clock: Callable[[], float],

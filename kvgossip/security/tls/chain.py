@@ -136,7 +136,7 @@ class Chain:
 def parse_certificate(der: bytes) -> x509.Certificate | None:
     try:
         return x509.load_der_x509_certificate(der)
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return None
 
 
@@ -145,7 +145,7 @@ def is_root(certificate: x509.Certificate) -> bool:
     try:
         if certificate.subject != certificate.issuer:
             return False
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return False
     try:
         with suppress(ValueError, TypeError, UnsupportedAlgorithm):  # an old root may be signed with SHA-1

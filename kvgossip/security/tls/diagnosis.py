@@ -134,7 +134,7 @@ def _conversion(file: PemFile, tool: str, option: str) -> str:
 def _wrong_order(cert: PemFile, key: PemFile) -> str | None:
     try:
         public_key = load_key(key.content).public_key()
-    except (IssuanceError, UnsupportedAlgorithm):
+    except IssuanceError, UnsupportedAlgorithm:
         return None
     for index, der in enumerate(der_certificates(cert.content)):
         with suppress(ValueError, UnsupportedAlgorithm):

@@ -42,7 +42,7 @@ class KeyFingerprint(NamedTuple):
     delete_count: int
     """The observer's count at ``wall_ms``."""
 
-    def differs_from(self, earlier: "KeyFingerprint") -> bool:
+    def differs_from(self, earlier: KeyFingerprint) -> bool:
         if self.digest != earlier.digest or self.last_deleted > earlier.last_deleted:
             return True
         new_deletes = self.delete_count - earlier.delete_count

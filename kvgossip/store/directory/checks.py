@@ -51,7 +51,7 @@ def has_database(path: Path) -> bool:
     for name in (DATABASE, CURRENT, f"{CONVERTING}/{CURRENT}"):  # the last marks a committed conversion
         try:
             os.stat(path / name)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             continue
         except OSError as error:
             raise open_error(path, error) from None

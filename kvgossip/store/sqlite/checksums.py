@@ -56,7 +56,7 @@ class PageChecksums:
         """The end of the last transaction that was read from the WAL with that salt."""
 
     @classmethod
-    def compute(cls, database: int) -> "PageChecksums":
+    def compute(cls, database: int) -> PageChecksums:
         sums = bytearray(_HEADER.size)
         for part in _read_sums(database, os.fstat(database).st_size // PAGE_BYTES):
             sums += part

@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from threading import Lock, RLock
-from typing import TypeVar
 
 from kvgossip.durable_sync import sync_durably
 from kvgossip.errors import (
@@ -41,7 +40,6 @@ _WRITER_CACHE_BYTES = 2 << 20
 _SNAPSHOT_CACHE_BYTES = 1 << 20
 _REPEATABLE = (sqlite3.SQLITE_IOERR_WRITE, sqlite3.SQLITE_NOMEM, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_BUSY)
 """SQLite reports an exceeded quota as a failed write."""
-T = TypeVar("T")
 
 
 class Database:
@@ -78,7 +76,7 @@ class Database:
 
     # -- reads
 
-    def read(self, method: Callable[..., T], *arguments: object) -> T:
+    def read[T](self, method: Callable[..., T], *arguments: object) -> T:
         """Call a method of a view. Raises ``CorruptRowError``, or ``StoreError`` if the view is closed."""
         with self.lock:
             if self.closed_reason is not None:

@@ -15,7 +15,7 @@ from itertools import islice
 from math import inf
 from operator import itemgetter
 from threading import Event, Lock, Thread
-from typing import Any, TypeVar
+from typing import Any
 
 from kvgossip.errors import StoreError
 from kvgossip.model.ids import Key
@@ -35,7 +35,6 @@ _REBUILT_ROWS = 16_384
 _POLL_S = 0.002
 _SHARE_WAIT_S = 0.1
 """Limits each wait for a share, so that commits can still use their headroom while a fold is stalled."""
-T = TypeVar("T")
 
 
 class Folder:
@@ -180,7 +179,7 @@ def pause(duration_s: float = 1e-6) -> None:
     Event().wait(duration_s)
 
 
-def _sorted_parts(items: Iterable[T], key: Callable[[T], Any], size: int) -> Iterator[list[T]]:
+def _sorted_parts[T](items: Iterable[T], key: Callable[[T], Any], size: int) -> Iterator[list[T]]:
     """Sort without a long call: sort short runs, and then merge the slices between sampled keys."""
     runs, remaining = [], iter(items)
     while run := sorted(islice(remaining, _PORTION_ROWS), key=key):

@@ -19,7 +19,7 @@ from kvgossip.store.directory.checks import in_use_error, lock_error
 CHECK_INTERVAL_S = 0.02
 _TIMESTAMP_STEP_NS = 2_000_000_000
 """A directory that has changed within this time can change again without a new modification time."""
-_held: dict[tuple[int, int], "LockedDirectory"] = {}
+_held: dict[tuple[int, int], LockedDirectory] = {}
 """By device and inode."""
 
 
@@ -67,7 +67,7 @@ class LockedDirectory:
         for name, descriptor in {"": self._descriptor, **descriptors}.items():
             try:
                 status = os.stat(f"{self._name}/{name}")
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 lost[name] = "removed"
             else:
                 directory = directory or status

@@ -238,7 +238,7 @@ class _DamagedDatabase:
         ):
             try:
                 expected = summary_crc(hash_ + SIGN, key, summary, 0 if deadline is None else deadline + SIGN)
-            except (TypeError, AttributeError):  # damage can change the type of a column
+            except TypeError, AttributeError:  # damage can change the type of a column
                 expected = None
             if expected is not None and crc == expected:
                 yield key

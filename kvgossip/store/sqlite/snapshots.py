@@ -1,14 +1,11 @@
 """A point-in-time view for a backup or a transfer: a read transaction and a copy of the overlay."""
 
 from collections.abc import Callable, Mapping
-from typing import TypeVar
 
 from kvgossip.errors import StoreError
 from kvgossip.model.ids import Key
 from kvgossip.store.interface import StoredRow
 from kvgossip.store.sqlite.database import Database
-
-T = TypeVar("T")
 
 
 class SqliteSnapshot:
@@ -20,7 +17,7 @@ class SqliteSnapshot:
         self._is_closed = False
         self.view = database.read(database.open_snapshot, had_free_space)
 
-    def read(self, method: Callable[..., T], *arguments: object) -> T:
+    def read[T](self, method: Callable[..., T], *arguments: object) -> T:
         """Call a method of ``view``. Raises ``StoreError``."""
 
         def call() -> T:

@@ -51,7 +51,7 @@ def test_only_connections_between_the_sides_use_the_link_and_all_share_it(
         async with await asyncio.start_server(echo, "127.0.0.1", 0) as server:
             target = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
             relays = [await link.add_relay(target, side=1) for _ in range(2)]
-            assert await asyncio.gather(*map(call, relays * 2, payloads)) == payloads
+            assert await asyncio.gather(*map(call, relays * 2, payloads, strict=False)) == payloads
             await link.close()
         lost = link.lost_segment_count
         assert bool(lost) is bool(loss and crossings)

@@ -5,7 +5,6 @@ import copy
 import time
 from datetime import timedelta
 
-import django
 import pytest
 from django.contrib.sessions.backends.base import CreateError, UpdateError
 from django.core.exceptions import ImproperlyConfigured

@@ -1,14 +1,11 @@
 """Django's own tests of sessions and caches, from its newest release."""
 
 import json
-import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from tests.clients.environments import CHECKOUT, TIMEOUT_S, build_environment
+from tests.clients.environments import build_environment
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S
 

@@ -37,7 +37,7 @@ from tests.faults.strace import injecting_into_commits, need_strace
 from tests.timers import DEFAULT_TIMERS
 from tests.waiting import DEADLINE_S, until
 
-Steps = Generator[None, None, None]
+Steps = Generator[None]
 
 REPAIR_BYTES_PER_S = 20_000
 BACKLOG_COUNT = 200

@@ -103,7 +103,7 @@ class Load:
         self._lock = Lock()
         self._threads = [Thread(target=self._work, args=(number,), daemon=True) for number in range(3)]
 
-    def __enter__(self) -> "Load":
+    def __enter__(self) -> Load:
         for thread in self._threads:
             thread.start()
         return self

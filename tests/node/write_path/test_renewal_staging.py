@@ -157,7 +157,9 @@ def test_prefetch_stops_at_large_rows_and_the_rest_is_still_renewed(monkeypatch,
             for key, put in puts.items()
         }
         reads.clear()
-        node.receive(peer, RumorPush(sequence, tuple(map(InlineEntry, rows, rows.values())), ()))
+        node.receive(
+            peer, RumorPush(sequence, tuple(map(InlineEntry, rows, rows.values(), strict=False)), ())
+        )
         node.commit()
     assert len(reads) == read_count
     assert get_many(list(rows)) == list(rows.values())

@@ -21,7 +21,7 @@ from kvgossip.wire.messages import AggregateAnswer, AggregatePush
 class Node:
     """One aggregation state machine, which sees all running nodes as members."""
 
-    def __init__(self, cluster: "Cluster", number: int, load: Load) -> None:
+    def __init__(self, cluster: Cluster, number: int, load: Load) -> None:
         self.number = number
         self.address = Address(f"n{number}:1")
         self.load = load
@@ -31,7 +31,7 @@ class Node:
         self.timer_ms: int | None = None
         self.start(cluster)
 
-    def start(self, cluster: "Cluster") -> None:
+    def start(self, cluster: Cluster) -> None:
         self.aggregation = Aggregation(
             cluster.tuning,
             Random(f"{cluster.seed} {self.number} {cluster.now_ms}"),

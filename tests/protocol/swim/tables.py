@@ -94,12 +94,12 @@ class SwimNode:
         self.membership.check_invariants()
         return self.outbox.take()
 
-    def receive(self, sender: "SwimNode", message: messages.Message, now_ms: int) -> None:
+    def receive(self, sender: SwimNode, message: messages.Message, now_ms: int) -> None:
         """Deliver a message as the replica does: first as a heartbeat, and then to its handler."""
         self.receive_unchecked(sender, message, now_ms)
         self.membership.check_invariants()
 
-    def receive_unchecked(self, sender: "SwimNode", message: messages.Message, now_ms: int) -> None:
+    def receive_unchecked(self, sender: SwimNode, message: messages.Message, now_ms: int) -> None:
         """Like ``receive``, but check only the message's size, and leave the invariants to the caller."""
         frame = codec.encode(message)
         assert len(frame) <= self.tuning.member_message_bytes_max

@@ -31,7 +31,7 @@ class HandshakeNode:
     def sent(self) -> list[tuple[Address, Hello]]:
         return [(to, message) for to, message in self.outbox.take() if isinstance(message, Hello)]
 
-    def has_handshake_with(self, other: "HandshakeNode") -> bool:
+    def has_handshake_with(self, other: HandshakeNode) -> bool:
         return self.address_book.replica_at(
             other.address
         ) == other.local.replica and self.address_book.is_handshake_complete(other.address)

@@ -38,7 +38,7 @@ class TableDriver:
             member(local_id), known, tuning=Tuning(), disseminate=self.disseminated.append
         )
 
-    def merge(self, *updates: messages.Record | messages.Claim, now_ms: int = 0) -> "TableDriver":
+    def merge(self, *updates: messages.Record | messages.Claim, now_ms: int = 0) -> TableDriver:
         for item in updates:
             if isinstance(item, messages.Record):
                 self.table.merge_record(item, now_ms)

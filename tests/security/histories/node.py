@@ -102,7 +102,7 @@ class Node:
     is_ready, is_bootstrapping = True, False
     abandoned_writes = SimpleNamespace(is_settling=False)
 
-    def __init__(self, machine: "Machine") -> None:
+    def __init__(self, machine: Machine) -> None:
         self._machine, self._modules = machine, machine.product.modules
         self.replica = self
         self._peers: list[SimpleNamespace] = []

@@ -17,7 +17,7 @@ class Change(NamedTuple):
 
     keys: frozenset[bytes]
     name: str
-    past: frozenset["Change"] = frozenset()
+    past: frozenset[Change] = frozenset()
     """The changes to this account that causally precede this one."""
     granted: str = ""
     revoked: frozenset[str] = frozenset()

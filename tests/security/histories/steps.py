@@ -42,7 +42,7 @@ class World(NamedTuple):
     winner: int | None = None
     """The cluster whose identity the others adopt, once a merge has begun."""
 
-    def with_members(self, changed: dict[int, Member]) -> "World":
+    def with_members(self, changed: dict[int, Member]) -> World:
         members = tuple(changed.get(index, member) for index, member in enumerate(self.members))
         retired = self.retired
         for member in changed.values():

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 from kvgossip import Node
@@ -20,8 +20,6 @@ from kvgossip.wire.messages import Message
 from tests.api.server import HttpResult, RunningServer
 from tests.runtime.nodes import alive_count, peer_of
 from tests.waiting import DEADLINE_S, until
-
-T = TypeVar("T")
 
 NAMES = ("a", "b", "own")
 TUNING = Tuning(suspicion_mult=1_000, commit_timeout_ms=round(1_000 * DEADLINE_S))
@@ -67,7 +65,7 @@ class Cluster:
         self._addresses: dict[str, str] = {}
         """A node restarts at its old address, or it would take a new writer ID."""
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(DEADLINE_S)
 
     def start(self, *, on_disk: str = "", own_zone: str = "near") -> None:
@@ -115,7 +113,7 @@ class Cluster:
         for inbox in self.inboxes.values():
             self.run(inbox.release())
 
-    def inspect(self, name: str, query: Callable[[runtime.Node], T]) -> T:
+    def inspect[T](self, name: str, query: Callable[[runtime.Node], T]) -> T:
         server = self.servers[name]
         return server.in_loop(lambda: query(server.node))
 

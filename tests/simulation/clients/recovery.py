@@ -7,7 +7,6 @@ The checkers of ``checkers/recovery.py`` judge what it finds.
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.health import HealthProblem
@@ -33,8 +32,6 @@ RESPONSE_US_MAX = 12 * SECOND
 IDLE_S = 15
 IDLE_PERIODS_MAX = 5
 """One quiet period is enough, because a change of a node's staleness causes a few state syncs."""
-
-_Report = TypeVar("_Report")
 
 
 def wait_for_recovery(
@@ -150,8 +147,8 @@ def _read(cluster: Cluster, node: SimNode) -> bool:
     return report is not None and report.is_goal_reached
 
 
-def _ask(cluster: Cluster, begin: Callable[[Callable[[_Report], None]], None]) -> _Report | None:
-    reports: list[_Report] = []
+def _ask[Report](cluster: Cluster, begin: Callable[[Callable[[Report], None]], None]) -> Report | None:
+    reports: list[Report] = []
     begin(reports.append)
     end_us = cluster.scheduler.now_us + RESPONSE_US_MAX
     while not reports and cluster.scheduler.now_us < end_us:

@@ -119,7 +119,7 @@ def run_mutants(arguments: argparse.Namespace) -> ExitCode:
     from tests.simulation.mutants.runner import mutants_of, table, try_mutant
     from tests.simulation.world.mutant import Mutant, MutantError
 
-    def attempt(mutant: Mutant) -> "MutantResult | MutantError":
+    def attempt(mutant: Mutant) -> MutantResult | MutantError:
         try:
             return try_mutant(mutant, 1) if arguments.replay else try_mutant(mutant)
         except MutantError as error:
@@ -161,7 +161,7 @@ def run_mutants(arguments: argparse.Namespace) -> ExitCode:
     return ExitCode.FAILURE if survivors else ExitCode.OK
 
 
-def _results(arguments: argparse.Namespace) -> "Iterator[SavedResult]":
+def _results(arguments: argparse.Namespace) -> Iterator[SavedResult]:
     """Yield the result of each seed in order, running only those that ``--keep`` has not saved."""
     import time
 
@@ -185,7 +185,7 @@ def _results(arguments: argparse.Namespace) -> "Iterator[SavedResult]":
         yield result
 
 
-def _reports(arguments: argparse.Namespace, seeds: "Sequence[int]") -> "Iterator[Report]":
+def _reports(arguments: argparse.Namespace, seeds: Sequence[int]) -> Iterator[Report]:
     """Simulate each seed, in parallel if requested, and yield the reports in order."""
     from tests.simulation.case import Case
     from tests.simulation.run import run_case
@@ -209,7 +209,7 @@ def _reports(arguments: argparse.Namespace, seeds: "Sequence[int]") -> "Iterator
         yield from executor.map(run_case, cases)
 
 
-def _write_report(arguments: argparse.Namespace, totals: "Totals", commits: str, real_s: float) -> None:
+def _write_report(arguments: argparse.Namespace, totals: Totals, commits: str, real_s: float) -> None:
     import json
     import os
     import platform
@@ -239,11 +239,11 @@ def _commit(directory: Path) -> str:
     command = ["git", "-C", str(directory), "rev-parse", "--short=10", "HEAD"]
     try:
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return "unknown"
 
 
-def _with_progress(results: "Iterator[SavedResult]", count: int) -> "Iterator[SavedResult]":
+def _with_progress(results: Iterator[SavedResult], count: int) -> Iterator[SavedResult]:
     import sys
 
     if not sys.stderr.isatty():
@@ -255,7 +255,7 @@ def _with_progress(results: "Iterator[SavedResult]", count: int) -> "Iterator[Sa
     yield from track(results, "seeds", total=count, console=Console(stderr=True))
 
 
-def _explain_violation(report: "Report") -> None:
+def _explain_violation(report: Report) -> None:
     """Print the violation, and a shrunk case that still reproduces it."""
     from tests.simulation.mutants.runner import is_programming_error
     from tests.simulation.shrink import command, shrink
@@ -279,7 +279,7 @@ def _numbers(text: str) -> tuple[int, ...]:
     return () if text == "none" else tuple(map(int, text.split(",")))
 
 
-def _line(report: "Report") -> str:
+def _line(report: Report) -> str:
     """Summarize a run in one line. ``case.py`` defines the fields of the report.
 
     The *core* is the subset of nodes that is healed first, and must converge while the others stay broken.
@@ -303,11 +303,11 @@ def _line(report: "Report") -> str:
     )
 
 
-def _faults(report: "Report") -> str:
+def _faults(report: Report) -> str:
     return " ".join(f"{fault.value} {count}" for fault, count in report.injected.items()) or "no faults"
 
 
-def _mutant_line(outcome: "MutantResult") -> str:
+def _mutant_line(outcome: MutantResult) -> str:
     """Say which invariant caught a mutant, and name the expected invariant if that was another one."""
     name = outcome.mutant.name
     if outcome.invariant is None:

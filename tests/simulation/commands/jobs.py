@@ -51,7 +51,7 @@ def chosen_experiments(arguments: argparse.Namespace, known: Collection[str]) ->
 
 
 @contextmanager
-def open_executor(arguments: argparse.Namespace) -> "Iterator[Executor]":
+def open_executor(arguments: argparse.Namespace) -> Iterator[Executor]:
     """Open a local executor, or connect to the Dask cluster of ``--scheduler``. Raises ``CommandError``."""
     from tests.simulation import executors
 
@@ -95,7 +95,7 @@ def run_mutated(arguments: argparse.Namespace, *flags: str) -> ExitCode:
         raise CommandError(str(error)) from None
 
 
-def _count_violations(name: str, outcomes: "list[ExperimentOutcome]") -> str:
+def _count_violations(name: str, outcomes: list[ExperimentOutcome]) -> str:
     violation_count = sum(outcome.violation is not None for outcome in outcomes)
     return f"{name}: {len(outcomes)} seeds, {violation_count} broken"
 
@@ -106,7 +106,7 @@ def run_experiments(
     experiments: Collection[str],
     *,
     size_flags: Collection[str] = (),
-    summarize: "Callable[[str, list[ExperimentOutcome]], str]" = _count_violations,
+    summarize: Callable[[str, list[ExperimentOutcome]], str] = _count_violations,
 ) -> ExitCode:
     """Run the chosen experiments of ``simulation ACTION`` for each seed, and print the violations.
 

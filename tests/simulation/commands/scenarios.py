@@ -48,7 +48,7 @@ def _run(action: str, arguments: argparse.Namespace) -> ExitCode:
     return jobs.run_experiments(arguments, action, experiments)
 
 
-def _summarize_progress(name: str, outcomes: "list[ExperimentOutcome]") -> str:
+def _summarize_progress(name: str, outcomes: list[ExperimentOutcome]) -> str:
     passed = [outcome.metrics for outcome in outcomes if outcome.violation is None]
     line = f"{name}: {len(outcomes)} seeds, {len(outcomes) - len(passed)} broken"
     if not passed:

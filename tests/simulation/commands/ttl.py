@@ -55,7 +55,7 @@ def run_ttl(arguments: argparse.Namespace) -> ExitCode:
     return ExitCode.FAILURE if failure_count else ExitCode.OK
 
 
-def _format_report(report: "Report") -> str:
+def _format_report(report: Report) -> str:
     scenario = report.scenario
     network = "partitioned" if scenario.is_partitioned else "connected"
     skew_a_ms, skew_b_ms = scenario.skews_ms

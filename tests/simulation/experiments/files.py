@@ -24,7 +24,7 @@ def from_json(text: str) -> Result:
     """Parse a stored result. Raises ``ResultError``."""
     try:
         return _from_document(json.loads(text))
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise ResultError("it is not an experiment result: remove or regenerate it") from None
 
 

@@ -23,7 +23,7 @@ _LEGENDS = {"t_avg, ms": "t_avg: mean over all nodes", "t_last, ms": "t_last: al
 
 
 class Plot(NamedTuple):
-    draw_panels: Callable[[Result, "Sequence[Axes]"], None]
+    draw_panels: Callable[[Result, Sequence[Axes]], None]
     panel_count: int
     subject: str = "Rumor mongering with anti-entropy"
 
@@ -47,7 +47,7 @@ def _node_count(row: ResultRow) -> int:
     return int(row.setting.get("nodes", NODES))  # only the tables of Demers et al. have a fixed size
 
 
-def draw_demers(result: Result, axes: "Sequence[Axes]") -> None:
+def draw_demers(result: Result, axes: Sequence[Axes]) -> None:
     """Plot residue against traffic, for each table of Demers et al. 1987."""
     numbers = {row.setting["table"] for row in result.rows}
     for table, panel in zip([table for table in TABLES if table.number in numbers], axes, strict=True):
@@ -62,7 +62,7 @@ def draw_demers(result: Result, axes: "Sequence[Axes]") -> None:
         )
 
 
-def _draw_simulated_residue(panel: "Axes", rows: Sequence[ResultRow]) -> None:
+def _draw_simulated_residue(panel: Axes, rows: Sequence[ResultRow]) -> None:
     """A logarithmic axis cannot show a residue of 0, so such a row is drawn as an upper bound."""
     nonzero = [row for row in rows if row.figures["residue"].mean > 0]
     panel.errorbar(
@@ -85,7 +85,7 @@ def _draw_simulated_residue(panel: "Axes", rows: Sequence[ResultRow]) -> None:
         )
 
 
-def _draw_published_residue(panel: "Axes", rows: Sequence[ResultRow]) -> None:
+def _draw_published_residue(panel: Axes, rows: Sequence[ResultRow]) -> None:
     paper_rows = [published(row.setting) for row in rows if published(row.setting)]
     panel.scatter(
         [metrics["traffic"].value for metrics in paper_rows],
@@ -97,7 +97,7 @@ def _draw_published_residue(panel: "Axes", rows: Sequence[ResultRow]) -> None:
     )
 
 
-def draw_partition(result: Result, axes: "Sequence[Axes]") -> None:
+def draw_partition(result: Result, axes: Sequence[Axes]) -> None:
     progress_panel, times_panel = axes[:2]
     for row, color in zip(result.rows, COLORS, strict=False):
         draw_curve(progress_panel, row.curves[MISSING_DATA_CURVE], color, f"{row.setting['nodes']} nodes")
@@ -119,7 +119,7 @@ def draw_partition(result: Result, axes: "Sequence[Axes]") -> None:
         panel.minorticks_off()
 
 
-def draw_crossings(result: Result, axes: "Sequence[Axes]") -> None:
+def draw_crossings(result: Result, axes: Sequence[Axes]) -> None:
     """Draw the median number of copies that enter a zone as bars, with the range of the seeds."""
     (panel,) = axes
     names = list(result.rows[0].figures)
@@ -146,7 +146,7 @@ def _layout_label(row: ResultRow) -> str:
     return "+".join(zone_sizes) + " nodes"
 
 
-def draw_loss(result: Result, axes: "Sequence[Axes]") -> None:
+def draw_loss(result: Result, axes: Sequence[Axes]) -> None:
     progress_panel, times_panel = axes
     for row, color in zip(result.rows, COLORS, strict=False):
         draw_curve(progress_panel, row.curves[UNINFORMED_NODES_CURVE], color, f"{row.setting['loss, %']} %")
@@ -157,14 +157,14 @@ def draw_loss(result: Result, axes: "Sequence[Axes]") -> None:
     times_panel.set(xlabel="loss, %", ylabel="ms", yscale="log")
 
 
-def draw_failure_detection(result: Result, axes: "Sequence[Axes]") -> None:
+def draw_failure_detection(result: Result, axes: Sequence[Axes]) -> None:
     metrics = ("first suspicion, s", "down everywhere, s", "restarted, alive everywhere, s")
     _draw_metrics(axes[0], result.rows, "nodes", metrics)
     axes[0].set(title="one node crashes", xlabel="nodes", ylabel="seconds", xscale="log", ylim=(0, None))
 
 
 def _draw_metrics(
-    axes: "Axes",
+    axes: Axes,
     rows: Sequence[ResultRow],
     x_parameter: str,
     names: Sequence[str],

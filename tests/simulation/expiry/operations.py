@@ -58,10 +58,10 @@ class Operation:
         """Return True if the operation was acknowledged, and a node with this clock has applied it."""
         return self.is_acked and clock.covers(self.dot)
 
-    def has_observed(self, other: "Operation") -> bool:
+    def has_observed(self, other: Operation) -> bool:
         return other.is_in(self.seen)
 
-    def is_certainly_before(self, other: "Operation") -> bool:
+    def is_certainly_before(self, other: Operation) -> bool:
         """Return True if this operation has the earlier timestamp, wherever both lie within their bounds."""
         return self.stamp_ms_max < other.wall_ms
 

@@ -99,7 +99,7 @@ class HistoryIsComplete(Checker):
         )
 
     def _check_change(
-        self, node: str, row_key: Key, row: LwwRegister, possible_policies: list["PolicySnapshot"]
+        self, node: str, row_key: Key, row: LwwRegister, possible_policies: list[PolicySnapshot]
     ) -> None:
         """Check a record that ``node`` has created, changed or deleted."""
         if row.value is None:

@@ -129,7 +129,7 @@ def _tuning(overrides: Sequence[str]) -> Tuning:
         default = defaults.get(name)
         try:
             changes[name] = value == "true" if isinstance(default, bool) else _PARSERS[type(default)](value)
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             raise SystemExit(f"--tuning {text}: there is no such setting or value") from None
     return Tuning(**changes)
 

@@ -213,7 +213,7 @@ def _change_before_verdict(seed: int, kind: Kind, make_change: Callable[[Key], C
     race.finish(verdict)
 
 
-def _with_holder(seed: int, size: int = 1) -> tuple["_Race", SimNode, SimNode, SimNode]:
+def _with_holder(seed: int, size: int = 1) -> tuple[_Race, SimNode, SimNode, SimNode]:
     """Return a race, a node that has collected a delete, one with the deleted value, and one with neither."""
     race = _Race(seed, 3)
     collector, holder, node = race.nodes

@@ -12,7 +12,6 @@ The service layer is not part of the simulator, so ``_Client`` takes the same st
 
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key
@@ -45,8 +44,6 @@ MAP, SET = make_collection_key(Kind.MAP, b"map"), make_collection_key(Kind.SET, 
 FIELD, MEMBER = make_element_key(MAP, b"field"), make_element_key(SET, b"member")
 _COLLECTIONS = {FIELD: MAP, MEMBER: SET}
 _CREATE = Condition(if_none_match=("*",))
-
-T = TypeVar("T")
 
 
 def run(seed: int, trace: Trace | None = None) -> Metrics:
@@ -249,7 +246,7 @@ class _Client:
             raise Violation("MajorityWritesKeepOrder", f"{node.name} has stored a write without a majority")
         return acks
 
-    def _await(self, begin: Callable[[Callable[[T], None]], None]) -> T:
+    def _await[T](self, begin: Callable[[Callable[[T], None]], None]) -> T:
         results: list[T] = []
         begin(results.append)
         if self._harness.wait(lambda: bool(results), 2 * WAIT_MS, step_ms=2) is None:

@@ -65,14 +65,14 @@ class Cluster(NamedTuple):
     history: tuple[str, ...] = ()
 
     @classmethod
-    def start(cls, scenario: Scenario, now_ms: int = START_MS) -> "Cluster":
+    def start(cls, scenario: Scenario, now_ms: int = START_MS) -> Cluster:
         members = tuple(Member(Node(ReplicaId(index + 1))) for index in range(len(scenario.skews_ms)))
         cluster = cls(scenario, members, now_ms)
         if scenario.start is not None:
             cluster = cluster._run_command(0, scenario.start, clock_error_ms=scenario.start_ahead_ms)
         return cluster._sync(*range(len(members)))
 
-    def after(self, step: str) -> "Cluster":
+    def after(self, step: str) -> Cluster:
         elapsed_ms = WAIT_MS if step in (WAIT, SWEEP) else STEP_MS
         history = (*self.history, step)
         cluster = Cluster(self.scenario, self.members, self.now_ms + elapsed_ms, self.events, history)
@@ -92,13 +92,13 @@ class Cluster(NamedTuple):
     def _wall_ms(self, index: int) -> int:
         return self.now_ms + self.scenario.skews_ms[index]
 
-    def _run_command(self, index: int, command: str, *, clock_error_ms: int = 0) -> "Cluster":
+    def _run_command(self, index: int, command: str, *, clock_error_ms: int = 0) -> Cluster:
         cluster = self
         for request in DATA_TYPES[self.scenario.data_type].commands[command]:
             cluster = cluster._run_request(index, request, clock_error_ms)
         return cluster
 
-    def _run_request(self, index: int, request: Request, clock_error_ms: int) -> "Cluster":
+    def _run_request(self, index: int, request: Request, clock_error_ms: int) -> Cluster:
         """Only the write path sees ``clock_error_ms``. The event, and thus the rules, get the right time."""
         member, wall_ms = self.members[index], self._wall_ms(index)
         event_id = 1 << len(self.events)
@@ -129,7 +129,7 @@ class Cluster(NamedTuple):
         members[index] = Member(node, member.observed | event_id, event.hlc_ms)
         return Cluster(self.scenario, tuple(members), self.now_ms, (*self.events, event), self.history)
 
-    def _sync(self, *indexes: int) -> "Cluster":
+    def _sync(self, *indexes: int) -> Cluster:
         """Merge the rows of some nodes. Their HLCs advance as if each had just written an unrelated key."""
         members = list(self.members)
         rows = reduce(merge, [members[index].node.rows for index in indexes])
@@ -143,7 +143,7 @@ class Cluster(NamedTuple):
             members[index] = Member(Node(node.writer, rows, hlc, node.dot_counter), observed, hlc_ms)
         return Cluster(self.scenario, tuple(members), self.now_ms, self.events, self.history)
 
-    def _sweep(self) -> "Cluster":
+    def _sweep(self) -> Cluster:
         """Sweep what has expired by every clock, as the grace period of a real sweep ensures."""
         members = []
         for member in self.members:

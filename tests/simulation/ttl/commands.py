@@ -132,18 +132,18 @@ class Event(NamedTuple):
         """The expiry time that the request set, or None if it set none."""
         return None if self.expires_ms == NO_TTL else self.expires_ms
 
-    def has_observed(self, other: "Event") -> bool:
+    def has_observed(self, other: Event) -> bool:
         return bool(self.observed & other.id)
 
-    def is_after(self, other: "Event") -> bool:
+    def is_after(self, other: Event) -> bool:
         """Return True if this event is later. Concurrent events in the same millisecond have no order."""
         return self.hlc_ms > other.hlc_ms or self.has_observed(other)
 
-    def is_kv_put_unseen_by(self, change: "Event") -> bool:
+    def is_kv_put_unseen_by(self, change: Event) -> bool:
         """Return True for a ``kv`` PUT that had not reached the node of ``change``."""
         return self.is_kv_put and change is not self and not change.has_observed(self)
 
-    def deletes(self, write: "Event") -> bool:
+    def deletes(self, write: Event) -> bool:
         """Return True if this PUT or DELETE has observed ``write`` and applies to its key.
 
         A run has at most one set or map, so a delete of a whole collection applies to every write.

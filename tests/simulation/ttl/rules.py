@@ -49,7 +49,7 @@ class Bounds(NamedTuple):
     """When a write that no delete has observed must be visible, and when it must be gone."""
 
     write: Event
-    survival: "Survival"
+    survival: Survival
     deadline_ms: float
 
 

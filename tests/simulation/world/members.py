@@ -37,7 +37,7 @@ class Process:
     """For how long its transport has kept refusing a process because of an address conflict."""
     reports_conflict: bool
 
-    def is_in_touch_with(self, other: "Process") -> bool:
+    def is_in_touch_with(self, other: Process) -> bool:
         """True if ``other`` is a member that counts, and is reachable at the address that this node has."""
         replica = other.member.replica
         row = self.counted.get(replica)

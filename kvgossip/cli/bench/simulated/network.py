@@ -81,7 +81,7 @@ class _Stream:
     is_blocked: bool
     """True if the partition drops the frames in this direction."""
     lane: Lane | None
-    back: "_Stream" = field(init=False)
+    back: _Stream = field(init=False)
     is_open: bool = False
     is_dialing: bool = False
     is_silent: bool = False

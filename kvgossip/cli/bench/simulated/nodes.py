@@ -133,7 +133,7 @@ class SimulatedNode:
             node.store.write(batch)
             node.store.publish(batch)
 
-    async def watch(self, prefix: str) -> AsyncGenerator[dict[str, Any], None]:
+    async def watch(self, prefix: str) -> AsyncGenerator[dict[str, Any]]:
         """Yield a ``put`` event for each change under a prefix that has no keys yet."""
         watched = _key_of(TypedKey(Kind.KV, prefix))
         keys = self._watches[watched] = asyncio.Queue()

@@ -79,7 +79,7 @@ async def simulate_all(
 
 
 class _WorkerProgress(Progress):
-    statuses: ClassVar["ctypes.Array[ctypes.c_char]"]
+    statuses: ClassVar[ctypes.Array[ctypes.c_char]]
     """A text for each run, which the parent reads."""
 
     def __init__(self, index: int) -> None:
@@ -94,7 +94,7 @@ class _WorkerProgress(Progress):
         self._status.value = f"{self._step}, {min(share, 1):.0%}".encode()[:STATUS_BYTES_MAX]
 
 
-def _status_of(statuses: "ctypes.Array[ctypes.c_char]", index: int) -> "ctypes.Array[ctypes.c_char]":
+def _status_of(statuses: ctypes.Array[ctypes.c_char], index: int) -> ctypes.Array[ctypes.c_char]:
     return (ctypes.c_char * STATUS_BYTES_MAX).from_buffer(statuses, index * STATUS_BYTES_MAX)
 
 
@@ -103,7 +103,7 @@ def _run(target: SimulatedTarget, plan: ExperimentPlan, seed: int, index: int) -
     return simulate(target, plan, seed, _WorkerProgress(index))
 
 
-def _prepare_worker(statuses: "ctypes.Array[ctypes.c_char]") -> None:
+def _prepare_worker(statuses: ctypes.Array[ctypes.c_char]) -> None:
     """Drop the signal handlers of a forked parent. After Ctrl-C, the parent ends its workers."""
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGINT, signal.SIG_IGN)

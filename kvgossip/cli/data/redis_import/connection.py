@@ -11,7 +11,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from enum import Enum, auto
-from inspect import signature
 from pathlib import Path
 from shlex import quote
 from typing import Any
@@ -89,10 +88,7 @@ class RedisConnection:
         if url.uses_tls:
             options |= {"ssl_check_hostname": True, **url.tls_files}
         # Like nodes, skip Python's strict checks for an explicit CA.
-        if (
-            "ssl_ca_certs" in options
-            and "ssl_exclude_verify_flags" in signature(redis.SSLConnection).parameters
-        ):
+        if "ssl_ca_certs" in options:
             options["ssl_exclude_verify_flags"] = [ssl.VERIFY_X509_STRICT]
         self._connection: Any = (redis.SSLConnection if url.uses_tls else redis.Connection)(**options)
 
@@ -188,7 +184,7 @@ class RedisConnection:
         except redis.BusyLoadingError:
             message = f"{url} is still loading its data; try again when it has finished"
             raise CommandError(message, ExitCode.UNHEALTHY) from None
-        except (redis.InvalidResponse, ValueError):
+        except redis.InvalidResponse, ValueError:
             raise self._not_redis() from None
         except redis.TimeoutError:
             message = f"{url} did not respond within {self._timeout_s:g} s{self._advice()}"

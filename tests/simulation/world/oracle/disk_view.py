@@ -45,7 +45,7 @@ class DiskWrite(NamedTuple):
     value: Value | None
     version_vector: VersionVector | None
 
-    def same_as(self, other: "DiskWrite") -> bool:
+    def same_as(self, other: DiskWrite) -> bool:
         """True if both are the same write. False means that one dot names two writes."""
         # Ignore ``version_vector``, which belongs to the whole row and grows with later merges.
         return (self.dot, self.key, self.stamp, self.value) == (
@@ -149,7 +149,7 @@ class DiskView:
         self.clock = self.clock_rest = NodeClock()
         self.is_rebuilding_clock = True
 
-    def copy(self) -> "DiskView":
+    def copy(self) -> DiskView:
         return replace(
             self,
             rows=dict(self.rows),
