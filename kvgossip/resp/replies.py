@@ -59,7 +59,7 @@ class PushMessages(list[list[bytes | int | None] | bytes]):
     """
 
 
-type Reply = bytes | int | EncodedReply | ChunkedReply | Sequence["Reply"] | Mapping[bytes, "Reply"] | None
+type Reply = bytes | int | EncodedReply | ChunkedReply | Sequence[Reply] | Mapping[bytes, Reply] | None
 AGGREGATE_TYPES = (list, dict, SetReply)
 
 
