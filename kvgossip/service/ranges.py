@@ -8,7 +8,7 @@ Other requests run between the bounded steps of a scan, so no result is a snapsh
 """
 
 import asyncio
-from base64 import urlsafe_b64decode, urlsafe_b64encode
+from base64 import b64decode, urlsafe_b64encode
 from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import NamedTuple
@@ -267,8 +267,7 @@ def decode_cursor(text: str, *, reverse: bool) -> Key:
             " last page returns none",
         )
     try:
-        padding = "=" * (-len(text) % 4)
-        decoded = urlsafe_b64decode(text[:_CURSOR_CHARS_MAX] + padding)
+        decoded = b64decode(text[:_CURSOR_CHARS_MAX], b"-_", padded=False, ignorechars=b"")
         position = Key(decoded[1:])  # after the format byte
     except ValueError:
         position = Key(b"")

@@ -42,7 +42,7 @@ class SourceRecord(msgspec.Struct, omit_defaults=True):
         """The time at the source when it issued ``watch_token`` (``model/tokens/watch_token.py``), or 0."""
         unpacker = msgpack.Unpacker()
         try:
-            unpacker.feed(urlsafe_b64decode(self.watch_token.partition(".")[0] + "=="))
+            unpacker.feed(urlsafe_b64decode(self.watch_token.partition(".")[0]))
             _format, _scope, _base, wall_ms, *_ = unpacker.unpack()
             return int(wall_ms)
         except ValueError, TypeError, msgpack.UnpackException:

@@ -4,7 +4,7 @@ A name that is valid UTF-8 is stored as it is. Any other is stored as ``MARKER``
 is a name that would be mistaken for such a form. The mapping is therefore one-to-one.
 """
 
-from base64 import urlsafe_b64decode, urlsafe_b64encode
+from base64 import b64decode, urlsafe_b64encode
 
 MARKER = "\ufffdbase64:".encode()
 
@@ -19,7 +19,7 @@ def unescape_name(stored: bytes) -> bytes:
     if not stored.startswith(MARKER):
         return stored
     try:
-        name = urlsafe_b64decode(stored[len(MARKER) :])
+        name = b64decode(stored[len(MARKER) :], b"-_", ignorechars=b"")
     except ValueError:
         return stored
     return name if escape_name(name) == stored else stored

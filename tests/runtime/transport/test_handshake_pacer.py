@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import warnings
 from contextlib import AsyncExitStack
 
 import pytest
@@ -178,6 +179,8 @@ def test_a_peer_that_has_dialed_this_node_needs_no_turn():
 @pytest.mark.filterwarnings("error::ResourceWarning", "error::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("is_lost", [False, True], ids=["stuck links", "lost links"])
 def test_a_transport_reconnects_to_another_zone_in_turns(monkeypatch, is_lost):
+    with warnings.catch_warnings(action="ignore"):
+        gc.collect()  # what earlier tests have left
     monkeypatch.setattr(handshake_pacer, "TURN_S", NEVER_S)
     monkeypatch.setattr(handshake_pacer, "CONNECT_S", NEVER_S)
     monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", NEVER_S)
