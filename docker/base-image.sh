@@ -54,6 +54,8 @@ debootstrap --variant=minbase --arch="$arch" "$SUITE" "$work/root" "$mirror" \
 rm -rf "$work/root/usr/local"
 micromamba create --yes --quiet --prefix "$work/root/usr/local" --relocate-prefix /usr/local --always-copy \
     --override-channels --channel conda-forge "${PYTHON[@]}" >&2
+# Copying has changed the modification times, which makes the packaged bytecode stale.
+chroot "$work/root" /usr/local/bin/python3 -m compileall -q /usr/local/lib/python3.15 >&2
 slim "$work/root"
 tar -C "$work/root" --numeric-owner --exclude=./dev/* -c . |
     docker import --change 'CMD ["python3"]' --change 'ENV LANG=C.UTF-8' - "$image" >/dev/null

@@ -36,6 +36,10 @@ PYTHON
         for package in sim embedded cli/simulator cli/bench cli/demo cli/mirror cli/data/redis_import; do
             find /opt/kvgossip -path "*/site-packages/kvgossip/$package/*.pyc" -delete
         done
+        # rich has a table of character widths for each version of Unicode, and loads at most one. YAML is read only from files.
+        find /opt/kvgossip \( -path '*/rich/_unicode_data/*.pyc' -o -path '*/site-packages/yaml/*.pyc' \) -delete
+        # The image has no pip, which alone reads these lists of files.
+        find /opt/kvgossip -path '*.dist-info/RECORD' -delete
         # These modules cannot be imported, because the image lacks their frameworks and the packages that were removed above.
         for module in kvgossip/django/ 'kvgossip/*/flask.' 'kvgossip/*/openfeature.' 'rich/*/markdown.' 'rich/*/syntax.' 'rich/*/traceback.'; do
             find /opt/kvgossip -path "*/site-packages/$module*.pyc" -delete

@@ -4,13 +4,14 @@ This is the only module that imports redis-py, which is an optional dependency. 
 so every server version responds in the same format.
 """
 
-import errno
 import re
 import ssl
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import cache
+from getpass import getpass
 from pathlib import Path
 from shlex import quote
 from typing import Any
@@ -86,7 +87,7 @@ class RedisConnection:
             "socket_connect_timeout": timeout_s,
         }
         if url.uses_tls:
-            options |= {"ssl_check_hostname": True, **url.tls_files}
+            options |= {"ssl_check_hostname": True, "ssl_password": cache(_ask_password), **url.tls_files}
         # Like nodes, skip Python's strict checks for an explicit CA.
         if "ssl_ca_certs" in options:
             options["ssl_exclude_verify_flags"] = [ssl.VERIFY_X509_STRICT]
@@ -277,10 +278,7 @@ def _count_missing(before: SourceState, after: SourceState, found: Mapping[int, 
 # -- connections that fail because of a local TLS file
 #
 # redis-py reports such a file like a network error. The files are examined only after a failure, so that
-# whatever OpenSSL accepts keeps working, including a key whose password it reads from the terminal.
-
-
-_NO_TERMINAL = (errno.EINVAL, errno.ENOTTY, errno.ENXIO)
+# whatever OpenSSL accepts keeps working, including a key whose password the user types.
 
 
 class _PasswordNeededError(Exception):
@@ -305,15 +303,21 @@ def find_unusable_file(paths: Mapping[str, str], failure: BaseException | None) 
     return None
 
 
+def _ask_password() -> str:
+    """OpenSSL calls this only for an encrypted key."""
+    try:
+        return getpass("Password of the TLS key: ")
+    except EOFError:
+        return ""
+
+
 def _refuse_password() -> bytes:
     raise _PasswordNeededError
 
 
 def _is_failed_prompt(failure: BaseException | None) -> bool:
     """Return True if OpenSSL got a wrong password or none, as opposed to failing at a later step."""
-    if isinstance(failure, ssl.SSLError):
-        return "PEM lib" in str(failure)
-    return isinstance(failure, OSError) and failure.errno in _NO_TERMINAL
+    return isinstance(failure, ssl.SSLError) and "PEM lib" in str(failure)
 
 
 def _diagnose_ca(path: Path) -> str:
