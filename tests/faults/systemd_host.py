@@ -19,7 +19,10 @@ from tests.docs.markdown import ROOT
 from tests.faults.conftest import cannot_run, need
 from tests.waiting import DEADLINE_S, until
 
-ENVIRONMENT = ("PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root")
+ENVIRONMENT = (
+    f"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:{sys.base_prefix}/bin",
+    "HOME=/root",
+)
 PROGRAM_PATHS = (str(ROOT), sys.prefix, sys.base_prefix)
 """The checkout and its Python. A machine has them at the same paths, wherever they are."""
 BOOT = """
