@@ -108,7 +108,7 @@ def test_node_js_fetch_closes_an_idle_connection_before_the_server_does(
     script = """
         import { argv, stdin } from 'node:process';
         await fetch('data:,');  // creates the default dispatcher, whose class Node.js does not export
-        const Agent = globalThis[Symbol.for('undici.globalDispatcher.1')].constructor;
+        const Agent = globalThis[Symbol.for('undici.globalDispatcher.2')].constructor;
         const dispatcher = new Agent({keepAliveTimeout: 86400e3, keepAliveMaxTimeout: 86400e3});
         const response = await fetch(argv[1], {method: 'PUT', body: 'x', dispatcher});
         await response.text();
