@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tarfile
 import venv
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -72,16 +72,12 @@ class Environment:
         return downloads / members[0].name.partition("/")[0]
 
 
-def build_environment(directory: Path, *requirements: str, pip_options: Sequence[str] = ()) -> Environment:
-    """Create a virtual environment in ``directory`` with ``requirements`` and this checkout on its path.
-
-    ``pip_options`` are passed to ``pip install``. A package that is compiled for one interpreter, such as
-    uWSGI, needs ``["--no-cache-dir"]``.
-    """
+def build_environment(directory: Path, *requirements: str) -> Environment:
+    """Create a virtual environment in ``directory`` with ``requirements`` and this checkout on its path."""
     venv.create(directory, symlinks=True)
     environment = Environment(directory)
     if requirements:
-        _pip(environment, "install", "--no-compile", *pip_options, *requirements)
+        _pip(environment, "install", "--no-compile", *requirements)
     packages = environment.run("-c", "import sysconfig; print(sysconfig.get_path('purelib'))").strip()
     (Path(packages) / "kvgossip-checkout.pth").write_text(f"{CHECKOUT}\n")
     return environment

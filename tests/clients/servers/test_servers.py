@@ -69,14 +69,9 @@ if __name__ == "__main__":
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory):
-    """uWSGI is compiled for one interpreter, so pip must not take it from its cache."""
-    packages = ("uwsgi", "gunicorn[gevent]", "eventlet", "uvicorn", "openfeature-sdk")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("CFLAGS", "-O0")  # optimizing takes most of the time of the build
-        patch.setenv("UWSGI_PROFILE_OVERRIDE", "embedded_plugins=python")  # the default has dozens more
-        return build_environment(
-            tmp_path_factory.mktemp("servers"), *packages, pip_options=["--no-cache-dir"]
-        )
+    """pyuwsgi is uWSGI as an extension module, which also works with a Python that has no shared library."""
+    packages = ("pyuwsgi", "gunicorn[gevent]", "eventlet", "uvicorn", "openfeature-sdk")
+    return build_environment(tmp_path_factory.mktemp("servers"), *packages)
 
 
 @pytest.fixture
