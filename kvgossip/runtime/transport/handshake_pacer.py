@@ -1,6 +1,6 @@
 """Paces the handshakes with far peers, so that a heal does not congest the link between two sites.
 
-A heal makes all pairs of nodes reachable at once, and a handshake takes 2.8 kB. On a narrow link, they would
+A heal makes all pairs of nodes reachable at once, and a handshake takes 4.8 kB. On a narrow link, they would
 delay the repair, which needs only a few links, and each other for so long that they time out and start again.
 
 A dial to a far peer therefore needs a *turn* once TCP has connected. Without one it ends, and the peer
@@ -33,7 +33,7 @@ FAR_ROUND_TRIP_S = 0.040
 HANDSHAKE_ROUND_TRIPS = 4
 """One each for TCP, TLS, the WebSocket upgrade and the proofs."""
 TOLERATED_DELAY_S = 0.025
-"""CPU time and jitter explain this much. A handshake's own bytes take as long at 900 kbit/s."""
+"""CPU time and jitter explain this much. A handshake's own bytes take as long at 1.5 Mbit/s."""
 TURNS_GAINED = 3
 PAUSE_PER_DELAY = 20
 PAUSE_S_PER_PEER = 0.1

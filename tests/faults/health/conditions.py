@@ -186,13 +186,20 @@ def isolation(cluster: Cluster) -> Steps:
     cluster.network.heal()
 
 
+TLS_HANDSHAKE = "0>>22&0x3C@12>>26&0x3C@0>>16=0x1603"
+"""Matches a TCP segment whose payload begins with a TLS handshake record (iptables-extensions(8), u32)."""
+
+
 def lost_large_packets(cluster: Cluster) -> Steps:
-    """Small writes continue meanwhile. Those that get through must not count as progress."""
+    """Small writes continue meanwhile. Those that get through must not count as progress.
+
+    A TLS handshake gets through too. A large one that is lost isolates the node, which is another row.
+    """
     yield
     iptables = ["ip", "netns", "exec", cluster.subject.namespace, "iptables", "-w"]
     for node in cluster.others:
         rule = ["INPUT", "-s", host(node), "-m", "length", "--length", "1401:65535", "-j", "DROP"]
-        subprocess.run([*iptables, "-A", *rule], check=True)
+        subprocess.run([*iptables, "-A", *rule, "-m", "u32", "!", "--u32", TLS_HANDSHAKE], check=True)
     key, beats = write_bulk(cluster.second, "lost", 3_000), count()
 
     def is_reported() -> bool:

@@ -35,8 +35,11 @@ from kvgossip.sim.hosts import LAN_DELAY_US
 from kvgossip.sim.scheduler import SECOND, Scheduler
 from kvgossip.wire import handling
 
-HANDSHAKE_BYTES = (517, 735, 522, 923, 45, 25)
-"""The TCP payload of the messages of a real handshake with TLS, from the dialer and the acceptor in turn."""
+HANDSHAKE_BYTES = (1_527, 1_758, 522, 923, 45, 25)
+"""The TCP payload of the messages of a real handshake, from the dialer and the acceptor in turn.
+
+The first two include the post-quantum key exchange that TLS uses by default since OpenSSL 3.5.
+"""
 _PROOF = 4
 """The message that a dialer does not send if the peer has opened a link meanwhile."""
 SYN_INTERVAL_S = OVERLAP_INTERVAL_S / 2
