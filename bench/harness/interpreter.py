@@ -39,7 +39,7 @@ def unoptimized_build_message() -> str:
     python = f"{platform.python_implementation()} {platform.python_version()} ({sys.executable})"
     return (
         f"{python} was built without optimisation, so figures are printed and not kept.\n"
-        "To keep them use a Python that was built with it: python3 of Debian or Ubuntu, that of the image "
+        "To keep them use a Python that was built with it: that of uv, conda-forge or the image "
         "python:3,\nor one made by ./configure --enable-optimizations "
         "(PYTHON_CONFIGURE_OPTS=--enable-optimizations pyenv install VERSION)."
     )
