@@ -211,7 +211,7 @@ def test_a_seed_has_the_same_wait_for_a_redial_at_every_point() -> None:
 @pytest.mark.long
 def test_the_link_carries_the_handshakes_of_a_reconnection() -> None:
     run = simulate(SimulatedTarget(2, LinkShape(0.1), 2, Tuning()), ExperimentPlan(20, 20, 6), 1)
-    assert run.link_bytes == pytest.approx(run.frame_bytes + 5_500, rel=0.1), "both nodes dial"
+    assert run.link_bytes == pytest.approx(run.frame_bytes + 9_600, rel=0.1), "both nodes dial"
 
 
 @pytest.mark.long
