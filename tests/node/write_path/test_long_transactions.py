@@ -2,6 +2,7 @@
 
 from collections import Counter
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -193,7 +194,7 @@ def do_nothing(*_):
         (GroupCommit, "lock", do_nothing, "not atomic", 0),
         (savepoints.Savepoint, "undo_rows", lambda *_: True, "not undone", 0),
         (WriteLock, "fail_holder", do_nothing, "not isolated", 6),
-        (inbound, "_WRITING_MESSAGES", (), "not isolated", 0),
+        (inbound, "Locking", SimpleNamespace(WAITS=None), "not isolated", 0),
         (ComponentRegistry, "pause_writers", do_nothing, "not isolated", 9),
         (WatchRegistry, "notify_rows", do_nothing, "a token skips changes", 0),
     ],

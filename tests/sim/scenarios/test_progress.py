@@ -67,7 +67,7 @@ def test_stall_is_reported_with_its_parameters(capfd: pytest.CaptureFixture[str]
     out = capfd.readouterr().out
     assert "seed 5: KeysAdvance is broken: " in out
     assert "round trip 500 ms, 32000 bytes/s" in out
-    assert f"again: kvgossip {' '.join(command)}" in out
+    assert f"again: python -m tests.simulation {' '.join(command)}" in out
 
 
 @pytest.mark.parametrize("zones", [(), ("a", "b")], ids=["rumors", "zones"])
