@@ -38,7 +38,7 @@ PYTHON
         done
         # rich has a table of character widths for each version of Unicode, and loads at most one. YAML is read only from files.
         find /opt/kvgossip \( -path '*/rich/_unicode_data/*.pyc' -o -path '*/site-packages/yaml/*.pyc' \) -delete
-        # The image has no pip, which alone reads these lists of files.
+        # pip needs these lists only to uninstall a package, which never happens in the image.
         find /opt/kvgossip -path '*.dist-info/RECORD' -delete
         # These modules cannot be imported, because the image lacks their frameworks and the packages that were removed above.
         for module in kvgossip/django/ 'kvgossip/*/flask.' 'kvgossip/*/openfeature.' 'rich/*/markdown.' 'rich/*/syntax.' 'rich/*/traceback.'; do

@@ -123,6 +123,6 @@ else
 fi
 rmdir "$venv" 2>/dev/null || true
 fail "Found no usable Python${rejected:+:}$rejected" \
-    "Install one with your package manager (Debian and Ubuntu: apt install python3-venv, or python3.N-venv)," \
+    "Install one with your package manager (apt install python3.15-venv, where that exists)," \
     "with \`uv python install 3.15\` or with \`pyenv install 3.15\`. Then run make again, without PYTHON= or with its path." \
     "kvgossip needs Python 3.15 or later (CPython, not free-threaded) with the modules sqlite3 and venv."
