@@ -1,12 +1,13 @@
 """Every cell of the health table holds during its condition, and all observers recover afterward."""
 
+import subprocess
 from contextlib import closing
 
 import pytest
 
-from tests.faults.calls import converged
+from tests.faults.calls import converged, has_key
 from tests.faults.conftest import MakeCluster
-from tests.faults.health.cluster import three_nodes
+from tests.faults.health.cluster import host, problems, three_nodes, write_bulk
 from tests.faults.health.conditions import CONDITIONS
 from tests.faults.health.observers import Observers
 from tests.faults.health.table import HEALTHY, TABLE
@@ -37,3 +38,21 @@ def test_every_observer_reacts_as_the_table_says_and_recovers(
             observers.connect()
             assert observers.observe(HEALTHY)._asdict() == HEALTHY._asdict()
         check_no_errors(cluster.nodes)
+
+
+def test_a_node_whose_handshakes_are_lost_is_isolated_until_large_packets_pass(
+    make_cluster: MakeCluster,
+) -> None:
+    """The limit is below a TLS handshake's packets, with or without a post-quantum key exchange."""
+    with three_nodes(make_cluster(3)) as cluster:
+        cluster.start()
+        iptables = ["ip", "netns", "exec", cluster.subject.namespace, "iptables", "-w"]
+        for node in cluster.others:
+            rule = ["INPUT", "-s", host(node), "-m", "length", "--length", "701:65535", "-j", "DROP"]
+            subprocess.run([*iptables, "-A", *rule], check=True)
+            key = write_bulk(node, f"lost-{node.name}", 3_000)
+        until(lambda: {"isolated", "no-majority"} <= problems(cluster.subject), "it is isolated", pause_s=0.5)
+        assert not has_key(cluster.subject, key)
+        subprocess.run([*iptables, "-F"], check=True)
+        cluster.wait_healthy()
+        until(lambda: has_key(cluster.subject, key), "the write arrives", pause_s=0.5)
