@@ -41,19 +41,22 @@ class RequestStats:
     """The monotonic time at which each request in ``latencies_ms`` began."""
 
     async def send[Item](
-        self, items: Iterable[Item], rate_hz: float, request: Callable[[Item], Awaitable[None]]
+        self, items: Iterable[Item], rate_hz: float, request: Callable[[Item], Awaitable[float | None]]
     ) -> None:
-        """Start a request for each item at its scheduled time, and wait for all of them."""
+        """Start a request for each item at its scheduled time, and wait for all of them.
+
+        ``request`` may return the seconds that it spent on other work, which do not count as latency.
+        """
         slots = asyncio.Semaphore(IN_FLIGHT_MAX)
 
         async def timed(item: Item, started_s: float) -> None:
             try:
-                await request(item)
+                untimed_s = await request(item) or 0.0
             except CommandError as error:
                 is_kept = str(error) in self.errors or len(self.errors) < ERROR_KINDS_MAX
                 self.errors[str(error) if is_kept else "other errors"] += 1
             else:
-                self.latencies_ms.append((now_s() - started_s) * 1_000)
+                self.latencies_ms.append((now_s() - started_s - untimed_s) * 1_000)
                 self.started_at_s.append(started_s)
             finally:
                 slots.release()

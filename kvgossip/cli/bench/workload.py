@@ -100,6 +100,8 @@ class Workload:
         """The size of the initial keys and values."""
         self._written: dict[TypedKey, dict[int, Entry]] = {}
         """The acknowledged writes during the partition, as CRDT entries, by key and then by side."""
+        self._crossed: set[Dot] = set()
+        """The writes that reached another side of a one-way partition before it wrote the same key."""
         self.uncertain: set[TypedKey] = set()
         """Keys with a failed write, which may or may not have been applied."""
         self.partition_number = 1
@@ -173,6 +175,16 @@ class Workload:
         )
         self._written.setdefault(operation.name, {})[operation.side] = entry
 
+    def is_written(self, name: TypedKey) -> bool:
+        """Return whether a write of this key has been acknowledged during this partition."""
+        return name in self._written
+
+    def record_overwritten(self, name: TypedKey, found: Digests) -> None:
+        """Record the values that a node held just before it wrote a key that another side has written."""
+        for entry in self._written[name].values():
+            if found == digests_of([value.body for value in live_values(entry, 0)]):
+                self._crossed.update(entry.dots())
+
     @property
     def differing_count(self) -> int:
         return len(self._written)
@@ -188,14 +200,15 @@ class Workload:
         ]
 
     def losses(self) -> dict[str, LostWrite]:
-        """The write that must have lost, for each ``kv`` key that two sides gave different values."""
+        """The write that must have lost, for each ``kv`` key with concurrent writes of different values."""
         losses = {}
         for name, by_side in self._written.items():
             writes = [entry for entry in by_side.values() if isinstance(entry, LwwRegister)]
             if len(writes) == 2 and writes[0].value != writes[1].value:
                 loser, winner = sorted(writes, key=lambda entry: (entry.stamp, entry.dot))
                 bodies = [] if loser.value is None else [loser.value.body]
-                losses[name.key] = LostWrite(str(loser.dot), str(winner.dot), digests_of(bodies))
+                if loser.dot not in self._crossed:
+                    losses[name.key] = LostWrite(str(loser.dot), str(winner.dot), digests_of(bodies))
         return losses
 
     def all_names(self) -> Iterator[TypedKey]:

@@ -8,12 +8,15 @@ import pytest
 from kvgossip.cli.bench.cluster_setup import InjectedPartition
 from kvgossip.cli.bench.measurements import ExperimentPlan, has_crossed
 from kvgossip.cli.bench.node_client import clients_of, close_all, total_of
+from kvgossip.cli.bench.reporting.result import figures_of
 from kvgossip.cli.bench.sides import Split
+from kvgossip.cli.bench.simulated.nodes import SimulatedNode
 from kvgossip.cli.bench.simulated.target import SimulatedTarget, simulate
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import Tuning
+from kvgossip.model.ids import make_key
 from tests.cli.bench.nodes import SMALL, RunningCluster
 
 
@@ -68,6 +71,24 @@ def test_writes_cross_a_one_way_partition_until_the_connection_times_out() -> No
     assert 0 < len(one.lacked[0]) < len(both.lacked[0])
     assert len(one.lacked[1]) == len(both.lacked[1])
     assert one.missing_entry_count == total_of(one.received, "entries")
+
+
+def test_a_write_that_crossed_before_it_was_overwritten_lost_no_conflict(monkeypatch):
+    write, acknowledged, overwritten = SimulatedNode.write, [], set()
+
+    async def record(node, operation):
+        key = make_key(operation.name.kind, operation.name.key.encode())
+        if (earlier := node.replica.get(key)) is not None:
+            overwritten.update(earlier.dots())
+        dot, stamp = await write(node, operation)
+        acknowledged.append((node, key, dot))
+        return dot, stamp
+
+    monkeypatch.setattr(SimulatedNode, "write", record)
+    target = SimulatedTarget(2, None, 1, Tuning(), split=Split(is_one_way=True))
+    run = simulate(target, ExperimentPlan(100, 100, 1), 1)
+    gone = {dot for node, key, dot in acknowledged if dot not in node.replica.get(key).dots()}
+    assert 0 < figures_of(run)["lost_writes"] == len(gone - overwritten) < len(gone)
 
 
 def test_a_split_must_fit_the_running_cluster(cluster: RunningCluster, capsys):
