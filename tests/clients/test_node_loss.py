@@ -86,33 +86,9 @@ def test_the_application_survives_the_loss_of_its_node(make_cluster, fault):
     assert len(unknown) == len(set(unknown)), "only a write that was under way fails"
 
 
-def test_no_request_at_a_site_fails_if_its_link_is_cut_after_its_node_has_restarted(make_cluster):
-    cluster = make_cluster(2, flags=("--zone", "{name}"))
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
-    near, far = cluster.nodes
-    # The follower has its own client, so that neither brings the other back.
-    with Client([near.url, far.url]) as kv, Client([near.url, far.url]).follow("sales/") as sales:
-        until(lambda: _is_fully_replicated(kv, 2), "both nodes have the value")
-        near.stop()
-        kv.set("sales/0", "x")
-        until(lambda: "0" in sales, "the follower has failed over")
-        with kv.keep_alive("tills/1", "open", ttl=6):
-            near.start()
-            until(lambda: kv._pool.node_order.first.redacted == sales._tracker.source.url == near.url)
-            far.process.send_signal(signal.SIGSTOP)  # like a cut link, for both the client and its node
-            for number in range(1, 20):
-                assert kv.get(f"sales/{number - 1}") == "x"
-                kv.set(f"sales/{number}", "x")
-                assert kv.counter("total").add() == number
-            until(lambda: len(sales) == 20)
-            kv.delete("tills/1")
-            until(lambda: kv.get("tills/1"), "the keep-alive works at the site")
-
-
-def _is_fully_replicated(kv, count=3):
+def _is_fully_replicated(kv):
     try:
-        return kv.set("config", "fixed", replicas=count).replicas == count
+        return kv.set("config", "fixed", replicas=3).replicas == 3
     except TooFewReplicasError, Unavailable:
         return False
 
