@@ -126,8 +126,8 @@ def _run_and_store(
 # -- unparsed input
 
 
-def find_replies(client: RedisClient, data: bytes) -> bytes | None:
-    """Return the replies to unparsed input, if all of them are cached.
+def find_replies(client: RedisClient, data: bytes) -> tuple[bytes, int] | None:
+    """Return the replies to unparsed input and their number, if all of them are cached.
 
     The input of a client that sends one command at a time is looked up as it is. Two other forms are first
     split into pieces. With spaces for CRLF::
@@ -156,10 +156,10 @@ def find_replies(client: RedisClient, data: bytes) -> bytes | None:
     node.read_cache.hit_count += 1
     client.last_command = cached.command_name
     node.measures.redis_commands[client.last_command] += 1
-    return cached.encoded
+    return cached.encoded, 1
 
 
-def _find_several_commands(client: RedisClient, prefix: bytes, data: bytes) -> bytes | None:
+def _find_several_commands(client: RedisClient, prefix: bytes, data: bytes) -> tuple[bytes, int] | None:
     hits = _find_all(client, prefix + b"*", data[1:].split(b"*"))
     if hits is None:
         return None
@@ -167,10 +167,10 @@ def _find_several_commands(client: RedisClient, prefix: bytes, data: bytes) -> b
     for name in set(names):
         client.node.measures.redis_commands[name] += names.count(name)
     client.last_command = names[-1]
-    return b"".join([cached.encoded for cached in hits])
+    return b"".join([cached.encoded for cached in hits]), len(hits)
 
 
-def _find_mget(client: RedisClient, prefix: bytes, data: bytes) -> bytes | None:
+def _find_mget(client: RedisClient, prefix: bytes, data: bytes) -> tuple[bytes, int] | None:
     start = _MGET_START.match(data)
     if start is None:
         return None
@@ -184,7 +184,7 @@ def _find_mget(client: RedisClient, prefix: bytes, data: bytes) -> bytes | None:
     client.last_command = "mget"
     client.node.measures.redis_commands["mget"] += 1
     items = [cached.encoded.removeprefix(ARRAY_OF_ONE) for cached in hits]
-    return b"*%d\r\n%b" % (len(items), b"".join(items))
+    return b"*%d\r\n%b" % (len(items), b"".join(items)), 1
 
 
 def _find_all(client: RedisClient, prefix: bytes, pieces: list[bytes]) -> list[CachedResponse] | None:

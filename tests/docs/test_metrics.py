@@ -136,7 +136,7 @@ def test_writes_are_counted_by_result_and_requests_without_their_key() -> None:
     }
 
 
-def test_each_request_for_data_is_timed_once_but_no_watch_cache_hit_or_admin_request() -> None:
+def test_each_request_for_data_is_timed_once_but_no_watch_or_admin_request() -> None:
     name = "kvgossip_request_duration_seconds"
     with serving(memory_node()) as server:
         server.put("/v1/kv/a", b"1")
@@ -151,7 +151,7 @@ def test_each_request_for_data_is_timed_once_but_no_watch_cache_hit_or_admin_req
     hits = sample(text, "kvgossip_read_cache_hits_total")
     counts = [sample(text, f'{name}_count{{kind="{kind}"}}') for kind in ("write", "read")]
     assert hits > 0
-    assert counts == [2, 12 - hits]
+    assert counts == [2, 12]
 
 
 @pytest.mark.linux

@@ -41,6 +41,30 @@ def accounts(tmp_path):
     )
 
 
+def test_each_command_is_timed_once_whether_it_is_cached_pipelined_or_blocking(port):
+    client, node = port.connect(), port.http.node
+    histogram = node.measures.redis_duration
+    assert client.pipeline("get a", "set a 1", "get a", "nonsense", "wait 0 0", "set b 2")[2] == b"1"
+    for _ in range(10):
+        client("get a")
+        client("mget a b")
+        client.pipeline("get a", "get b", "get a")
+    assert node.read_cache.hit_count > 20
+    until(lambda: histogram.cumulative_buckets()[-1][1] == node.measures.redis_commands.total() >= 56)
+    assert 'kvgossip_request_duration_seconds_count{kind="redis"}' in port.http.get("/metrics").body.decode()
+
+
+def test_the_time_between_commands_is_not_latency(port, monkeypatch):
+    client, now_s = port.connect(), 0.0
+    monkeypatch.setattr(connection, "monotonic", lambda: now_s)
+    before_s = port.http.node.measures.redis_duration.sum
+    for command in ("set a 1", "get a", "wait 0 0") * 5:
+        client(command)
+        port.http.get("/readyz")  # the node has now finished with the command
+        now_s += 100
+    assert port.http.node.measures.redis_duration.sum == before_s
+
+
 def test_the_page_lists_exactly_the_supported_commands():
     table = [
         line
