@@ -6,10 +6,14 @@ import os
 import pickle
 import socket
 from contextlib import closing
+from functools import partial
 from itertools import count
 from types import SimpleNamespace
 
 import pytest
+from django.test import Client as Browser
+from openfeature.event import ProviderEvent
+from openfeature.flag_evaluation import Reason
 
 from kvgossip import Client
 from kvgossip.cli.cluster import members
@@ -25,10 +29,15 @@ from kvgossip.client.http import probation
 from kvgossip.client.http.failback import Failback
 from kvgossip.client.http.failover import NodeOrder, send_with_failover
 from kvgossip.client.http.probation import Probation, ReturnHistory
+from kvgossip.client.http.session import Session
 from kvgossip.client.nodes.credentials import ClientCredentials
+from kvgossip.django.cache import Cache
 from kvgossip.model.health import Finding, HealthProblem
+from kvgossip.openfeature import Flags
 from tests.api.server import memory_node, serving, url_of
 from tests.cli.mirror.test_acceptance import Mirror
+from tests.client.frameworks import test_django_middleware as django_site
+from tests.client.frameworks.django_settings import overriding
 from tests.client.test_cut_off_nodes import BEHIND, CONNECTED, HEALTHY, UNKNOWN, nodes, report  # noqa: F401
 from tests.client.test_failover import READ, finish, make_response
 from tests.client.test_unhealthy_nodes import (  # noqa: F401
@@ -78,6 +87,13 @@ def site(request, hurry):
         yield SimpleNamespace(gate=gate, near=near, far=far, near_url=url, urls=f"{url},{url_of(far)}")
 
 
+@pytest.fixture
+def lag(site, monkeypatch):
+    """Delays every frame to ``near``, so that it never has the latest write of a busy ``far``."""
+    engine = site.near.node._require_engine()
+    monkeypatch.setattr(engine, "receive", partial(site.near.loop.call_later, 0.3, engine.receive))
+
+
 def inner(wrapper):
     return getattr(wrapper, "inner", wrapper)
 
@@ -121,6 +137,21 @@ def test_an_idle_client_returns_and_reads_its_writes(connect, site):
     until(lambda: is_home(kv) and not inner(kv)._failback._threads)
     assert kv.get("idle") == id(kv)
     assert b"GET /v1/kv/idle" in site.gate.seen
+
+
+@pytest.mark.long
+def test_a_client_that_never_pauses_returns_to_a_node_that_always_lags_and_reads_its_writes(site, lag):
+    numbers = count()
+    with Client(site.urls, strict_session=True) as kv:
+
+        def write_and_read():
+            kv.set("nonstop", number := next(numbers), retry=True)
+            assert kv.get("nonstop") == number
+            return b"GET /v1/kv/nonstop" in site.gate.seen
+
+        assert not write_and_read()
+        site.gate.is_open = True
+        until(write_and_read, pause_s=0.002)
 
 
 def test_a_response_that_was_under_way_does_not_undo_a_return():
@@ -173,8 +204,26 @@ def test_which_node_passes_a_probe(case):
     assert (failback._is_suitable(URLS[0]), responses) == (is_suitable, [])
 
 
+@pytest.mark.parametrize(("write_count", "unprobed_count"), [(0, 0), (2, 0), (100, 1)])
+def test_a_probe_covers_the_writes_that_overtake_it_unless_they_never_pause(write_count, unprobed_count):
+    """The first request after the return would wait for a write that no probe has covered."""
+    failback, probed = Failback(NodeOrder(URLS), ClientCredentials()), []
+    failback._session = Session("0")
+
+    def respond_while_the_client_writes(_, request):
+        if request.session:
+            probed.append(int(request.session))
+            failback._session = Session(str(min(len(probed), write_count)))
+        return READY
+
+    failback._send = respond_while_the_client_writes
+    assert failback._is_suitable(URLS[0])
+    assert int(failback._session.text) - probed[-1] == unprobed_count
+    assert len(probed) == len(set(probed)) < 10
+
+
 @pytest.mark.parametrize("is_closed", [True, False])
-def test_the_probes_end_with_their_client(site, is_closed):
+def test_the_probes_end_with_their_client(request, site, is_closed):
     kv = Client(site.urls)
     kv.get("a")
     threads = kv._failback._threads
@@ -184,8 +233,12 @@ def test_the_probes_end_with_their_client(site, is_closed):
         kv.close()
     else:
         kv._pool.close()
-        del kv
         gc.collect()
+        gc.disable()  # a collection tends to run during a probe, which holds a reference
+        request.addfinalizer(gc.enable)
+        refused_count = site.gate.refused_count
+        until(lambda: site.gate.refused_count > refused_count + 1)
+        del kv
     until(lambda: not threads)
 
 
@@ -234,10 +287,75 @@ def test_a_watch_of_the_members_returns(site, monkeypatch):
         until(lambda: next(polls) and client.url == site.near_url)
 
 
+# -- frameworks
+
+
+def test_a_django_session_returns_and_loses_no_update(site):
+    with overriding() as override:
+        override(
+            KVGOSSIP={"url": site.urls},
+            ROOT_URLCONF=django_site.__name__,
+            ALLOWED_HOSTS=["*"],
+            SESSION_ENGINE="kvgossip.django.sessions",
+            MIDDLEWARE=[django_site.OURS],
+        )
+        browser, visits = Browser(), count(1)
+
+        def visit():
+            assert django_site.page(browser.get("/"))[0] == next(visits)
+            return b"PUT /v1/kv/" in site.gate.seen
+
+        assert not visit()
+        site.gate.is_open = True
+        until(visit)
+
+
+def test_a_django_cache_returns_and_reads_its_writes(site):
+    numbers = count()
+
+    def serve_a_request():
+        cache, number = Cache(site.urls, {"OPTIONS": {"PREFIX": "cache/"}}), next(numbers)
+        cache.set("k", number)
+        assert cache.get("k") == number
+        cache.close()  # as Django does after each request
+        return b"PUT /v1/kv/cache/" in site.gate.seen
+
+    with overriding() as override:
+        override(KVGOSSIP={})
+        assert not serve_a_request()
+        site.gate.is_open = True
+        until(serve_a_request)
+
+
+def test_feature_flags_return_without_an_outage_or_a_false_change(site):
+    prefix, events = f"flags/{site.gate.address}/", []
+    with Client(url_of(site.far)) as writer, Client(site.urls) as kv:
+        writer.set(f"{prefix}old", 1)
+        provider = Flags(kv, prefix=prefix)
+        provider.attach(lambda _, event, details: events.append((event, details.flags_changed)))
+        try:
+            provider.initialize(None)
+            assert provider._flags._tracker.source.url == url_of(site.far)
+            site.gate.is_open = True
+            until(lambda: provider._flags._tracker.source.url == site.near_url)
+            writer.set(f"{prefix}new", 2)
+            until(lambda: events)
+            assert events == [(ProviderEvent.PROVIDER_CONFIGURATION_CHANGED, ["new"])]
+            flags = [provider.resolve_integer_details(name, 0) for name in ("old", "new")]
+            assert [(flag.value, flag.reason) for flag in flags] == [(1, Reason.STATIC), (2, Reason.STATIC)]
+        finally:
+            provider.shutdown()
+
+
 # -- watches
 
 
-def test_a_busy_follower_returns_with_each_change_once(connect, site):
+@pytest.mark.parametrize("is_lagging", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_a_busy_follower_returns_with_each_change_once(request, connect, site, is_lagging):
+    if is_lagging:
+        request.getfixturevalue("lag")
+        for name in ("PROBE_INTERVAL_S", "PROBE_INTERVAL_S_MAX"):  # a node may lag by one interval
+            request.getfixturevalue("monkeypatch").setattr(probation, name, 1.0)
     changes, numbers, prefix = [], count(), f"busy/{site.gate.address}/"
     with connect(site.urls).follow(prefix, on_change=lambda key, _: changes.append(int(key))) as keys:
 

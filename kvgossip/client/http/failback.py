@@ -7,6 +7,10 @@ URL, is closed or is garbage-collected. After a fork, the next request starts an
 A node passes a probe if it is ready, complete and writable. It must also be connected to the majority, and
 have the writes of the session that sent the latest request. Those two conditions are waived while the node in
 use is unreachable, because the next request would fail over anyway, but only after a timeout.
+
+The first request after a return waits for any write that the node still lacks, so a probe is repeated if the
+session has advanced meanwhile. A client that never pauses for as long as replication takes has no such
+moment. It returns anyway and waits once, because it would otherwise stay away for ever.
 """
 
 import _thread
@@ -25,6 +29,7 @@ from kvgossip.client.http.session import Session, session_probe
 from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import NodeUrl
 
+SESSION_PROBES_MAX = 4
 _READINESS = Request("GET", "/readyz", must_be_from_node=True)
 
 
@@ -88,10 +93,18 @@ class Failback:
         if ready is None or ready.status != 200 or failover.is_restricted(ready):
             return False
         if "Kv-Cut-Off" not in ready.headers:
-            response = self._send(url, session_probe(self._session.text, may_wait=True))
+            response = self._probe_session(url)
             if response is None or not response.is_behind:
                 return response is not None and response.status in (200, 403)  # 403: it may not list keys
         return self._send(self._pool.node_order.first, _READINESS) is None
+
+    def _probe_session(self, url: NodeUrl) -> HttpResponse | None:
+        for _ in range(SESSION_PROBES_MAX):
+            probed = self._session.text
+            response = self._send(url, session_probe(probed, may_wait=True))
+            if response is None or response.status != 200 or self._session.text == probed:
+                break
+        return response
 
     def _send(self, url: NodeUrl, request: Request) -> HttpResponse | None:
         with suppress(RequestError):

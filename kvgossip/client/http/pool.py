@@ -87,7 +87,10 @@ class ConnectionPool:
         """Send a request to one node, which may be silent for ``timeout_s``. Raises ``RequestError``."""
         outcome = self._send_attempt(url, request._replace(fail_fast=True), timeout_s)
         if isinstance(outcome, RequestError):
-            raise outcome
+            try:
+                raise outcome
+            finally:
+                del outcome  # a cycle through this frame would keep the probes of a dropped client running
         return outcome
 
     def close(self) -> None:
