@@ -445,3 +445,31 @@ def test_a_mirror_returns(site, monkeypatch, tmp_path, side):
             mirror.supervisor.connect().close()
             assert site.near_url in [each.client.url for each in mirror.supervisor._sides]
             assert not any(each.probations for each in mirror.supervisor._sides)
+
+
+@pytest.mark.long
+def test_a_mirror_of_a_busy_source_returns_to_a_node_that_always_lags(site, lag, monkeypatch, tmp_path):
+    monkeypatch.setattr(supervisor, "CHECK_INTERVAL_S", 0.02)
+    monkeypatch.setattr(supervisor, "SEARCH_INTERVAL_S", 0.02)
+    numbers = count()
+    with (
+        serving(memory_node()) as single,
+        closing(Mirror(site.urls, url_of(single), ["lag/"], tmp_path / "state", Override.NONE)) as mirror,
+    ):
+
+        def copy_a_write():
+            path = f"/v1/kv/lag/{next(numbers)}"
+            site.far.put(path, b"1")
+            mirror.step_until(lambda: single.get(path).status == 200)
+
+        copy_a_write()
+        site.gate.is_open = True
+        with pytest.raises(CommandError, match=f"returning to {site.near_url}"):
+            until(copy_a_write, pause_s=0)
+        mirror.close()
+        mirror.replicator = mirror.supervisor.connect()
+        mirror.replicator.start()
+        assert mirror.supervisor._sides[0].client.url == site.near_url
+        site.far.call("DELETE", "/v1/kv/lag/0")
+        copy_a_write()
+        mirror.step_until(lambda: single.get("/v1/kv/lag/0").status == 404)

@@ -157,9 +157,9 @@ class Source:
         sessions = [*self._awaited_sessions, self._session][-TOKENS_MAX:]
         return SourceRecord(sessions, self.cluster_id, has_markers=True)
 
-    def resume_sessions(self, tokens: Iterable[str]) -> set[SessionStatus]:
+    def resume_sessions(self, tokens: Sequence[str]) -> set[SessionStatus]:
         """Continue the saved sessions, which sets ``is_behind``. Return the statuses that occurred."""
-        statuses = {token: self._join_session(token) for token in tokens}
+        statuses = {token: self._join_session(token, may_wait=token == tokens[-1]) for token in tokens}
         self._awaited_sessions = [token for token in statuses if statuses[token] is SessionStatus.BEHIND]
         return set(statuses.values())
 
@@ -174,7 +174,7 @@ class Source:
 
     def is_ahead_of(self, other: Client) -> bool:
         """Return True if another node of the cluster cannot serve all the writes that were read here."""
-        return self._request_in_session(self._session, other).status != 200
+        return self._request_in_session(self._session, other, may_wait=True).status != 200
 
     def read(self, keys: Sequence[Key]) -> Iterator[KeyState]:
         """Yield the current state of each key, buffering one at a time."""
@@ -190,9 +190,9 @@ class Source:
 
     # -- requests
 
-    def _join_session(self, token: str) -> SessionStatus:
+    def _join_session(self, token: str, *, may_wait: bool = False) -> SessionStatus:
         """Merge ``token`` into the current session, if the node accepts it."""
-        reply = self._request_in_session(f"{self._session}, {token}")
+        reply = self._request_in_session(f"{self._session}, {token}", self.client, may_wait=may_wait)
         if reply.problem == "behind":
             return SessionStatus.BEHIND
         if reply.problem == "bad-token":
@@ -200,9 +200,11 @@ class Source:
         self._session = reply.check(200).session or self._session
         return SessionStatus.ACCEPTED
 
-    def _request_in_session(self, session: str, client: Client | None = None) -> Reply:
-        target = prefix_target("kv", raw(self._prefixes[0]), {"keys": FLAG, "limit": 1, "max-wait": "0"})
-        return (client or self.client).request("GET", target, headers={"Kv-Session": session})
+    def _request_in_session(self, session: str, client: Client, *, may_wait: bool) -> Reply:
+        """``may_wait`` allows a second for replication, since a healthy node always trails a busy peer."""
+        query = {"keys": FLAG, "limit": 1, "max-wait": "1" if may_wait else "0"}
+        target = prefix_target("kv", raw(self._prefixes[0]), query)
+        return client.request("GET", target, headers={"Kv-Session": session})
 
     def _get(self, keys: Sequence[Key]) -> Iterator[Mapping[str, Any]]:
         """Yield the batch result of each key, and note its tombstone."""
