@@ -12,9 +12,11 @@ duration beyond the round trips of an idle path:
   narrow link thus share it without knowing of each other, and keep its queue short.
 
 After a partition, the node with the lowest address of its site begins with the lowest far address, so that
-the zones' gateways meet first. The site's first eight nodes also begin at once with the peer for which they
-have the most writes. The others give the repair a head start, and then follow in the order of their
-addresses. Later turns go to the peers for which the most frames were meant.
+the zones' gateways meet first, and anti-entropy on that link repairs both sites. The site's first eight nodes
+also begin at once with the peer in another zone for which they have the most writes. Writes within a zone
+earn no such turn, because every node forwards the same ones. The other nodes give the repair a head start,
+and then follow in the order of their addresses. Later turns go to the peers for which the most frames were
+meant.
 
 A frozen peer, or a proxy in front of a dead one, accepts every TCP connect, and so is always waiting or in a
 turn. A peer whose handshake has failed therefore goes last, and its wait no longer excuses its silence.
@@ -47,7 +49,7 @@ HEAD_START_ROUND_TRIPS = 12
 """About one handshake and one round of anti-entropy."""
 START_SPACING_S = 0.05
 EARLY_WRITERS_MAX = 8
-"""More would only repeat each other's anti-entropy, at a cost that grows with the square of the site."""
+"""The handshakes of more would delay the anti-entropy that delivers their writes anyway."""
 PROBE_BYTES_MAX = 16
 """A write frame of up to this size is an empty probe."""
 WRITES_RECENT_S = 3.0
@@ -144,6 +146,7 @@ class HandshakePacer:
             path.is_slow = is_slow
 
     def record_frame(self, address: Address, now_s: float, *, write_bytes: int) -> None:
+        """``write_bytes`` is the frame's size if it carries writes to another zone, and otherwise 0."""
         if write_bytes and (path := self._paths.get(address)) is not None:
             data_bytes = write_bytes if write_bytes > PROBE_BYTES_MAX else 0
             path.written_bytes, path.written_s = path.recent_bytes(now_s) + data_bytes, now_s

@@ -114,6 +114,7 @@ class Network:
         self._rng = rng
         self._redial_seed = rng.random()
         self._link = link
+        self._has_zones = has_zones
         self._is_far = has_zones or (link is not None and link.is_slow)
         self._streams: dict[Address, dict[Address, _Stream]] = {}
         """By source, and then by target."""
@@ -157,7 +158,8 @@ class Network:
 
     def send(self, source: Address, send: Send) -> None:
         stream = self._streams[source][send.to]
-        write_bytes = len(send.data) if send.lane is handling.Lane.WRITES else 0
+        is_zone_write = send.lane is handling.Lane.WRITES and self._has_zones and stream.is_crossing
+        write_bytes = len(send.data) if is_zone_write else 0
         self._pacers[source].record_frame(send.to, self._now_s, write_bytes=write_bytes)
         if stream.is_crossing and self._is_cut:
             if not stream.is_silent:
