@@ -143,11 +143,11 @@ def test_link_delays_limits_compresses_and_loses() -> None:
 
 @pytest.mark.long
 @pytest.mark.kinds("zone_count", "partition_s")
-@pytest.mark.parametrize(("zone_count", "partition_s"), [(2, 10.0), (2, 2.0), (1, 10.0)])
+@pytest.mark.parametrize(("zone_count", "partition_s"), [(2, 10.0), (2, 2.0), (1, 10.0), (1, 2.0)])
 def test_handshakes_do_not_crowd_out_the_heal_of_a_narrow_link(zone_count: int, partition_s: float) -> None:
     target = SimulatedTarget(16, LinkShape(0.08, 64_000), zone_count, Tuning())
     heal = figures_of(simulate(target, ExperimentPlan(500, 50, partition_s), 1))
-    assert heal["link_bytes"] < 150_000
+    assert heal["link_bytes"] < (150_000 if zone_count > 1 else 75_000)
     assert heal["converged_s"] < 2, "in simulated time"
 
 
