@@ -11,10 +11,11 @@ from contextlib import suppress
 from typing import Any, Self
 
 from kvgossip.client.arguments import Duration, duration_text
-from kvgossip.client.calls import ELEMENT_NAMES, unconfirmed_write_error
+from kvgossip.client.calls import unconfirmed_write_error
 from kvgossip.client.entry import Entry, WriteResult
 from kvgossip.client.errors import RequestError, UnreachableError, rejection_error
 from kvgossip.client.http.request import (
+    ELEMENT_NAMES,
     Call,
     ClientOperation,
     HttpResponse,

@@ -25,7 +25,7 @@ from kvgossip.client.arguments import (
     ttl_text,
 )
 from kvgossip.client.batch import BatchLine, batch_call, encode_line
-from kvgossip.client.calls import build_write_request, etag_of, read_written
+from kvgossip.client.calls import etag_of, read_written
 from kvgossip.client.entry import Entry, WriteResult
 from kvgossip.client.errors import Conflict
 from kvgossip.client.http.request import (
@@ -33,6 +33,7 @@ from kvgossip.client.http.request import (
     ClientOperation,
     HttpResponse,
     Request,
+    build_request,
     expect_status,
     integer_call,
 )
@@ -61,7 +62,7 @@ def add(
     token = None if idempotency_key is None else idempotency_key_text(idempotency_key)
     field = _validate_field(key, element["field"]) if element else None
     return Call(
-        build_write_request(
+        build_request(
             ClientOperation("add", kind, key, field, duration=ttl_text(ttl), number=int(amount), token=token)
         ),
         read,
@@ -91,7 +92,7 @@ def touch(kind: str, key: str, ttl: Duration | None, if_match: Entry | WriteResu
     operation = ClientOperation(
         "touch", kind, key, duration=duration, if_match=etag_of(if_match), if_absent=if_match is None
     )
-    return Call(build_write_request(operation, may_retry=True), _read_is_found)
+    return Call(build_request(operation, may_retry=True), _read_is_found)
 
 
 def clear(kind: str, name: Text) -> Call[int]:
@@ -113,20 +114,15 @@ def delete_if(kind: str, name: str, element: str, etag: str = "*") -> Call[bool]
     checked = _validate_member(name, element) if kind == "set" else _validate_field(name, element)
     etag = etag.removeprefix("W/") or "*"  # a compressing proxy weakens ETags
     operation = ClientOperation("delete", kind, name, checked, if_match=etag, is_optional=True)
-    return Call(build_write_request(operation), _read_is_applied, bool)
+    return Call(build_request(operation), _read_is_applied, bool)
 
 
 # -- sets
 
 
 def has(name: str, member: str) -> Call[bool]:
-    member = _validate_member(name, member)
-    request = Request(
-        "GET",
-        target_of("set", name, {"member": member}),
-        operation=ClientOperation("get", "set", name, member),
-    )
-    return Call(request, _read_is_found, bool)
+    operation = ClientOperation("get", "set", name, _validate_member(name, member))
+    return Call(build_request(operation), _read_is_found, bool)
 
 
 def validate_members(name: str, members: Iterable[object]) -> list[str]:
@@ -199,11 +195,8 @@ def is_storable_field(name: str, field: object) -> bool:
 
 
 def get_field(name: str, field: str) -> Call[Entry | None]:
-    text = _validate_field(name, field)
-    target = target_of("map", name, {"field": text})
-    return calls.entry_call(
-        field, Request("GET", target, operation=ClientOperation("get", "map", name, text))
-    )
+    operation = ClientOperation("get", "map", name, _validate_field(name, field))
+    return calls.entry_call(field, build_request(operation))
 
 
 def get_fields(name: str, fields: Sequence[str]) -> Call[list[Entry | None]]:
@@ -214,20 +207,18 @@ def get_fields(name: str, fields: Sequence[str]) -> Call[list[Entry | None]]:
 
 
 def put_field(name: str, field: str, value: object, ttl: Duration | None) -> Call[WriteResult]:
-    return Call(build_write_request(_put_field(name, field, value, ttl)), read_written)
+    return Call(build_request(_put_field(name, field, value, ttl)), read_written)
 
 
 def put_field_if_absent(name: str, field: str, value: object) -> Call[bool]:
     """Store a field unless it exists. The result is True if it was stored."""
     operation = _put_field(name, field, value)._replace(if_absent=True, is_optional=True)
-    return Call(build_write_request(operation), _read_is_applied, bool)
+    return Call(build_request(operation), _read_is_applied, bool)
 
 
 def delete_field(name: str, field: str) -> Call[WriteResult]:
-    return Call(
-        build_write_request(ClientOperation("delete", "map", name, _validate_field(name, field))),
-        read_written,
-    )
+    operation = ClientOperation("delete", "map", name, _validate_field(name, field))
+    return Call(build_request(operation), read_written)
 
 
 def validate_fields(name: str, pairs: Iterable[tuple[object, object]]) -> dict[str, object]:

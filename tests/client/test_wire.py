@@ -14,7 +14,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client import calls
 from kvgossip.client.http.connection import Connection
-from kvgossip.client.http.request import Request
+from kvgossip.client.http.request import Request, build_request
 from kvgossip.client.http.request_encoder import RequestEncoder
 from kvgossip.client.http.transport import Transport
 from kvgossip.client.settings import resolve_settings
@@ -59,7 +59,7 @@ def test_the_responses_of_a_node_need_no_incremental_parser(server, monkeypatch)
 @pytest.mark.parametrize("options", [{}, {"ttl": 5}, {"ttl": 0.5, "content_type": "a/b", "retry": True}])
 def test_a_plain_put_is_the_request_that_its_operation_describes(options):
     request = calls.put("a b", 1, **options).request
-    assert request == calls.build_write_request(request.operation, may_retry="retry" in options)
+    assert request == build_request(request.operation, may_retry="retry" in options)
 
 
 @pytest.mark.parametrize(

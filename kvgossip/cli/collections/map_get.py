@@ -8,6 +8,10 @@ from kvgossip.cli.flags.replicas import add_read_replicas
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import print_json, print_rows, write_value
 from kvgossip.formats.text import value_json
+lazy from kvgossip.cli.keys.hints import explain_missing
+lazy from kvgossip.cli.remote.client import Client, ClientOperation, raw
+lazy from kvgossip.cli.terminal.names import print_names
+lazy from kvgossip.client import listings
 
 
 def add_command(commands: Commands) -> None:
@@ -31,10 +35,6 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.remote.client import Client, raw
-    from kvgossip.cli.terminal.names import print_names
-    from kvgossip.client import listings
-
     client, name = Client(arguments.url), arguments.name
     if arguments.sum and (name is None or arguments.field is not None):
         arguments.parser.error("--sum requires MAP and takes no FIELD")
@@ -53,14 +53,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _print_field(arguments: argparse.Namespace) -> None:
-    from kvgossip.cli.remote.client import Client, key_target
-
-    target = key_target("map", arguments.name, field=arguments.field)
+    get = ClientOperation("get", "map", arguments.name, arguments.field)
     try:
-        reply = Client(arguments.url).request("GET", target).check(200)
+        reply = Client(arguments.url).perform(get).check(200)
     except CommandError as error:
-        from kvgossip.cli.keys.hints import explain_missing
-
         raise explain_missing(error, arguments.url, arguments.name, "map", "read") from None
     if arguments.format != "json":
         write_value(reply.body)

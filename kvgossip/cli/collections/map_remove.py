@@ -5,6 +5,8 @@ import argparse
 from kvgossip.cli.flags.arguments import Commands, add_url
 from kvgossip.cli.flags.replicas import add_delete_replicas, report_replication
 from kvgossip.cli.terminal.exit_code import ExitCode
+lazy from kvgossip.cli.remote.client import Client, ClientOperation, raw
+lazy from kvgossip.client.element_calls import clear
 
 
 def add_command(commands: Commands) -> None:
@@ -24,9 +26,6 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.remote.client import Client, key_target, raw
-    from kvgossip.client.element_calls import clear
-
     if arguments.all is bool(arguments.fields):
         arguments.parser.error("specify either the fields to remove or --all")
     client = Client(arguments.url)
@@ -35,5 +34,5 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         print(f"removed {count:,}")
     else:
         for field in arguments.fields:
-            client.request("DELETE", key_target("map", arguments.name, field=field)).check(204)
+            client.perform(ClientOperation("delete", "map", arguments.name, field)).check(204)
     return report_replication(arguments)

@@ -5,6 +5,9 @@ import argparse
 from kvgossip.cli.flags.arguments import Commands, add_format, add_url
 from kvgossip.cli.flags.replicas import add_read_replicas
 from kvgossip.cli.terminal.exit_code import ExitCode
+lazy from kvgossip.cli.remote.client import Client, raw
+lazy from kvgossip.cli.terminal.names import print_names
+lazy from kvgossip.client import listings
 
 
 def add_command(commands: Commands) -> None:
@@ -25,10 +28,6 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.remote.client import Client, raw
-    from kvgossip.cli.terminal.names import print_names
-    from kvgossip.client import listings
-
     client = Client(arguments.url)
     if arguments.name is None:
         if arguments.count:

@@ -5,6 +5,8 @@ import argparse
 from kvgossip.cli.flags.arguments import Commands, add_url
 from kvgossip.cli.flags.replicas import add_delete_replicas, report_replication
 from kvgossip.cli.terminal.exit_code import ExitCode
+lazy from kvgossip.cli.remote.client import Client, raw
+lazy from kvgossip.client.element_calls import change_members, clear, validate_members
 
 
 def add_command(commands: Commands) -> None:
@@ -23,9 +25,6 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.remote.client import Client, raw
-    from kvgossip.client.element_calls import change_members, clear, validate_members
-
     if arguments.all is bool(arguments.members):
         arguments.parser.error("specify either the members to remove or --all")
     client, name = Client(arguments.url), raw(arguments.name)

@@ -1,13 +1,13 @@
 """``kvgossip trace``: show which nodes have stored the latest write of a key."""
 
 import argparse
-from typing import TYPE_CHECKING
+lazy from json import loads
 
 from kvgossip.cli.flags.arguments import Commands, add_key, add_output, add_url, key_kind
 from kvgossip.cli.terminal.exit_code import ExitCode
-
-if TYPE_CHECKING:
-    from kvgossip.cli.remote.client import Client
+lazy from kvgossip.cli.keys.hints import explain_missing
+lazy from kvgossip.cli.remote.client import Client, ClientOperation
+lazy from kvgossip.cli.terminal.output import print_json, print_rows
 
 HEADER = ("WRITE", "NODE", "ZONE", "STATE", "STORED")
 _HAS_WRITE_LABELS = {True: "yes", False: "no", None: "no answer"}
@@ -27,9 +27,6 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.remote.client import Client
-    from kvgossip.cli.terminal.output import print_json, print_rows
-
     client = Client(arguments.url)
     writes = [client.request_json("GET", f"/v1/writes/{dot}") for dot in _last_writes(client, arguments)]
     if arguments.output == "json":
@@ -46,12 +43,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 def _last_writes(client: Client, arguments: argparse.Namespace) -> list[str]:
     """Return the dots of a key's latest writes. Raises ``CommandError`` if the node has none."""
-    from json import loads
-
-    from kvgossip.cli.keys.hints import explain_missing
-    from kvgossip.cli.remote.client import key_target
-
-    reply = client.request("GET", key_target(key_kind(arguments), arguments.key))
+    reply = client.perform(ClientOperation("get", key_kind(arguments), arguments.key))
     if reply.status == 300:
         return [sibling["dot"] for sibling in loads(reply.body)]
     dot = reply.headers.get("Kv-Dot")

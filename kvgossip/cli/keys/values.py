@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from kvgossip.cli.flags.arguments import header_text
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.client.http.request import ClientOperation
 from kvgossip.client.nodes.node_url import redact_secrets
 
 _JSON_BYTES_PER_BYTE = 8
@@ -25,9 +26,8 @@ class TypedValue(NamedTuple):
     content_type: str | None
     expires_ms: int | None = None
 
-    @property
-    def headers(self) -> dict[str, str]:
-        return {"Content-Type": self.content_type} if self.content_type else {}
+    def to_put(self, kind: str, key: str) -> ClientOperation:
+        return ClientOperation("put", kind, key, body=self.body, type=self.content_type or "")
 
 
 def is_input_reference(text: str) -> bool:

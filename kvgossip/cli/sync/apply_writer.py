@@ -35,7 +35,7 @@ from kvgossip.cli.cluster.readiness import is_serving
 from kvgossip.cli.data.reconcile import Action, KeyPair, compare, compare_keys
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.remote.batches import encode_operation, key_fields
-from kvgossip.cli.remote.client import Client, Reply, key_target, retry_while_overloaded
+from kvgossip.cli.remote.client import Client, ClientOperation, Reply, key_target, retry_while_overloaded
 from kvgossip.cli.remote.current_values import read_range
 from kvgossip.cli.sync.apply_files import SourceFiles
 from kvgossip.cli.sync.guards import CutOff, check_complete, check_permissions, find_cut_off
@@ -276,10 +276,10 @@ class ConditionalWriter:
         return WriteResult(Status.WRITTEN, written_ms=written_ms, is_unrecorded="Kv-Unrecorded" in headers)
 
     def _send(self, client: Client, pair: KeyPair) -> Reply:
-        target, etag = key_target("kv", name_of(pair.key)), pair.current.etag
-        condition = {"If-None-Match": "*"} if etag is None else {"If-Match": etag}
-        if pair.action is Action.DELETE:
-            return client.request("DELETE", target, headers=condition)
-        (value,) = pair.wanted.values
-        headers = {**condition, "Content-Type": value.content_type or DEFAULT_CONTENT_TYPE}
-        return client.request("PUT", target, body=value.body, headers=headers)
+        etag = pair.current.etag
+        write = ClientOperation("delete", "kv", name_of(pair.key), if_match=etag, if_absent=etag is None)
+        if pair.action is not Action.DELETE:
+            (value,) = pair.wanted.values
+            content_type = value.content_type or DEFAULT_CONTENT_TYPE
+            write = write._replace(action="put", body=value.body, type=content_type)
+        return client.perform(write)

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from kvgossip.cli.cluster.readiness import read_warnings
-from kvgossip.cli.remote.client import Client, key_target
+from kvgossip.cli.remote.client import Client, ClientOperation
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX
 from kvgossip.model.permissions import Action, Permission, Permissions
@@ -71,8 +71,8 @@ def find_cut_off(
     does not respond or is not ready.
     """
     wait_s = min(wait_s, client.pool.timeout_s / 2)
-    bounds = {"max-staleness": f"{staleness_s:.3f}", "max-wait": f"{wait_s:.3f}"}
-    reply = client.request("GET", key_target("kv", prefix or "-", **bounds))
+    get = ClientOperation("get", "kv", prefix or "-", duration=f"{staleness_s:.3f}", max_wait=f"{wait_s:.3f}")
+    reply = client.perform(get)
     if reply.problem != "stale":
         if reply.status >= 500:
             raise reply.to_command_error()

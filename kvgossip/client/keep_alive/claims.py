@@ -21,8 +21,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple, Self
 
 from kvgossip.client import listings
-from kvgossip.client.calls import build_write_request
-from kvgossip.client.http.request import Call, ClientOperation, HttpResponse, expect_status
+from kvgossip.client.http.request import Call, ClientOperation, HttpResponse, build_request, expect_status
 from kvgossip.client.http.urls import RawText, Text
 from kvgossip.client.keep_alive.steps import Send, Steps, Version, format_ttl
 
@@ -103,5 +102,5 @@ class ClaimCalls:
 
         body, ttl = json.dumps(value).encode(), format_ttl(ttl_s)
         operation = ClientOperation("put", "map", self._name, field, body, "application/json", ttl)
-        request = build_write_request(operation, may_retry=True)
+        request = build_request(operation, may_retry=True)
         return Call(request._replace(must_be_from_node=True), read, lambda _: None)
