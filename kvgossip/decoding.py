@@ -6,7 +6,7 @@ never decoded.
 """
 
 import re
-from codecs import getincrementaldecoder
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE, getincrementaldecoder
 from collections.abc import Iterable, Iterator
 from io import IncrementalNewlineDecoder
 from itertools import chain
@@ -21,7 +21,7 @@ class DecodingError(ValueError):
     """A file is not text. The message completes a sentence that starts with the file's name."""
 
 
-def decode_text(content: bytes, errors: str = "strict", *, keeps_line_ends: bool = False) -> str:
+def decode_text(content: bytes, errors: str = "strict") -> str:
     """Return the text without its byte-order mark. Raises ``DecodingError`` if ``errors`` is ``strict``."""
     try:
         text = content.decode(detect_encoding(content), errors)
@@ -30,7 +30,7 @@ def decode_text(content: bytes, errors: str = "strict", *, keeps_line_ends: bool
         line = len(re.findall(r"\r?\n|\r", error.object[: error.start].decode(error.encoding))) + 1
         encoding = error.encoding.upper()
         raise DecodingError(f"is not valid {encoding} at line {line}; save it as UTF-8") from None
-    return text if keeps_line_ends else _LINE_END.sub("\n", text)
+    return _LINE_END.sub("\n", text)
 
 
 def decode_chunks(chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -51,6 +51,15 @@ def decode_chunks(chunks: Iterable[bytes]) -> Iterator[bytes]:
                 yield text.encode(errors=errors)
     except UnicodeDecodeError as error:
         raise DecodingError(f"is not valid {error.encoding.upper()}; save it as UTF-8") from None
+
+
+def secret_file_decodings(content: bytes) -> list[bytes]:
+    """Return a secret file as it is, and converted from each byte order of UTF-16, with its line endings.
+
+    The encoding is not detected, because these bytes define the keys of stored data and must never change.
+    """
+    marks = {"utf-16-le": BOM_UTF16_LE, "utf-16-be": BOM_UTF16_BE}
+    return [content, *(content.removeprefix(marks[name]).decode(name, "ignore").encode() for name in marks)]
 
 
 def decode_pem(content: bytes) -> bytes:

@@ -12,6 +12,7 @@ from kvgossip.cli.flags.config_file import read_config_file
 from kvgossip.cli.host import accept_invitation, certificate_directory
 from kvgossip.cli.host.password_prompt import read_new_password
 from kvgossip.cli.keys.values import from_json
+from kvgossip.cli.sync import apply_files
 from kvgossip.client.nodes.credentials import ClientCredentials, find_token
 from kvgossip.client.nodes.credentials_file import CredentialsFile
 from kvgossip.decoding import DecodingError, decode_chunks, decode_text, needs_conversion_for_openssl
@@ -45,6 +46,11 @@ def exported(path: Path) -> object:
         return list(read_values(file, path.name, 0, {}))
 
 
+def inherited_names(path: Path) -> object:
+    with path.open("rb") as file:
+        return apply_files._bare_names(file, path.name)
+
+
 def sent_as_batch(path: Path) -> object:
     with FileIO(path) as file:
         return b"".join(batch._read_chunks(file, []))
@@ -72,6 +78,8 @@ KINDS = {
     "php.ini": ('[PHP]\na = "ü\nb" ; c\n', imported),
     "manifest.yaml": ("apiVersion: v1\nkind: ConfigMap\ndata:\n  a: |\n    ü\n    b\n", imported),
     "consul": (json.dumps([{"key": "a", "flags": 0, "value": "eA=="}], indent=1), imported),
+    "etcd": (json.dumps({"header": {"revision": 1}, "kvs": [{"key": "YQ==", "value": "eA=="}]}), imported),
+    "names from the environment": ("A\nB=ü\nC\n", inherited_names),
     "export": (LINES, exported),
     "batch": (LINES, sent_as_batch),
     "from-json": ('{"value": "ü",\n"type": "text/plain"}\n', lambda path: from_json(str(path))),
@@ -113,6 +121,15 @@ def test_result_does_not_depend_on_how_the_file_was_saved(kind: str, tmp_path: P
         (b"kvgossip-secrets\n" + b"\xff" * 16, b"\xff" * 16),
         (f"kvgossip-secrets\n{SECRET}".encode("utf-16") + b"\n", SECRET.encode()),
         (f"kvgossip-secrets\r\n{SECRET}\r\n+\r\nb".encode("utf-16"), f"{SECRET}\r\nb".encode()),
+        (b"\xff\xfe" + bytes(range(30)), None),
+        (b"\xef\xbb\xbf" + bytes(range(30)), None),
+        (b"\0\0\xfe\xff" + bytes(range(30)), None),
+        (b"kvgossip-\xa0secrets\n" + SECRET.encode(), None),
+        (b"\0\xd8" + f"kvgossip-secrets\n{SECRET}".encode("utf-16-le"), SECRET.encode()),
+        (
+            "kvgossip-secrets\n".encode("utf-16") + b"kvgossip-secrets",
+            b"kvgossip-secrets".decode("utf-16-le").encode(),
+        ),
     ],
 )
 def test_a_secret_keeps_the_bytes_that_its_keys_derive_from(raw: bytes, secret: bytes | None) -> None:

@@ -93,7 +93,10 @@ def mac_is_valid(key: bytes, data: bytes, code: bytes) -> bool:
 
 
 def _normalize(secret: bytes) -> bytes:
-    """Return the secret in UTF-8, without a byte-order mark or surrounding whitespace."""
+    """Return the secret in UTF-8, without a byte-order mark or surrounding whitespace.
+
+    This is part of the key derivation, on which all releases must agree, so it cannot use ``decoding``.
+    """
     if secret.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         text = secret.decode("utf-16", "ignore").strip()  # the final newline may be truncated
         return text.encode() if text and text.isprintable() else secret

@@ -18,7 +18,7 @@ from codecs import BOM_UTF8
 from collections.abc import Iterator
 from pathlib import Path
 
-from kvgossip.decoding import decode_text
+from kvgossip.decoding import secret_file_decodings
 from kvgossip.errors import LocalError
 from kvgossip.model.cluster_identity import SECRET_BYTES_MIN
 
@@ -88,12 +88,10 @@ def read_secret_file(path: Path) -> bytes:
 
 def parse_secrets(raw: bytes) -> tuple[bytes, ...]:
     """Parse the content of a secret file. Raises ``SecretFileError``."""
-    # Keys derive from these bytes. A secret may be binary or span lines, and a UTF-32 file is never a list.
-    is_kept = LIST_HEADER in raw or b"\0\0" in raw[:4]
-    text = raw if is_kept else decode_text(raw, "ignore", keeps_line_ends=True).encode()
-    lines = [line.removeprefix(BOM_UTF8).strip() for line in text.splitlines()]
-    if next(filter(None, lines), None) == LIST_HEADER:
-        return tuple(dict.fromkeys((*_parse_list(text), *_find_split_secret(text))))
+    for text in secret_file_decodings(raw):
+        lines = [line.removeprefix(BOM_UTF8).strip() for line in text.splitlines()]
+        if next(filter(None, lines), None) == LIST_HEADER:
+            return tuple(dict.fromkeys((*_parse_list(text), *_find_split_secret(text))))
     if len(raw) > SECRET_BYTES_MAX:
         raise SecretFileError(f"has more than {SECRET_BYTES_MAX} bytes")
     secret = raw.strip()
