@@ -16,7 +16,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import takewhile
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from kvgossip.model.ids import Key, collection_of, is_element
 from kvgossip.node.interface.results import NoChange, Written
@@ -51,8 +51,7 @@ class Unconfirmed(NamedTuple):
 
 
 Outcome = View | Written | NoChange | Unconfirmed | Exception
-R = TypeVar("R")
-ResultEncoder = Callable[[Outcome], tuple[R, int]]
+type ResultEncoder[R] = Callable[[Outcome], tuple[R, int]]
 """Converts an operation's outcome to its result and that result's size in bytes. Must not raise."""
 
 
@@ -75,7 +74,7 @@ class _Slot[R]:
         self.is_read = change is None
 
 
-_Committed = list[tuple[_Slot[R], Written | NoChange]]
+type _Committed[R] = list[tuple[_Slot[R], Written | NoChange]]
 
 
 class Pipeline[R]:

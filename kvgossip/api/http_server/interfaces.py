@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from kvgossip.api.http.cors import cors_headers
 from kvgossip.api.http.problem import Problem, ProblemError
@@ -13,9 +13,6 @@ from kvgossip.api.http_server.head_cache import HeadCache
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.read_cache import CachedResponse
 from kvgossip.service.errors import BUG_DETAIL
-
-C = TypeVar("C", contravariant=True)
-"""The connection type of a listener."""
 
 _log = logging.getLogger("kvgossip.api")
 
@@ -55,7 +52,7 @@ class FastPathHandler(Protocol):
     async def route(self, handle: Callable[[Request], Awaitable[Response]], request: Request) -> Response: ...
 
 
-class Listener(Protocol[C]):
+class Listener[C](Protocol):
     """Provides connections with their limits and handlers, and tracks their lifecycle.
 
     ``handle`` is the router. ``on_opened`` and ``on_watch_started`` return False if the limit on connections

@@ -44,7 +44,7 @@ from kvgossip.resp.unsupported import record_disabled, record_unsupported, unkno
 from kvgossip.runtime.addresses.address_discovery import is_within_host
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.keyspace import generic, staging
-from kvgossip.service.keyspace.keyspace import NoMemoryError, Steps, T
+from kvgossip.service.keyspace.keyspace import NoMemoryError, Steps
 
 COMMANDS = CommandTable()
 COST_PER_S = 40_000
@@ -108,7 +108,7 @@ def _evaluate(
     return (yield from ScriptExecution(client, script, is_read_only=is_read_only).run(key_count, operands))
 
 
-def _uninterrupted(client: RedisClient, steps: Steps[T]) -> Steps[T]:
+def _uninterrupted[T](client: RedisClient, steps: Steps[T]) -> Steps[T]:
     """Hold the write lock for all steps, and charge their cost only at the end.
 
     EXEC abandons a command once its cost exceeds a budget, which must not happen in the middle of a script.
@@ -400,7 +400,7 @@ class ScriptExecution:
         return 1
 
 
-def after_each_step(steps: Steps[T], action: Callable[[], None]) -> Steps[T]:
+def after_each_step[T](steps: Steps[T], action: Callable[[], None]) -> Steps[T]:
     """Run ``steps``, and call ``action`` before each of their yields."""
     try:
         while True:

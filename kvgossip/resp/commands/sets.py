@@ -13,7 +13,7 @@ from kvgossip.resp.client_state import ALL_KEYS, NO_KEYS, CommandMode, CommandTa
 from kvgossip.resp.commands.scanning import parse_sample_size, parse_scan, sample_elements, scan_collection
 from kvgossip.resp.replies import CommandError, Reply, SetReply
 from kvgossip.service.keyspace import collections, sets, staging
-from kvgossip.service.keyspace.keyspace import Keyspace, Steps, T
+from kvgossip.service.keyspace.keyspace import Keyspace, Steps
 from kvgossip.service.keyspace.naming import require_writable
 
 COMMANDS = CommandTable()
@@ -145,7 +145,7 @@ def _parse_limit(arguments: Sequence[bytes]) -> Steps[int]:
     return limit
 
 
-def _atomically(keyspace: Keyspace, steps: Steps[T]) -> Steps[T]:
+def _atomically[T](keyspace: Keyspace, steps: Steps[T]) -> Steps[T]:
     """Keep other writes out until ``steps`` ends, unless an enclosing transaction or script already does."""
     return steps if keyspace.is_atomic else staging.all_or_nothing(keyspace, steps)
 

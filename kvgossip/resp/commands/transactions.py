@@ -47,7 +47,7 @@ from kvgossip.resp.reply_encoder import ReplyEncoder
 from kvgossip.service.completeness import can_report_absence, check_complete
 from kvgossip.service.keyspace import databases, generic, staging
 from kvgossip.service.keyspace.fingerprint import read_fingerprint
-from kvgossip.service.keyspace.keyspace import RESULT_BYTES_MAX, Keyspace, NoMemoryError, Steps, T
+from kvgossip.service.keyspace.keyspace import RESULT_BYTES_MAX, Keyspace, NoMemoryError, Steps
 from kvgossip.service.keyspace.naming import string_key
 
 COMMANDS = CommandTable()
@@ -223,7 +223,7 @@ class CostBudget:
     keyspace: Keyspace
     remaining: int
 
-    def spend_on(self, steps: Steps[T]) -> Steps[T]:
+    def spend_on[T](self, steps: Steps[T]) -> Steps[T]:
         """Run an operation, and fail it if the budget runs out."""
         while self.remaining > 0:
             yield

@@ -14,7 +14,6 @@ An unfinished operation continues in the next run, so ``rows`` and ``wall_ms`` c
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
@@ -31,8 +30,7 @@ from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import can_report_absence, check_complete
 from kvgossip.service.errors import OperationError, Reason
 
-T = TypeVar("T")
-Steps = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 
 BYTES_PER_COST = 4 << 10
 """Handling this many bytes of a value costs as much as reading one row."""

@@ -11,7 +11,7 @@ from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.results import Rejected, RejectReason, Written
 from kvgossip.node.write_path.operations import Change
-from kvgossip.service.keyspace.keyspace import Keyspace, Steps, T
+from kvgossip.service.keyspace.keyspace import Keyspace, Steps
 from kvgossip.service.keyspace.naming import redis_key_of
 from kvgossip.service.operations import rejection_error
 
@@ -79,7 +79,7 @@ def record_replacement(keyspace: Keyspace, key: Key, stamp: Stamp) -> None:
         keyspace.caller.node.replaced_collections.log.append(key, stamp, keyspace.transaction)
 
 
-def all_or_nothing(keyspace: Keyspace, steps: Steps[T]) -> Steps[T]:
+def all_or_nothing[T](keyspace: Keyspace, steps: Steps[T]) -> Steps[T]:
     """Run an operation atomically, and undo its writes if it raises an error. Calls can be nested.
 
     Each ``yield`` lets the event loop run, while the transaction stays open.
