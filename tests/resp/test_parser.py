@@ -146,6 +146,12 @@ def test_every_name_has_one_stored_form_and_that_is_text():
         assert escape_name(name).decode() or not name
 
 
+@pytest.mark.parametrize("encoded", [b"/w==", b"+w==", b"_!w==", b"_w==\n"])
+def test_an_escaped_name_outside_the_base64_alphabet_is_not_decoded(encoded):
+    assert unescape_name(MARKER + b"_w==") == b"\xff"
+    assert unescape_name(MARKER + encoded) == MARKER + encoded
+
+
 @pytest.mark.parametrize("empty_command", [b"\n", b"*0\r\n"])
 def test_one_call_does_not_read_a_long_run_of_empty_commands(empty_command):
     parser = CommandParser()
