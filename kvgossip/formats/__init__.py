@@ -5,6 +5,5 @@ one is a configuration file, a Kubernetes manifest, or an export of Consul or et
 within limits. A *notice* is a one-line warning about content that is dropped or stored in an unexpected way.
 
 ``detect`` is the entry point. It chooses one of the parsers, which are named ``*_file``, and ``tree``
-flattens their result into keys. Regular expressions repeat possessively, so that they take linear time. A
-repeated group must be atomic, as in ``(?>a|bc)*+``, because of CPython's gh-100061.
+flattens their result into keys. Regular expressions repeat possessively, so that they take linear time.
 """

@@ -26,7 +26,7 @@ _STATEMENT = re.compile(
           (?P<name>[\w.\[\]-]++) {_BLANK}*+ (?:
             (?=\n|\Z)                                                  # a bare name
             | (?P<separator>[=:]) {_BLANK}*+ (?:
-                (?: "(?P<double>(?>[^"\\]++|\\.)*+)" | '(?P<single>(?>[^'\\]++|\\.)*+)' )
+                (?: "(?P<double>(?:[^"\\]++|\\.)*+)" | '(?P<single>(?:[^'\\]++|\\.)*+)' )
                 (?= {_BLANK}*+(?:\#|\n|\Z) | {_BLANK}++[\w.-]++= )     # as in A="1" B="2"
                 | (?P<unquoted>[^\n]*+)))                              # also catches a malformed quote
         | (?P<invalid>[^\n]++))""",
@@ -70,6 +70,11 @@ def read_env_file(text: str, options: ReadOptions) -> ParsedFile:
 def bare_names(text: str) -> list[str]:
     """Return the variables for which the file gives no value, so that the environment supplies it."""
     return [match["name"] for match in _STATEMENT.finditer(text) if match.lastgroup == "name"]
+
+
+def has_section(text: str) -> bool:
+    """Return whether a line outside of quotes starts like the header of an INI section."""
+    return any(match[0].lstrip().startswith("[") for match in _STATEMENT.finditer(text))
 
 
 def _statements(text: str) -> Iterator[tuple[str, re.Match[str]]]:

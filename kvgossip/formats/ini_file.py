@@ -13,7 +13,7 @@ from pathlib import PurePath
 
 from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.formats import limits
-from kvgossip.formats.env_file import read_env_file
+from kvgossip.formats.env_file import has_section, read_env_file
 from kvgossip.formats.parsed import ImportFormatError, ParsedFile, ReadOptions, notice
 from kvgossip.formats.tree import Flattener, Member, Table
 
@@ -27,7 +27,6 @@ _BARE_NAME = re.compile(r"\w[\w.-]*")
 _INCLUDE = re.compile(r"^!include(?:dir)?[ \t]+(.*)", re.MULTILINE)
 """Matches MySQL's directives, such as ``!includedir /etc/mysql/conf.d/``."""
 
-_SECTION_START = re.compile(r"^[ \t]*+\[", re.MULTILINE)
 _ADVICE = "--ini-dialect php or --ini-dialect mysql"
 _COMMENT_NOTICE = {"the text after ; or # is kept": re.compile(r"(?:\A|\s)[;#]|[;#]\s")}
 _NOTICES = _COMMENT_NOTICE | {
@@ -51,11 +50,11 @@ _ACCUMULATING = {
 }
 """Matches the options of which every occurrence counts, in lower case and with ``-`` for ``_``."""
 
-_PHP_DOUBLE_QUOTED = r'"(?>[^"\\]++|\\"(?!\n|\Z)|\\[^"]|\\(?="))*+"'  # may end as in "C:\dir\"
-_PHP_UNQUOTED = r"""(?>[^"';$\n]++|\$.?)++"""  # any character after $ is literal
+_PHP_DOUBLE_QUOTED = r'"(?:[^"\\]++|\\"(?!\n|\Z)|\\[^"]|\\(?="))*+"'  # may end as in "C:\dir\"
+_PHP_UNQUOTED = r"""(?:[^"';$\n]++|\$.?)++"""  # any character after $ is literal
 _PHP_PART = re.compile(rf"""{_PHP_DOUBLE_QUOTED}|'[^']*+'|{_PHP_UNQUOTED}""")
 _PHP_ESCAPE = re.compile(r'\\([\\"$])')
-_MYSQL_VALUE = r"""(?>[^"'#\n]++|"(?>[^"\\\n]++|\\.?)*+"?|'(?>[^'\\\n]++|\\.?)*+'?)*+"""
+_MYSQL_VALUE = r"""(?:[^"'#\n]++|"(?:[^"\\\n]++|\\.?)*+"?|'(?:[^'\\\n]++|\\.?)*+'?)*+"""
 _MYSQL_ESCAPE = re.compile(r"""\\([btnrs\\"'])""")
 _MYSQL_ESCAPED_CHARS = dict(zip("btnrs", "\b\t\n\r ", strict=True))
 _STATEMENTS = {
@@ -67,7 +66,7 @@ _STATEMENTS = {
         ) (?:\n|\Z)""",
         re.VERBOSE,
     )
-    for dialect, comment, value in (("mysql", "#", _MYSQL_VALUE), ("php", ";", f"(?>{_PHP_PART.pattern})*+"))
+    for dialect, comment, value in (("mysql", "#", _MYSQL_VALUE), ("php", ";", f"(?:{_PHP_PART.pattern})*+"))
 }
 
 
@@ -79,7 +78,7 @@ class _IniSyntaxError(ImportFormatError):
 def read_ini(text: str, name: str, options: ReadOptions) -> ParsedFile:
     """Raises ``ImportFormatError``. A file that is invalid in the detected dialect is read as plain."""
     dialect = options.ini_dialect or _detect_dialect(name, text)
-    if not (dialect or options.explicit_format or _SECTION_START.search(text)):
+    if not (dialect or options.explicit_format or has_section(text)):
         env = read_env_file(text, options)  # files of shell variables are often named .cfg
         if not any(key.problem for key in env.keys):
             values = [Member(key.fields["key"], key.fields["value"]) for key in env.keys]

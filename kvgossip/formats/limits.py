@@ -2,10 +2,9 @@
 
 from dataclasses import dataclass
 
-from kvgossip.formats.parsed import ImportFormatError, ReadOptions
+from kvgossip.formats.parsed import ImportFormatError, ParsedKey, ReadOptions
 
 DEPTH_MAX = 200
-TOO_DEEP = f"is nested more than {DEPTH_MAX} levels deep: remove that part"
 
 
 @dataclass(slots=True)
@@ -29,6 +28,11 @@ EXPANDED = Limit(64 << 20, "characters in its full keys and values")  # nesting 
 TAG_DIRECTIVES = Limit(10_000, "%TAG directives")  # libyaml compares each with all earlier ones
 
 
-def check_depth(depth: int) -> None:
+def check_depth(depth: int, path: str = "") -> None:
     if depth > DEPTH_MAX:
-        raise ImportFormatError(TOO_DEEP)
+        raise too_deep(path)
+
+
+def too_deep(path: str = "") -> ImportFormatError:
+    location = f" at {ParsedKey.location_of(path)}" if path else ""
+    return ImportFormatError(f"is nested more than {DEPTH_MAX} levels deep{location}: remove that part")

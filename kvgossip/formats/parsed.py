@@ -5,8 +5,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import PurePath
 from typing import Any, NamedTuple
 
+from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.formats.content_type import UTF_8_TEXT, type_of_file
-from kvgossip.formats.text import escape_fully, key_location, value_json
+from kvgossip.formats.text import escape_fully, value_json
 
 FORMATS = ("env", "ini", "json", "properties", "toml", "yaml")
 INI_DIALECTS = ("mysql", "php", "plain")
@@ -49,7 +50,7 @@ class ParsedKey(NamedTuple):
     @staticmethod
     def from_value(key: str, value: bytes | str, location: str = "", content_type: str = "") -> ParsedKey:
         """Build a key. By default, its content type is inferred from its extension or from the value."""
-        location = location or key_location(key)
+        location = location or ParsedKey.location_of(key)
         try:
             key.encode()
             body = value.encode() if isinstance(value, str) else value
@@ -67,8 +68,14 @@ class ParsedKey(NamedTuple):
             return ParsedKey.invalid(key, "its value is not base64")
 
     @staticmethod
+    def location_of(key: str) -> str:
+        """Name a key in a message, in full unless it is too long to be stored."""
+        name = key[:KEY_BYTES_MAX]
+        return f"key {name if name.isascii() and name.isprintable() else escape_fully(name)}"
+
+    @staticmethod
     def invalid(key: str, problem: str) -> ParsedKey:
-        return ParsedKey(key_location(key), {}, problem)
+        return ParsedKey(ParsedKey.location_of(key), {}, problem)
 
 
 class ParsedFile(NamedTuple):

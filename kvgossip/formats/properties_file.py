@@ -11,7 +11,7 @@ from kvgossip.formats.spring_profiles import flatten_documents, is_condition
 from kvgossip.formats.tree import Member, Table
 
 _SEPARATOR = re.compile(r"[#!]---[ \t\f]*+$")
-_CONTINUED_LINES = re.compile(r"^[ \t\f]*+(?![#!]|\\$)(?>(?>[^\\\n]++|\\.)*+\\\n)++.*", re.MULTILINE)
+_CONTINUED_LINES = re.compile(r"^[ \t\f]*+(?![#!]|\\$)(?:(?:[^\\\n]++|\\.)*+\\\n)++.*", re.MULTILINE)
 _MISTAKE = re.compile(r"\s*+(?:\[[^=:]*\]\s*+$|[\[{]\s*+(?:[\"{]|$)|<{7}|```|export \w++=|[\w.-]*+\xa0)")
 """Java accepts any text: a section, JSON, a merge conflict, a code fence, an export or a no-break space."""
 _REMEDY = "write NAME=VALUE, or name another format with --input-format"

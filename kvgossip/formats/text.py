@@ -12,12 +12,6 @@ def pluralize(count: int, singular: str, plural: str | None = None) -> str:
     return f"{count:,} {singular if count == 1 else plural or singular + 's'}"
 
 
-def key_location(key: str) -> str:
-    """Name a key in a message."""
-    name = key[:200]
-    return f"key {name if name.isascii() and name.isprintable() else escape_fully(name)}"
-
-
 def value_json(body: bytes) -> dict[str, str]:
     """Return a ``value`` field for UTF-8 text, and ``value_base64`` otherwise, as in a batch."""
     from base64 import b64encode

@@ -10,8 +10,8 @@ from kvgossip.formats.parsed import ImportFormatError, ParsedFile, ReadOptions
 from kvgossip.formats.tree import AmbiguousText, JsonLiteral, Member, Table, flatten
 
 _STRING_OR_COMMENT = re.compile(
-    r""" "{3} (?> [^"\\]++ | \\. | "(?!"") )*+ "{0,5}  |  '{3} (?> [^']++ | '(?!'') )*+ '{0,5}
-    | " (?> [^"\\\n]++ | \\. )*+ "?  |  ' [^'\n]*+ '?  |  \# [^\n]*+ """,
+    r""" "{3} (?: [^"\\]++ | \\. | "(?!"") )*+ "{0,5}  |  '{3} (?: [^']++ | '(?!'') )*+ '{0,5}
+    | " (?: [^"\\\n]++ | \\. )*+ "?  |  ' [^'\n]*+ '?  |  \# [^\n]*+ """,
     re.VERBOSE | re.DOTALL,
 )
 _NAME = re.compile(r"^(?:(?P<header>[ \t]*+\[[^=,\n]*+$)|(?P<setting>[^=,{\n]*+=))|[,{][^=,{\n]*+=", re.M)
@@ -27,14 +27,14 @@ def read_toml(text: str, options: ReadOptions) -> ParsedFile:
     except ValueError as error:
         raise ImportFormatError(f"is not valid TOML: {_QUOTED_TEXT.sub('', str(error))}") from None
     except RecursionError:
-        raise ImportFormatError(limits.TOO_DEEP) from None
+        raise limits.too_deep() from None
     return flatten("TOML", [document], options)
 
 
 def _check_size(structure: str, options: ReadOptions) -> None:
     setting_count = table_count = 0
     for name in _NAME.finditer(structure):
-        limits.check_depth(dot_count := name[0].count("."))
+        limits.check_depth(dot_count := name[0].count("."), name[0].strip(" \t[]{,="))
         setting_count += name.lastgroup == "setting"
         table_count += dot_count + (name.lastgroup == "header")
         limits.KEYS.check(setting_count, options)

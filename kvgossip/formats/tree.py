@@ -13,7 +13,6 @@ from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.formats import limits
 from kvgossip.formats.content_type import UTF_8_TEXT
 from kvgossip.formats.parsed import REPEATED, ImportFormatError, ParsedFile, ParsedKey, ReadOptions, notice
-from kvgossip.formats.text import key_location
 
 _Shape = dict[str, "_Shape | None"]
 """The names in a table, each with the shape of its nested table, or None if it gave a key."""
@@ -93,7 +92,7 @@ class Flattener:
         return ParsedFile(format_name, self.keys.values(), [*notices, *texts, *repeated])
 
     def add_table(self, table: Table, prefix: str, depth: int = 1) -> None:
-        limits.check_depth(depth)
+        limits.check_depth(depth, prefix)
         for name, value, line in self._distinct_members(table, prefix):
             path = prefix + name
             if _has_keys_below(path, value):
@@ -136,7 +135,7 @@ class Flattener:
         return members.values()
 
     def _add_key(self, path: str, value: object, line: int, depth: int) -> None:
-        location = f"line {line}, {key_location(path)}" if line else key_location(path)
+        location = (f"line {line}, " if line else "") + ParsedKey.location_of(path)
         key = self._build_key(path, value, location, depth)
         self._key_count += 1
         self._char_count += len(path) + len(key.fields.get("value", ""))
@@ -151,7 +150,7 @@ class Flattener:
         if not self._options.last_wins:
             lines = f" at line {first_line} and line {second_line}" if first_line else ""
             raise ImportFormatError(
-                f"gives the {key_location(path)} different values{lines}, so nothing was written:"
+                f"gives the {ParsedKey.location_of(path)} different values{lines}, so nothing was written:"
                 " remove one, or use --last-wins"
             )
         self._overridden[path[:200]] = None
@@ -164,21 +163,24 @@ class Flattener:
         if isinstance(value, str) and not isinstance(value, JsonLiteral):
             return ParsedKey.from_value(path, value, location, UTF_8_TEXT)
         try:
-            text = self._to_json(value, path[:200], depth)
+            text = self._to_json(value, path, path, depth)
         except ValueError as error:
             return ParsedKey(location, {}, str(error))
         return ParsedKey.from_value(path, text, location, "application/json")
 
-    def _to_json(self, value: object, path: str, depth: int) -> str:
-        limits.check_depth(depth)
+    def _to_json(self, value: object, key: str, path: str, depth: int) -> str:
+        path = path[:KEY_BYTES_MAX]  # for errors: the key, followed by the position inside its value
+        limits.check_depth(depth, path)
         match value:
             case JsonLiteral():
                 return str(value)
             case list():
-                return "[" + ",".join([self._to_json(item, path, depth + 1) for item in value]) + "]"
+                items = [self._to_json(item, key, f"{path}/{n}", depth + 1) for n, item in enumerate(value)]
+                return "[" + ",".join(items) + "]"
             case Table():
                 pairs = [
-                    f"{json.dumps(name, ensure_ascii=False)}:{self._to_json(item, path, depth + 1)}"
+                    f"{json.dumps(name, ensure_ascii=False)}:"
+                    + self._to_json(item, key, f"{path}/{name}", depth + 1)
                     for name, item, _ in self._distinct_members(value, f"{path}/")
                 ]
                 return "{" + ",".join(pairs) + "}"
@@ -187,5 +189,5 @@ class Flattener:
             case bytes():
                 raise ValueError("a list is stored as JSON, which cannot hold !!binary data")
             case AmbiguousText():
-                self._ambiguous.append(path)
+                self._ambiguous.append(key)
         return json.dumps(value, ensure_ascii=False)

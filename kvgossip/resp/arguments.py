@@ -24,7 +24,7 @@ _FLOAT_BYTES_MAX = 5_120
 _EXPONENT_MAX = 4_932
 """The largest decimal exponent of a C ``long double``, which Redis uses for float arithmetic."""
 _DECIMALS = Context(prec=40, traps=[])
-_TOKEN = re.compile(rb"\\(.)|\[(\^?)((?>\\.|[^\]])*+)\]?|(.)", re.DOTALL)
+_TOKEN = re.compile(rb"\\(.)|\[(\^?)((?:\\.|[^\]])*+)\]?|(.)", re.DOTALL)
 """One glob token: an escaped character, a ``[class]`` with an optional ``^``, or any other character."""
 _CLASS_ITEM = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
 """One item of a class: an escaped character, a range, or any other character."""

@@ -35,7 +35,7 @@ _CRLF_BYTES = 2
 _STAR = ord("*")
 _DOLLAR = ord("$")
 _HTTP = re.compile(rb"(?i)(?:post|host:)(?:\s|$)|[a-z]+ \S+ HTTP/[0-9]\.[0-9]$")
-_WORD = re.compile(rb"""([^\s"']*+)(?:"((?>\\.|[^"\\])*+)"|'((?>\\'|[^'])*+)')?(?:\s++|$)""", re.DOTALL)
+_WORD = re.compile(rb"""([^\s"']*+)(?:"((?:\\.|[^"\\])*+)"|'((?:\\'|[^'])*+)')?(?:\s++|$)""", re.DOTALL)
 """One inline argument: unquoted text, then optionally a double-quoted or a single-quoted part."""
 _ESCAPE = re.compile(rb"\\(x[0-9a-fA-F]{2}|.)", re.DOTALL)
 _ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}

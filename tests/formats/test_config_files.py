@@ -62,6 +62,7 @@ def test_keys_do_not_depend_on_how_the_file_was_saved(name: str) -> None:
         ("stdin", '{"header": {"revision": 1}, "kvs": [1]}', {"header/revision": 1, "kvs": [1]}),
         ("a.cfg", 'export A="b"\n', {"A": "b"}),
         ("a.cfg", "a='x'\nb.c=y # z\n", {"a": "x", "b.c": "y"}),
+        ("a.ini", 'a="\n[b]\nc=d"\n', {"a": "\n[b]\nc=d"}),
         ("a.cfg", "; a comment\na = 'x'\n", {"a": "'x'"}),
         ("a.json", '{"a": 1.10, "b": false, "c": "1"}', {"a": 1.1, "b": False, "c": "1"}),
         ("a.yaml", "a: 80\nb: True\nc:\nd.json: '[1]'\n", {"a": 80, "b": True, "c": None, "d.json": "[1]"}),
@@ -148,6 +149,26 @@ def test_collision_names_the_key(name: str, content: str) -> None:
     with pytest.raises(CommandError, match=f"{name} gives the key a/b different values{lines}, so"):
         read(name, content)
     assert_values(read(name, content, last_wins=True), {"a/b": "y"})
+
+
+LONG_NAME = "n" * 900
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "message"),
+    [
+        ("a.json", '{"a": [1, {"b": {"c": 1, "c": 2}}]}', "the key a/1/b/c different values"),
+        ("a.json", f'{{"{LONG_NAME}": {{"b": 1, "b": 2}}}}', f"the key {LONG_NAME}/b different values"),
+        ("a.toml", f'"{LONG_NAME}/b" = 1\n{LONG_NAME}.b = 2', f"the key {LONG_NAME}/b different values"),
+        ("a.json", f'{{"a": {{"b": {"[" * 201}{"]" * 201}}}}}', "levels deep at key a/b/0/0/"),
+        ("a.json", '{"a":' * 201 + "1" + "}" * 201, "levels deep at key a/a/"),
+        ("a.toml", f"x = 1\n[a{'.b' * 201}]", "levels deep at key a.b.b."),
+    ],
+    ids=["in-a-list", "long-json", "long-toml", "deep-list", "deep-object", "deep-table"],
+)
+def test_an_error_without_a_line_has_the_full_path(name: str, content: str, message: str) -> None:
+    with pytest.raises(CommandError, match=message):
+        read(name, content)
 
 
 @pytest.mark.parametrize(
