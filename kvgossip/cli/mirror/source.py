@@ -202,7 +202,8 @@ class Source:
 
     def _request_in_session(self, session: str, client: Client, *, may_wait: bool) -> Reply:
         """``may_wait`` allows a second for replication, since a healthy node always trails a busy peer."""
-        query = {"keys": FLAG, "limit": 1, "max-wait": "1" if may_wait else "0"}
+        wait_s = min(1.0, client.pool.timeout_s / 2) if may_wait else 0.0
+        query = {"keys": FLAG, "limit": 1, "max-wait": f"{wait_s:.3f}"}
         target = prefix_target("kv", raw(self._prefixes[0]), query)
         return client.request("GET", target, headers={"Kv-Session": session})
 
