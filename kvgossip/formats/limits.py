@@ -30,9 +30,9 @@ TAG_DIRECTIVES = Limit(10_000, "%TAG directives")  # libyaml compares each with 
 
 def check_depth(depth: int, path: str = "") -> None:
     if depth > DEPTH_MAX:
-        raise too_deep(path)
+        raise too_deep(path and ParsedKey.location_of(path))
 
 
-def too_deep(path: str = "") -> ImportFormatError:
-    location = f" at {ParsedKey.location_of(path)}" if path else ""
-    return ImportFormatError(f"is nested more than {DEPTH_MAX} levels deep{location}: remove that part")
+def too_deep(location: str = "") -> ImportFormatError:
+    where = f" at {location}" if location else ""
+    return ImportFormatError(f"is nested more than {DEPTH_MAX} levels deep{where}: remove that part")

@@ -21,7 +21,7 @@ _QUOTED_TEXT = re.compile(r"""(?:(?<=character)|(?<=key)) ['"].*['"]| \(['"].*['
 
 def read_toml(text: str, options: ReadOptions) -> ParsedFile:
     """Raises ``ImportFormatError``."""
-    _check_size(_STRING_OR_COMMENT.sub("", text), options)
+    _check_size(_STRING_OR_COMMENT.sub(lambda match: "\n" * match[0].count("\n"), text), options)
     try:
         document = _to_tree(tomllib.loads(text + "\n", parse_float=_float))
     except ValueError as error:
@@ -34,7 +34,8 @@ def read_toml(text: str, options: ReadOptions) -> ParsedFile:
 def _check_size(structure: str, options: ReadOptions) -> None:
     setting_count = table_count = 0
     for name in _NAME.finditer(structure):
-        limits.check_depth(dot_count := name[0].count("."), name[0].strip(" \t[]{,="))
+        if (dot_count := name[0].count(".")) > limits.DEPTH_MAX:
+            raise limits.too_deep(f"line {structure.count('\n', 0, name.start()) + 1}")
         setting_count += name.lastgroup == "setting"
         table_count += dot_count + (name.lastgroup == "header")
         limits.KEYS.check(setting_count, options)

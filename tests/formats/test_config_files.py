@@ -162,11 +162,12 @@ LONG_NAME = "n" * 900
         ("a.toml", f'"{LONG_NAME}/b" = 1\n{LONG_NAME}.b = 2', f"the key {LONG_NAME}/b different values"),
         ("a.json", f'{{"a": {{"b": {"[" * 201}{"]" * 201}}}}}', "levels deep at key a/b/0/0/"),
         ("a.json", '{"a":' * 201 + "1" + "}" * 201, "levels deep at key a/a/"),
-        ("a.toml", f"x = 1\n[a{'.b' * 201}]", "levels deep at key a.b.b."),
+        ("a.toml", f"x = 1\n[a{'.b' * 201}]", "levels deep at line 2:"),
+        ("a.toml", f'[t]\nx = """\n\n"""\n"my name"{".b" * 201} = 1', "levels deep at line 5:"),
     ],
-    ids=["in-a-list", "long-json", "long-toml", "deep-list", "deep-object", "deep-table"],
+    ids=["in-a-list", "long-json", "long-toml", "deep-list", "deep-object", "deep-table", "deep-key"],
 )
-def test_an_error_without_a_line_has_the_full_path(name: str, content: str, message: str) -> None:
+def test_an_error_has_a_line_or_the_full_path(name: str, content: str, message: str) -> None:
     with pytest.raises(CommandError, match=message):
         read(name, content)
 
