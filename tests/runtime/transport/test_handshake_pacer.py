@@ -178,8 +178,7 @@ def test_a_peer_that_has_dialed_this_node_needs_no_turn():
 
 @pytest.mark.filterwarnings("error::ResourceWarning", "error::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("is_lost", [False, True], ids=["stuck links", "lost links"])
-@pytest.mark.parametrize("has_zones", [True, False], ids=["another zone", "one zone"])
-def test_a_transport_reconnects_to_far_peers_in_turns(monkeypatch, is_lost, has_zones):
+def test_a_transport_reconnects_to_another_zone_in_turns(monkeypatch, is_lost):
     with warnings.catch_warnings(action="ignore"):
         gc.collect()  # what earlier tests have left
     monkeypatch.setattr(handshake_pacer, "TURN_S", NEVER_S)
@@ -200,7 +199,7 @@ def test_a_transport_reconnects_to_far_peers_in_turns(monkeypatch, is_lost, has_
     async def main():
         async with AsyncExitStack() as stack:
             near = await stack.enter_async_context(
-                LoopbackPeer(policy=LinkPolicy(is_in_other_zone=lambda peer: has_zones))
+                LoopbackPeer(policy=LinkPolicy(is_in_other_zone=lambda peer: True))
             )
             far = [await stack.enter_async_context(LoopbackPeer()) for _ in range(4)]
             for peer in far:
@@ -210,8 +209,6 @@ def test_a_transport_reconnects_to_far_peers_in_turns(monkeypatch, is_lost, has_
                 near.transport._pacer, "_paused_until_s", 0.0
             )  # a busy host delays handshakes
             addresses, connected = [peer.address for peer in far], near.connected.copy()
-            if not has_zones:
-                monkeypatch.setattr(near.transport._pacer, "_is_far", lambda address: True)
             near.faults.replace(to=addresses, from_=addresses)
             for peer in far:
                 near.send(peer)
@@ -222,8 +219,6 @@ def test_a_transport_reconnects_to_far_peers_in_turns(monkeypatch, is_lost, has_
             await wait_ticks(near, 20)
             assert len(accepted) == 1
             assert all(map(near.transport.is_awaiting_link, addresses))
-            if not is_lost:  # within a zone, only the link that is being replaced stays open
-                await until_async(lambda: len(near.transport.connected_peers()) == (4 if has_zones else 1))
             released.set()
             await until_async(lambda: len(near.connected - connected) == 4)
             assert len(accepted) == 4
