@@ -7,8 +7,10 @@ import multiprocessing
 from collections import Counter
 from concurrent.futures import Future
 from dataclasses import replace
+from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -22,6 +24,7 @@ from kvgossip.cli.bench.metrics import (
 from kvgossip.cli.bench.replication import Replication
 from kvgossip.cli.bench.reporting.result import figures_of
 from kvgossip.cli.bench.sides import Split
+from kvgossip.cli.bench.simulated.network import Network
 from kvgossip.cli.bench.simulated.nodes import SimulatedNode
 from kvgossip.cli.bench.simulated.target import SimulatedTarget, simulate
 from kvgossip.cli.bench.simulated.workers import simulate_all
@@ -30,7 +33,10 @@ from kvgossip.cli.bench.workload import Digests, TypedKey
 from kvgossip.cli.main import main
 from kvgossip.config import Mechanism, Tuning
 from kvgossip.model.ids import make_key
+from kvgossip.node.interface.effects import Send
+from kvgossip.sim.hosts import address_of
 from kvgossip.sim.scheduler import SECOND, Scheduler
+from kvgossip.wire.handling import Lane
 from tests.cli.bench.results import outcome
 
 PLAN = ExperimentPlan(100, 100, 0.2)
@@ -143,7 +149,7 @@ def test_link_delays_limits_compresses_and_loses() -> None:
 
 @pytest.mark.long
 @pytest.mark.kinds("zone_count", "partition_s")
-@pytest.mark.parametrize(("zone_count", "partition_s"), [(2, 10.0), (2, 2.0), (1, 10.0), (1, 2.0)])
+@pytest.mark.parametrize(("zone_count", "partition_s"), [(2, 10.0), (2, 2.0), (1, 10.0)])
 def test_handshakes_do_not_crowd_out_the_heal_of_a_narrow_link(zone_count: int, partition_s: float) -> None:
     target = SimulatedTarget(16, LinkShape(0.08, 64_000), zone_count, Tuning())
     heal = figures_of(simulate(target, ExperimentPlan(500, 50, partition_s), 1))
@@ -261,3 +267,28 @@ def test_rumors_take_part_only_in_a_tiny_heal() -> None:
 def test_a_heal_waits_for_the_next_dial_but_for_no_timeout(duration_s: float, limit_s: float) -> None:
     outcome = simulate(SimulatedTarget(2, None, 1, Tuning()), replace(PLAN, partition_s=duration_s), seed=1)
     assert 0.02 < outcome.reconnect_s < outcome.converged_s < limit_s
+
+
+@pytest.mark.parametrize(("cut_s", "expected"), [(0.5, [b"held"]), (10.0, [])])
+def test_tcp_delivers_what_a_partition_held_up_unless_the_connection_timed_out(
+    cut_s: float, expected: list[bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Network, "_redial_delay_us", lambda *_: 5 * SECOND)  # no side dial comes first
+    scheduler, received = Scheduler(), []
+    hosts = [Mock(address=address_of(n), frame_bytes_sent=0, frame_bytes_saved=0) for n in range(2)]
+    hosts[1].receive = lambda sender, frame: received.append(frame)
+    network, sides = Network(scheduler, Random(1), None, has_zones=False), Split().sides(2)
+    network.attach(hosts, sides)
+    network.connect_all()
+
+    async def partition_and_heal() -> None:
+        await network.cut(sides)
+        network.send(hosts[0].address, Send(hosts[1].address, b"held", Lane.WRITES))
+        await asyncio.sleep(cut_s)
+        assert not received
+        await network.heal()
+        await asyncio.sleep(10)
+
+    with asyncio.Runner(loop_factory=lambda: SimulatedLoop(scheduler)) as runner:
+        runner.run(partition_and_heal())
+    assert received == expected

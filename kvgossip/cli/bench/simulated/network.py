@@ -3,9 +3,10 @@
 The real transport's behavior decides who repairs what after a heal, so this network follows it:
 
 * A connection opens on the first send, after a handshake, and delivers its frames in order.
-* A partition drops frames silently. A connection that was used meanwhile is stuck, and carries nothing more
-  until a side dial replaces it. One that stays silent is closed, and is redialed less often. The timeout also
-  ends what a one-way partition lets through, since a handshake needs both directions.
+* A partition drops packets silently. A connection that was used meanwhile is stuck, until TCP's next
+  retransmission delivers its frames, or a side dial replaces it and they are lost. One that stays silent is
+  closed, and is redialed less often. The timeout also ends what a one-way partition lets through, since a
+  handshake needs both directions.
 * A node that reaches one lost peer redials all the others, and both ends resend what was not acknowledged.
 * Every dial pays for its handshake, message by message. Those to far peers take turns, by the real rules.
 * Between the sides, frames wait in the transport's send queue, are compressed where a real link would
@@ -44,6 +45,8 @@ _PROOF = 4
 """The message that a dialer does not send if the peer has opened a link meanwhile."""
 SYN_INTERVAL_S = OVERLAP_INTERVAL_S / 2
 """The time between the SYNs to an unreachable peer. The kernel's retransmissions fall between the dials."""
+RETRANSMISSION_US_MIN = 200_000
+"""Linux first retransmits after this time plus a round trip, and then doubles the wait each time."""
 _DELAY_US_MIN, _DELAY_US_MAX = LAN_DELAY_US
 
 
@@ -89,8 +92,9 @@ class _Stream:
     is_dialing: bool = False
     is_silent: bool = False
     """True if the current partition has dropped one of its frames, or the response."""
+    silent_since_us: int = 0
     is_stuck: bool = False
-    """True from the heal until the connection is replaced, if the partition has dropped its frames."""
+    """True from the heal until the connection resumes or is replaced, if the partition has held it up."""
     is_lost: bool = False
     """True from the silence timeout until the connection reopens."""
     is_throttled: bool = False
@@ -163,13 +167,13 @@ class Network:
         self._pacers[source].record_frame(send.to, self._now_s, write_bytes=write_bytes)
         if stream.is_crossing and self._is_cut:
             if not stream.is_silent:
-                stream.is_silent = True
+                stream.is_silent, stream.silent_since_us = True, self._scheduler.now_us
                 self._scheduler.after(round(SILENCE_TIMEOUT_S * SECOND), partial(self._time_out, stream))
-            if stream.is_blocked or not stream.is_open:
+            if not stream.is_open:
                 return
-        if stream.is_stuck or stream.back.is_stuck:
-            return
-        if stream.is_open and stream.lane is None:
+        if self._is_held(stream):
+            stream.queue.push(send.data, send.lane)
+        elif stream.is_open and stream.lane is None:
             self._count(stream, send.data)
             self._deliver(stream, send.data, self._scheduler.now_us)
         elif stream.is_lost or not stream.queue.push(send.data, send.lane):
@@ -195,7 +199,24 @@ class Network:
             stream.is_stuck, stream.is_silent = stream.is_silent and not stream.is_lost, False
             if stream.is_stuck or stream.is_lost or (stream.queue and not stream.is_open):
                 self._scheduler.after(self._redial_delay_us(stream), partial(self._dial, stream))
+            if stream.is_stuck and stream.is_open:
+                self._scheduler.at(self._next_retransmission_us(stream), partial(self._resume, stream))
         return now_s()
+
+    def _is_held(self, stream: _Stream) -> bool:
+        return stream.is_stuck or (stream.is_blocked and self._is_cut)
+
+    def _next_retransmission_us(self, stream: _Stream) -> int:
+        at_us, wait_us = stream.silent_since_us, RETRANSMISSION_US_MIN + self._draw_rtt_us(stream)
+        while at_us <= self._scheduler.now_us:
+            at_us, wait_us = at_us + wait_us, 2 * wait_us
+        return at_us
+
+    def _resume(self, stream: _Stream) -> None:
+        if stream.is_stuck and not self._is_cut:
+            stream.is_stuck = False
+            if not stream.is_throttled:
+                self._drain(stream)
 
     def _redial_delay_us(self, stream: _Stream) -> int:
         """Return the time from the heal until the next SYN of the stream's source.
@@ -261,6 +282,8 @@ class Network:
             return
         was_broken = any(stream.is_lost or stream.is_stuck for stream in (dialed, dialed.back))
         for stream in (dialed, dialed.back):
+            if stream.is_open:
+                stream.queue.clear()
             stream.is_open, stream.is_lost, stream.is_stuck = True, False, False
         for stream in (dialed, dialed.back):
             source, target = stream.source.address, stream.target.address
@@ -293,7 +316,7 @@ class Network:
         """Send what is queued. On a lane, the connections take turns chunk by chunk, as the relays do."""
         stream.is_throttled = False
         lane, now_us = stream.lane, self._scheduler.now_us
-        while stream.unsent_bytes or (stream.is_open and stream.queue):
+        while stream.unsent_bytes or (stream.is_open and stream.queue and not self._is_held(stream)):
             if not stream.unsent_bytes:
                 stream.frame = stream.queue.pop() or b""
                 stream.unsent_bytes = self._count(stream, stream.frame)
