@@ -39,9 +39,9 @@ That keeps the link busy when this process is scheduled late.
 CHUNKS_IN_FLIGHT_MAX = 2_048
 REAL_TCP_SLOWDOWN = (
     "To send 250 kB at 150 ms RTT, 10 Mbit/s and 1% to 10% loss, real TCP took 1.0 to 1.1 times as long as"
-    " this emulation with BBR, which nodes ask for, and 5 to 16 times as long with CUBIC."
+    " this emulation with BBR, which nodes ask for, and 5 to 19 times as long with CUBIC."
 )
-"""Ratios of the medians of 15 transfers, from ``python -m bench emulated-loss`` on Linux 6.18."""
+"""Ratios of the medians of 15 transfers, from ``python -m bench emulated-loss`` on Linux 7.3."""
 
 
 @dataclass(frozen=True, slots=True)
