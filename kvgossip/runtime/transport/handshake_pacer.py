@@ -49,7 +49,7 @@ HEAD_START_ROUND_TRIPS = 12
 """About one handshake and one round of anti-entropy."""
 START_SPACING_S = 0.05
 EARLY_WRITERS_MAX = 8
-"""The handshakes of more would delay the anti-entropy that delivers their writes anyway."""
+"""More early handshakes would delay anti-entropy, which delivers the same writes anyway."""
 PROBE_BYTES_MAX = 16
 """A write frame of up to this size is an empty probe."""
 WRITES_RECENT_S = 3.0

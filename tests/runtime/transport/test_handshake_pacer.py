@@ -12,6 +12,7 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import handshake_pacer, link_opener, peer_state, transport
 from kvgossip.runtime.transport.handshake_pacer import HandshakePacer
 from kvgossip.runtime.transport.wan.tuning import LinkPolicy
+from kvgossip.wire.handling import Lane
 from tests.runtime.peers import NEVER_S, LoopbackPeer, wait_ticks
 from tests.waiting import until_async
 
@@ -225,3 +226,18 @@ def test_a_transport_reconnects_to_another_zone_in_turns(monkeypatch, is_lost):
 
     run(main())
     gc.collect()
+
+
+@pytest.mark.parametrize("is_in_other_zone", [True, False])
+def test_only_writes_for_another_zone_count_toward_an_early_turn(monkeypatch, is_in_other_zone):
+    sizes = []
+    monkeypatch.setattr(HandshakePacer, "record_frame", lambda *_, write_bytes: sizes.append(write_bytes))
+
+    async def main():
+        policy = LinkPolicy(is_in_other_zone=lambda peer: is_in_other_zone)
+        async with LoopbackPeer(policy=policy) as near, LoopbackPeer() as far:
+            near.transport.send(far.address, b"write", Lane.WRITES)
+            near.transport.send(far.address, b"probe", Lane.CONTROL)
+
+    run(main())
+    assert sizes == [5 if is_in_other_zone else 0, 0]

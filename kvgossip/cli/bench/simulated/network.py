@@ -162,8 +162,8 @@ class Network:
 
     def send(self, source: Address, send: Send) -> None:
         stream = self._streams[source][send.to]
-        is_zone_write = send.lane is handling.Lane.WRITES and self._has_zones and stream.is_crossing
-        write_bytes = len(send.data) if is_zone_write else 0
+        is_cross_zone = send.lane is handling.Lane.WRITES and self._has_zones and stream.is_crossing
+        write_bytes = len(send.data) if is_cross_zone else 0
         self._pacers[source].record_frame(send.to, self._now_s, write_bytes=write_bytes)
         if stream.is_crossing and self._is_cut:
             if not stream.is_silent:
