@@ -12,6 +12,7 @@ from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
 from kvgossip.model.idempotency_record import idempotency_record_key
 from kvgossip.model.ids import Key, Kind, is_collection_key
+from kvgossip.named_tuples import new_tuple
 from kvgossip.node.read_path.view import View, read_view
 from kvgossip.node.replication.write_acks import AckGoal, Quorum
 from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Increment, Touch, Write
@@ -51,8 +52,8 @@ def put(
             limit_value=VALUE_BYTES_MAX,
         )
     content_type = checked_content_type(content_type) if content_type else ""
-    value = Value(body, "" if is_member else content_type, expires_ms)
-    return Write(key, value, context, condition, "")
+    value = new_tuple(Value, (body, "" if is_member else content_type, expires_ms))
+    return new_tuple(Write, (key, value, context, condition, ""))
 
 
 def increment(

@@ -25,14 +25,14 @@ def unlimited_staging_time(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize(
     ("command", "calls_max"),
-    [(b"SET k%d value", 185), (b"SETEX k%d 3600 value", 195), (b"SET k%d value EX 3600", 199)],
+    [(b"SET k%d value", 180), (b"SETEX k%d 3600 value", 190), (b"SET k%d value EX 3600", 194)],
 )
 def test_overwrite_stays_within_call_budget(command: bytes, calls_max: int) -> None:
     assert 50 < asyncio.run(count_overwrite(command)) <= calls_max
 
 
 def test_looking_for_a_replaced_collection_adds_few_calls() -> None:
-    assert 185 < asyncio.run(count_overwrite(b"SET k%d value", has_set=True)) <= 193
+    assert 175 < asyncio.run(count_overwrite(b"SET k%d value", has_set=True)) <= 187
 
 
 async def count_overwrite(command: bytes, *, has_set: bool = False) -> float:

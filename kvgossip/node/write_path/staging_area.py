@@ -18,6 +18,7 @@ from kvgossip.model.encoding.entries import decode_entry, peek_stamp
 from kvgossip.model.encoding.registers import peek_persistent_stamp, peek_renewed_expiry
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT, gc_deadline_of
 from kvgossip.model.ids import COLLECTIONS, Address, Key, Kind
+from kvgossip.named_tuples import new_tuple
 from kvgossip.node.write_path.collection_filter import CollectionFilter
 from kvgossip.node.write_path.deletions import Deletions
 from kvgossip.node.write_path.metadata import GcIndex
@@ -73,7 +74,8 @@ class StagingArea:
 
         Raises ``CorruptRowError``.
         """
-        if (row := self._staged_row(key)) is not None:
+        row = self._open_batch.rows.get(key)  # ``_staged_row``, inlined for speed
+        if row is not None or (self._in_flight is not None and (row := self._in_flight.rows.get(key))):
             return row.data
         if key in prefetched:
             return prefetched[key]
@@ -116,7 +118,7 @@ class StagingArea:
         if not self.gc_index.is_complete:
             # The row may not be indexed yet, so its stored deadline cannot be derived from the entry.
             return self.find_summary(key, {}) or RowSummary(digest, entry.stamp)
-        return RowSummary(digest, entry.stamp, gc_deadline_of(entry))
+        return new_tuple(RowSummary, (digest, entry.stamp, gc_deadline_of(entry)))
 
     def prefetch(self, keys: Sequence[Key]) -> PrefetchedRows:
         """Read the committed rows of all unstaged ``keys`` in one batch, which is cheaper than ``find``.
@@ -163,7 +165,7 @@ class StagingArea:
             if data is None:
                 summaries[key] = None
             elif key[0] == _KV and (stamp := peek_persistent_stamp(data)):
-                summaries[key] = RowSummary(entry_digest(seed, key, data), stamp, NEVER)
+                summaries[key] = new_tuple(RowSummary, (entry_digest(seed, key, data), stamp, NEVER))
         if len(summaries) < len(unstaged):
             summaries.update(self.prefetch_summaries([key for key in unstaged if key not in summaries]))
         return summaries
@@ -329,7 +331,7 @@ class StagingArea:
         if old_data is None or (old_expires_ms := peek_renewed_expiry(old_data, data)) <= wall_ms:
             return None
         old_digest = entry_digest(self.digest_seed, key, old_data)
-        summary = RowSummary(old_digest, entry.stamp, old_expires_ms)
+        summary = new_tuple(RowSummary, (old_digest, entry.stamp, old_expires_ms))
         return self.stage_entry(
             key, entry, data, replaced=summary, source=source, is_local_write=source is None, is_ttl_only=True
         )

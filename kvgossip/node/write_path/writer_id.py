@@ -29,9 +29,10 @@ from random import Random
 
 from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import START_WALL_MS_MAX, Dot, first_counter
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, next_stamp, observe_stamp, stamp_ms
+from kvgossip.model.causality.hlc import LOGICAL_BITS, STAMP_ZERO, Stamp, next_stamp, observe_stamp, stamp_ms
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Address, Key, ReplicaId
+from kvgossip.named_tuples import new_tuple
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.identity import Identity, new_replica_id
 from kvgossip.store.interface import Store
@@ -105,7 +106,7 @@ class DotIssuer:
 
     def next_dot(self) -> Dot:
         """Return the next unused dot. No other node sees a dot until it is committed with its entry."""
-        return Dot(self.id, max(self.counter + 1, self._counter_floor))
+        return new_tuple(Dot, (self.id, max(self.counter + 1, self._counter_floor)))
 
     def record_issued(self, dot: Dot) -> None:
         """Record that a write has used the dot from ``next_dot``."""
@@ -210,7 +211,7 @@ class HlcSource:
 
         This does not advance the HLC, as the write may still be rejected. Call ``use`` once it is staged.
         """
-        if self.is_ahead(self.last, now):
+        if self.last >> LOGICAL_BITS > now.wall_ms + self._drift_ms_max:  # ``is_ahead``, inlined for speed
             self.reset_if_ahead(now)
         return next_stamp(self.last, wall_ms=now.wall_ms, above=above)
 
@@ -220,7 +221,7 @@ class HlcSource:
         A write that replaces an entry dated next year must be dated next year too, in order to win. Writes to
         other keys must not inherit that date.
         """
-        if self.is_ahead(stamp, now):
+        if stamp >> LOGICAL_BITS > now.wall_ms + self._drift_ms_max:  # ``is_ahead``, inlined for speed
             self.record_ahead(stamp)
         elif stamp > self.last:
             self.last = stamp

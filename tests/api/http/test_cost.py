@@ -22,7 +22,7 @@ GET = b"GET /v1/kv/k/%018d HTTP/1.1\r\nHost: n\r\n\r\n"
 PUT = b"PUT /v1/kv/k/%018d HTTP/1.1\r\nHost: n\r\nContent-Length: 100\r\n\r\n" + b"v" * 100
 
 CONNECTIONS = 16
-REQUESTS = {"GET": (GET, 62), "PUT": (PUT, 117)}
+REQUESTS = {"GET": (GET, 62), "PUT": (PUT, 108)}
 """Each request with its budget, about 5% above the actual count. A PUT is counted up to its commit."""
 ACCOUNT_CALLS_MAX = 8
 """The extra calls allowed for a request with cached credentials."""

@@ -23,6 +23,7 @@ from kvgossip.model.encoding.registers import (
 )
 from kvgossip.model.gc.deadline import NEVER
 from kvgossip.model.ids import Key, Kind
+from kvgossip.named_tuples import new_tuple
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Rejected, RejectReason, Written
 from kvgossip.node.write_path.group_commit import GroupCommit
@@ -136,11 +137,11 @@ def try_stage_kv_write(
     if stamp > STAMP_MAX:
         return None
     later_ttl_change = None
-    entry = LwwRegister(dot, stamp, write.value, later_ttl_change)
+    entry = new_tuple(LwwRegister, (dot, stamp, write.value, later_ttl_change))
     summary = None
     if old_data is not None:
         old_digest = entry_digest(group_commit.digest_seed, key, old_data)
-        summary = RowSummary(old_digest, old_stamp, old_deadline)
+        summary = new_tuple(RowSummary, (old_digest, old_stamp, old_deadline))
 
     group_commit.stage_own_dot(dot)
     digest = group_commit.stage_entry(
@@ -155,7 +156,9 @@ def try_stage_kv_write(
     group_commit.hlc.use(stamp, now)
     etag = format_digest(digest)
     context, counter_value, expires_ms, is_unrecorded = None, None, NO_TTL, False  # the fields' defaults
-    return Written(dot, stamp, etag, created, context, counter_value, expires_ms, is_unrecorded, 0)
+    return new_tuple(
+        Written, (dot, stamp, etag, created, context, counter_value, expires_ms, is_unrecorded, 0)
+    )
 
 
 def _current_etag(
