@@ -23,7 +23,7 @@ def add_command(commands: Commands) -> None:
         description="Start five nodes on this host, which gossip with a fan-out of 2, and load Python's"
         " standard library into them. The demo then partitions the network, writes to both sides, and heals"
         " the partition. It lets anti-entropy repair a node that has missed writes, and verifies every value"
-        " on every node. It takes less than 90 seconds, uses about 200 MB of temporary disk space, and needs"
+        " on every node. It takes less than 90 seconds, uses about 120 MB of temporary disk space, and needs"
         " no network access.",
         epilog="example: kvgossip demo --lab",
     )
