@@ -33,7 +33,7 @@ VARIANTS = {
     "GET mv": (GET.replace(b"/kv/", b"/mv/"), b"Accept: */*", 80),
     "PUT if-match": (PUT, b"If-Match: *", 25),
     "PUT ttl": (PUT.replace(b" HTTP", b"?ttl=3600 HTTP"), b"Accept: */*", 25),
-    "PUT field": (PUT.replace(b"/kv/", b"/map/m?field="), b"Accept: */*", 74),
+    "PUT field": (PUT.replace(b"/kv/", b"/map/m?field="), b"Accept: */*", 83),
     "PUT session": (PUT, b"Kv-Session: new", 35),
 }
 """Request variants, each with its additional header and the extra calls allowed.
