@@ -148,9 +148,13 @@ def wait_for_probes(nodes: Iterable[NodeProcess], count: int) -> None:
 def check_writes_survive(node: NodeProcess, acknowledged: dict[str, str]) -> None:
     """Assert that ``node`` serves every acknowledged write, with its value."""
     client = Client(node)
-    lost = [key for key, value in acknowledged.items() if client.get(key).body != value.encode()]
+    wrong = [
+        (key, response.status, response.body[:200])
+        for key, value in acknowledged.items()
+        if (response := client.get(key)).body != value.encode()
+    ]
     client.close()
-    assert not lost, f"{len(lost)} of {len(acknowledged)} acknowledged writes are lost: {lost[:5]}"
+    assert not wrong, f"{len(wrong)} of {len(acknowledged)} acknowledged writes are not served: {wrong[:5]}"
 
 
 @dataclass

@@ -51,4 +51,5 @@ def test_a_start_without_the_journal_reports_a_loss_unless_the_node_had_stopped_
     node.wait_ready(DEADLINE_S)
     assert ("log-lost" in node.log.read_text()) == is_killed
     until(lambda: converged(cluster.nodes), "the peer brings everything back")
+    node.wait_ready(DEADLINE_S)  # it may have joined anew, and then serves only once its first sync has ended
     check_writes_survive(node, {"k": "v"})
