@@ -74,8 +74,7 @@ class StagingArea:
 
         Raises ``CorruptRowError``.
         """
-        row = self._open_batch.rows.get(key)  # ``_staged_row``, inlined for speed
-        if row is not None or (self._in_flight is not None and (row := self._in_flight.rows.get(key))):
+        if (row := self._staged_row(key)) is not None:
             return row.data
         if key in prefetched:
             return prefetched[key]
