@@ -166,7 +166,7 @@ def connect_failure_reason(error: Exception, *, hint_if_running: str = "") -> st
     if isinstance(error, TimeoutError):
         return _CONNECT_HINTS[errno.ETIMEDOUT]
     if isinstance(error, ConnectionError):
-        return "it closed the connection without a response; is this the right port?"
+        return "it closed the connection without a response; it may have stopped, or the port may be wrong"
     return dns_failure_reason(error)
 
 
