@@ -5,9 +5,12 @@ thread therefore checks ``os.getpid()`` before using it. The hooks here only let
 earlier.
 """
 
+import _thread
 import os
 import sys
 from collections.abc import Callable
+from importlib import import_module
+from types import BuiltinFunctionType
 
 _inherited: list[object] = []
 
@@ -56,19 +59,43 @@ def is_uwsgi_loader() -> bool:
 
 
 def call_after_fork(callback: Callable[[], None]) -> None:
-    """Call ``callback`` in child processes, if the server runs fork hooks. It may be called twice."""
+    """Call ``callback`` in child processes, if the server runs fork hooks. It may be called twice.
+
+    A worker that is about to apply gevent's patches calls it after them. A thread that started earlier would
+    be a native one that uses green locks, queues and sockets, and could block forever.
+    """
+
+    def call_when_safe() -> None:
+        if _awaits_gevent_patches():
+            events = import_module("gevent.events")
+            events.subscribers.append(
+                lambda event: callback() if isinstance(event, events.GeventDidPatchAllEvent) else None
+            )
+        else:
+            callback()
+
     if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=callback)
+        os.register_at_fork(after_in_child=call_when_safe)
     if is_uwsgi_loader():
         uwsgi = sys.modules["uwsgi"]
         previous_hook = getattr(uwsgi, "post_fork_hook", None)
 
         def call_both() -> None:
-            callback()
+            call_when_safe()
             if previous_hook is not None:
                 previous_hook()
 
         vars(uwsgi)["post_fork_hook"] = call_both
+
+
+def _awaits_gevent_patches() -> bool:
+    """Whether this is a worker that still has native threads, and whose server will patch it."""
+    if not isinstance(_thread.start_new_thread, BuiltinFunctionType):
+        return False
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is not None and "gevent-monkey-patch" in getattr(uwsgi, "opt", ()):
+        return bool(uwsgi.worker_id())  # spoolers and mules are not patched
+    return "gunicorn.workers.ggevent" in sys.modules
 
 
 def _worker_pid() -> int | None:

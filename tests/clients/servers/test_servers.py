@@ -33,6 +33,7 @@ SERVERS = {
     "uwsgi-without-master": f"{UWSGI} --enable-threads",
     "uwsgi-threads": f"{UWSGI} --master --threads 4",
     "uwsgi-lazy-apps": f"{UWSGI} --master --threads 4 --lazy-apps",
+    "uwsgi-gevent": f"{UWSGI} --master --enable-threads --gevent 20 --gevent-monkey-patch",
     **{
         f"gunicorn-{name}{preload.replace(' -', '')}": f"{GUNICORN} {worker}{preload} application:wsgi"
         for name, worker in {"sync": "-k sync", "gthread": "--threads 4", "gevent": "-k gevent"}.items()
@@ -210,6 +211,29 @@ def test_every_worker_gets_the_flags_of_a_node_that_starts_after_the_fork(
                     return len(ready) == 3
 
                 until(all_workers_are_ready, "all three workers return the flag")
+    assert "Traceback" not in (tmp_path / "log").read_text()
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["uwsgi-prefork", "uwsgi-gevent", "gunicorn-sync-preload", "gunicorn-gevent", "gunicorn-gevent-preload"],
+)
+def test_a_worker_gets_every_change_of_a_flag_and_runs_its_handler(name, environment, tmp_path):
+    """Two of these servers apply gevent's patches after the fork, which breaks a thread that already runs."""
+    shutil.copy(Path(__file__).with_name("flags_application.py"), tmp_path)
+    command = SERVERS[name].replace("application:", "flags_application:")
+    command += " --processes 1" if name.startswith("uwsgi") else " --workers 1"
+    with serving(memory_node()) as node, Client(url := f"http://localhost:{node.port}") as kv:
+        kv.set("flags/ui", False)
+        with running(command, environment, tmp_path, {"KVGOSSIP_URL": url}) as request:
+            until(lambda: request(1)["status"] == "READY", "the provider is ready")
+            for count, value in enumerate([True, False, True], start=1):
+                kv.set("flags/ui", value)
+                until(
+                    lambda count=count: len(request(1)["changes"]) == count,
+                    f"the handler gets change {count}",
+                )
+                assert request(1)["value"] is value
     assert "Traceback" not in (tmp_path / "log").read_text()
 
 
