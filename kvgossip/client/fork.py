@@ -8,9 +8,11 @@ earlier.
 import _thread
 import os
 import sys
+import threading
 from collections.abc import Callable
 from importlib import import_module
 from types import BuiltinFunctionType
+from typing import Any
 
 _inherited: list[object] = []
 
@@ -19,12 +21,12 @@ class ForkDetector:
     """Lets exactly one thread of each forked process restart something, without using a lock."""
 
     def __init__(self) -> None:
-        self.owner_pid = _worker_pid()
+        self.owner_pid = worker_pid()
         """The process that needs no restart. Comparing it with ``os.getpid()`` is a cheap first check."""
         self._claims: dict[int | None, object] = {}
 
     def run_once_if_forked(self, restart: Callable[[], None]) -> None:
-        pid = _worker_pid()
+        pid = worker_pid()
         if pid == self.owner_pid:
             return
         # Several threads may notice the fork. ``setdefault`` is atomic, so only one of them stores its claim.
@@ -44,12 +46,58 @@ def never_close(resource: object) -> None:
     _inherited.append(resource)
 
 
-def is_uwsgi_loader() -> bool:
-    """Whether this process loads an application for uWSGI, and forks workers from it afterwards.
+def must_defer_threads() -> bool:
+    """Whether this process is not a running worker yet, and must leave no thread running until it is.
 
-    Such a process must run no thread: a worker that is forked while the thread holds the interpreter lock
-    never gets that lock.
+    * uWSGI's loader forks the workers. One that is forked while a thread holds the interpreter lock never
+      gets that lock.
+    * A gevent worker may patch the standard library after the fork. A thread that started earlier would be a
+      native one that uses green locks, queues and sockets, and could block forever.
     """
+    return _is_uwsgi_loader() or _awaits_gevent_patches()
+
+
+def worker_pid() -> int | None:
+    """Return the process ID, or None while threads must be deferred.
+
+    The change from None counts as a fork, so a process that becomes a worker without one also starts its
+    threads. That is a gevent worker after its patches, or uWSGI's loader if there is no master process.
+    """
+    return None if must_defer_threads() else os.getpid()
+
+
+def call_after_fork(callback: Callable[[], None]) -> None:
+    """Call ``callback`` whenever ``worker_pid`` may have changed, if the server runs hooks."""
+
+    def call_now_and_after_patches() -> None:
+        callback()
+        _call_after_gevent_patches(callback)
+
+    _call_after_gevent_patches(callback)
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(after_in_child=call_now_and_after_patches)
+    if _is_uwsgi_loader():
+        uwsgi = sys.modules["uwsgi"]
+        previous_hook = getattr(uwsgi, "post_fork_hook", None)
+
+        def call_both() -> None:
+            call_now_and_after_patches()
+            if previous_hook is not None:
+                previous_hook()
+
+        vars(uwsgi)["post_fork_hook"] = call_both
+
+
+def _call_after_gevent_patches(callback: Callable[[], None]) -> None:
+    if _awaits_gevent_patches():
+        events = import_module("gevent.events")
+        events.subscribers.append(
+            lambda event: callback() if isinstance(event, events.GeventDidPatchAllEvent) else None
+        )
+
+
+def _is_uwsgi_loader() -> bool:
+    """Whether this process loads an application for uWSGI, and forks workers from it afterwards."""
     uwsgi = sys.modules.get("uwsgi")
     if uwsgi is None or not hasattr(uwsgi, "worker_id"):
         return False
@@ -58,50 +106,22 @@ def is_uwsgi_loader() -> bool:
     return uwsgi.worker_id() == 0 and uwsgi.mule_id() == 0 and not is_spooler
 
 
-def call_after_fork(callback: Callable[[], None]) -> None:
-    """Call ``callback`` in child processes, if the server runs fork hooks. It may be called twice.
-
-    A worker that is about to apply gevent's patches calls it after them. A thread that started earlier would
-    be a native one that uses green locks, queues and sockets, and could block forever.
-    """
-
-    def call_when_safe() -> None:
-        if _awaits_gevent_patches():
-            events = import_module("gevent.events")
-            events.subscribers.append(
-                lambda event: callback() if isinstance(event, events.GeventDidPatchAllEvent) else None
-            )
-        else:
-            callback()
-
-    if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=call_when_safe)
-    if is_uwsgi_loader():
-        uwsgi = sys.modules["uwsgi"]
-        previous_hook = getattr(uwsgi, "post_fork_hook", None)
-
-        def call_both() -> None:
-            call_when_safe()
-            if previous_hook is not None:
-                previous_hook()
-
-        vars(uwsgi)["post_fork_hook"] = call_both
-
-
 def _awaits_gevent_patches() -> bool:
-    """Whether this is a worker that still has native threads, and whose server will patch it."""
+    """Whether the server is about to patch this worker. A wrong True would defer its threads forever."""
     if not isinstance(_thread.start_new_thread, BuiltinFunctionType):
         return False
     uwsgi = sys.modules.get("uwsgi")
-    if uwsgi is not None and "gevent-monkey-patch" in getattr(uwsgi, "opt", ()):
-        return bool(uwsgi.worker_id())  # spoolers and mules are not patched
-    return "gunicorn.workers.ggevent" in sys.modules
-
-
-def _worker_pid() -> int | None:
-    """Return the process ID, or None in uWSGI's loader, which is not a worker yet.
-
-    Without a master process, the loader becomes the first worker and keeps its ID. The change from None makes
-    that count as a fork, so this worker also starts its threads.
-    """
-    return None if is_uwsgi_loader() else os.getpid()
+    if uwsgi is not None and getattr(uwsgi, "loop", None) == b"gevent":
+        is_enabled = uwsgi.opt.get("gevent-monkey-patch") in (True, b"1", b"true", b"yes", b"on")
+        return is_enabled and uwsgi.worker_id() > 0
+    ggevent = sys.modules.get("gunicorn.workers.ggevent")
+    if ggevent is None:
+        return False
+    # Only the main thread's stack shows that gunicorn has forked a worker, and has yet to initialize it.
+    frame = sys._current_frames().get(threading.main_thread().ident or 0)
+    while frame is not None and frame.f_code.co_name != "init_process":
+        if frame.f_code.co_qualname == "Arbiter.spawn_worker":
+            worker: Any = frame.f_locals.get("worker")
+            return isinstance(worker, ggevent.GeventWorker) and worker.ppid != os.getpid()
+        frame = frame.f_back
+    return False

@@ -35,7 +35,7 @@ from kvgossip.client.errors import RequestError
 from kvgossip.client.following import node_health
 from kvgossip.client.following.node_health import Candidate, assess_candidate, probe_request
 from kvgossip.client.following.subscription import Event, KeyList, Subscription
-from kvgossip.client.fork import is_uwsgi_loader
+from kvgossip.client.fork import must_defer_threads
 from kvgossip.client.fork_guard import preload_modules
 from kvgossip.client.http.failover import Attempt, AttemptResult, NodeOrder, probe_node
 from kvgossip.client.http.pool import ConnectionPool
@@ -261,7 +261,7 @@ class BackgroundSearch(NodeSearch):
             raise
 
     def _spawn(self, url: NodeUrl, unprobed: set[NodeUrl]) -> None:
-        if not is_uwsgi_loader():  # it must run no thread when it forks, and its workers search anyway
+        if not must_defer_threads():  # the worker searches once it runs
             preload_modules()
             with suppress(RuntimeError):  # the interpreter is exiting, or has too many threads
                 _thread.start_new_thread(self._run, (url, unprobed))

@@ -20,7 +20,7 @@ import weakref
 from contextlib import closing, suppress
 
 from kvgossip.client.errors import RequestError
-from kvgossip.client.fork import is_uwsgi_loader
+from kvgossip.client.fork import must_defer_threads
 from kvgossip.client.fork_guard import preload_modules
 from kvgossip.client.http import failover, probation
 from kvgossip.client.http.pool import ConnectionPool
@@ -56,7 +56,7 @@ class Failback:
         self._is_probe_owed |= self._is_stopped
         self._is_stopped = False
         pid, claim = os.getpid(), object()
-        if pid in self._threads or is_uwsgi_loader():
+        if pid in self._threads or must_defer_threads():
             return
         preload_modules()
         if self._threads.setdefault(pid, claim) is claim:

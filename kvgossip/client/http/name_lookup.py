@@ -23,7 +23,7 @@ from importlib import import_module
 from types import ModuleType
 
 from kvgossip.address import without_zone
-from kvgossip.client.fork import is_uwsgi_loader
+from kvgossip.client.fork import must_defer_threads
 from kvgossip.client.fork_guard import ForkGuard
 
 Address = tuple[str, int]
@@ -163,7 +163,7 @@ def _get_addresses(host: str, port: int) -> list[Address]:
 
 def _start_thread(run: Callable[[], None]) -> bool:
     """Return False if this process cannot run another thread."""
-    if sys.is_finalizing() or is_uwsgi_loader():
+    if sys.is_finalizing() or must_defer_threads():
         return False
     try:
         _thread_module().start_new_thread(run, ())

@@ -1,4 +1,7 @@
-"""An application that sets the OpenFeature provider at import, without waiting. Servers load this file."""
+"""An application that sets the OpenFeature provider at import, without waiting. Servers load this file.
+
+Each worker writes the changes that its event handler gets into a file of its own.
+"""
 
 import json
 import os
@@ -9,16 +12,23 @@ from openfeature.event import ProviderEvent
 from kvgossip import Client
 from kvgossip.openfeature import Flags
 
-changes = []
-api.add_handler(
-    ProviderEvent.PROVIDER_CONFIGURATION_CHANGED, lambda event: changes.append(event.flags_changed)
-)
+
+def record_change(event):
+    with open(f"changes-{os.getpid()}", "a") as file:
+        print(*event.flags_changed, file=file)
+
+
+api.add_handler(ProviderEvent.PROVIDER_CONFIGURATION_CHANGED, record_change)
 api.set_provider(Flags(Client()))
 
 
-def wsgi(environ, start_response):
+def evaluate():
     flags = api.get_client()
     value, status = flags.get_boolean_value("ui", False), flags.get_provider_status().value
-    body = json.dumps({"pid": os.getpid(), "value": value, "status": status, "changes": changes}).encode()
+    return {"pid": os.getpid(), "value": value, "status": status}
+
+
+def wsgi(environ, start_response):
+    body = json.dumps(evaluate()).encode()
     start_response("200 OK", [("Content-Length", str(len(body)))])
     return [body]

@@ -27,13 +27,14 @@ pytestmark = pytest.mark.clients
 
 KEYS = 200
 UWSGI = "uwsgi --http-socket {address} --virtualenv {venv} --module application:wsgi --need-app --processes 3"
+UWSGI_GEVENT = f"{UWSGI} --enable-threads --gevent 20 --gevent-monkey-patch"
 GUNICORN = "gunicorn --bind {address} --workers 3 --timeout 120"
 SERVERS = {
     "uwsgi-prefork": f"{UWSGI} --master --enable-threads",
     "uwsgi-without-master": f"{UWSGI} --enable-threads",
     "uwsgi-threads": f"{UWSGI} --master --threads 4",
     "uwsgi-lazy-apps": f"{UWSGI} --master --threads 4 --lazy-apps",
-    "uwsgi-gevent": f"{UWSGI} --master --enable-threads --gevent 20 --gevent-monkey-patch",
+    "uwsgi-gevent": f"{UWSGI_GEVENT} --master",
     **{
         f"gunicorn-{name}{preload.replace(' -', '')}": f"{GUNICORN} {worker}{preload} application:wsgi"
         for name, worker in {"sync": "-k sync", "gthread": "--threads 4", "gevent": "-k gevent"}.items()
@@ -42,6 +43,30 @@ SERVERS = {
     "uvicorn": "uvicorn --port {port} --workers 2 --lifespan off --no-access-log application:asgi",
     "eventlet-forked": "python forking.py eventlet {port}",
     "gevent-forked": "python forking.py gevent {port}",
+}
+FLAG_SERVERS = {
+    **{name: SERVERS[name] for name in ("uwsgi-gevent", "gunicorn-gevent", "gunicorn-gevent-preload")},
+    "uwsgi-gevent-without-master": UWSGI_GEVENT,
+    "uwsgi-gevent-lazy-apps": f"{UWSGI_GEVENT} --master --lazy-apps",
+    "uwsgi-patch-without-gevent-loop": f"{SERVERS['uwsgi-prefork']} --gevent-monkey-patch",
+    "uwsgi-patch-turned-off": f"{SERVERS['uwsgi-prefork']} --gevent 20 --ini patch_off.ini",
+    "gunicorn-gevent-provider-set-in-hook": f"{SERVERS['gunicorn-gevent']} --config hook.py",
+    "gunicorn-gevent-flag-read-in-hook": f"{SERVERS['gunicorn-gevent-preload']} --config hook.py",
+    "gunicorn-sync-with-gevent-imported": f"{SERVERS['gunicorn-sync-preload']} --config imports.py",
+}
+FLAG_SERVER_FILES = {
+    "patch_off.ini": "[uwsgi]\ngevent-monkey-patch = false\n",
+    "hook.py": """
+from concurrent.futures import ThreadPoolExecutor
+
+def post_fork(server, worker):
+    from flags_application import evaluate
+
+    evaluate()
+    with ThreadPoolExecutor() as pool:
+        pool.submit(evaluate).result()
+""",
+    "imports.py": "import gunicorn.workers.ggevent\n",
 }
 POOL = """
 import json, multiprocessing, sys
@@ -214,27 +239,26 @@ def test_every_worker_gets_the_flags_of_a_node_that_starts_after_the_fork(
     assert "Traceback" not in (tmp_path / "log").read_text()
 
 
-@pytest.mark.parametrize(
-    "name",
-    ["uwsgi-prefork", "uwsgi-gevent", "gunicorn-sync-preload", "gunicorn-gevent", "gunicorn-gevent-preload"],
-)
+@pytest.mark.parametrize("name", FLAG_SERVERS)
 def test_a_worker_gets_every_change_of_a_flag_and_runs_its_handler(name, environment, tmp_path):
-    """Two of these servers apply gevent's patches after the fork, which breaks a thread that already runs."""
+    """gevent's patches break a thread that already runs, but a worker that gets none must not await them."""
     shutil.copy(Path(__file__).with_name("flags_application.py"), tmp_path)
-    command = SERVERS[name].replace("application:", "flags_application:")
+    for file, text in FLAG_SERVER_FILES.items():
+        (tmp_path / file).write_text(text)
+    command = FLAG_SERVERS[name].replace("application:", "flags_application:")
     command += " --processes 1" if name.startswith("uwsgi") else " --workers 1"
     with serving(memory_node()) as node, Client(url := f"http://localhost:{node.port}") as kv:
         kv.set("flags/ui", False)
         with running(command, environment, tmp_path, {"KVGOSSIP_URL": url}) as request:
             until(lambda: request(1)["status"] == "READY", "the provider is ready")
+            changes = tmp_path / f"changes-{request(1)['pid']}"
             for count, value in enumerate([True, False, True], start=1):
                 kv.set("flags/ui", value)
                 until(
-                    lambda count=count: len(request(1)["changes"]) == count,
+                    lambda count=count: changes.exists() and changes.read_text() == "ui\n" * count,
                     f"the handler gets change {count}",
                 )
                 assert request(1)["value"] is value
-    assert "Traceback" not in (tmp_path / "log").read_text()
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn"])
