@@ -11,7 +11,7 @@ import sys
 import threading
 from collections.abc import Callable
 from importlib import import_module
-from types import BuiltinFunctionType
+from types import BuiltinFunctionType, ModuleType
 from typing import Any
 
 _inherited: list[object] = []
@@ -67,7 +67,7 @@ def worker_pid() -> int | None:
 
 
 def call_after_fork(callback: Callable[[], None]) -> None:
-    """Call ``callback`` whenever ``worker_pid`` may have changed, if the server runs hooks."""
+    """Call ``callback`` when ``worker_pid`` changes, if the server runs hooks. It may be called twice."""
 
     def call_now_and_after_patches() -> None:
         callback()
@@ -107,21 +107,34 @@ def _is_uwsgi_loader() -> bool:
 
 
 def _awaits_gevent_patches() -> bool:
-    """Whether the server is about to patch this worker. A wrong True would defer its threads forever."""
+    """Whether the server is about to patch this process. A wrong True would defer its threads forever."""
     if not isinstance(_thread.start_new_thread, BuiltinFunctionType):
         return False
     uwsgi = sys.modules.get("uwsgi")
     if uwsgi is not None and getattr(uwsgi, "loop", None) == b"gevent":
-        is_enabled = uwsgi.opt.get("gevent-monkey-patch") in (True, b"1", b"true", b"yes", b"on")
-        return is_enabled and uwsgi.worker_id() > 0
+        return _will_uwsgi_patch(uwsgi)
     ggevent = sys.modules.get("gunicorn.workers.ggevent")
-    if ggevent is None:
+    return ggevent is not None and _will_gunicorn_patch(ggevent)
+
+
+def _will_uwsgi_patch(uwsgi: ModuleType) -> bool:
+    option = uwsgi.opt.get("gevent-monkey-patch", b"false")
+    if isinstance(option, list):  # it was repeated, and the last one counts
+        option = option[-1]
+    if option is not True and option.lower() in (b"false", b"off", b"no", b"0"):
         return False
-    # Only the main thread's stack shows that gunicorn has forked a worker, and has yet to initialize it.
+    # A worker's child inherits its number. The process ID is 0 until the worker's parent has recorded it.
+    number: int = uwsgi.worker_id()
+    return number > 0 and uwsgi.workers()[number - 1]["pid"] in (0, os.getpid())
+
+
+def _will_gunicorn_patch(ggevent: ModuleType) -> bool:
+    """Only the main thread's stack shows that gunicorn has forked a worker, and has yet to initialize it."""
     frame = sys._current_frames().get(threading.main_thread().ident or 0)
     while frame is not None and frame.f_code.co_name != "init_process":
         if frame.f_code.co_qualname == "Arbiter.spawn_worker":
             worker: Any = frame.f_locals.get("worker")
-            return isinstance(worker, ggevent.GeventWorker) and worker.ppid != os.getpid()
+            has_standard_patches = getattr(type(worker), "patch", None) is ggevent.GeventWorker.patch
+            return has_standard_patches and worker.ppid == os.getppid()
         frame = frame.f_back
     return False

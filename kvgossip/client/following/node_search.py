@@ -261,7 +261,7 @@ class BackgroundSearch(NodeSearch):
             raise
 
     def _spawn(self, url: NodeUrl, unprobed: set[NodeUrl]) -> None:
-        if not must_defer_threads():  # the worker searches once it runs
+        if not must_defer_threads():  # the search starts once this process is a running worker
             preload_modules()
             with suppress(RuntimeError):  # the interpreter is exiting, or has too many threads
                 _thread.start_new_thread(self._run, (url, unprobed))

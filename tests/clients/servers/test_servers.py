@@ -50,12 +50,25 @@ FLAG_SERVERS = {
     "uwsgi-gevent-lazy-apps": f"{UWSGI_GEVENT} --master --lazy-apps",
     "uwsgi-patch-without-gevent-loop": f"{SERVERS['uwsgi-prefork']} --gevent-monkey-patch",
     "uwsgi-patch-turned-off": f"{SERVERS['uwsgi-prefork']} --gevent 20 --ini patch_off.ini",
+    "uwsgi-patch-turned-on": f"{SERVERS['uwsgi-prefork']} --gevent 20 --ini patch_on.ini",
+    "gunicorn-gevent-with-own-patches": f"{SERVERS['gunicorn-gevent-preload']} -k worker.Worker",
     "gunicorn-gevent-provider-set-in-hook": f"{SERVERS['gunicorn-gevent']} --config hook.py",
     "gunicorn-gevent-flag-read-in-hook": f"{SERVERS['gunicorn-gevent-preload']} --config hook.py",
     "gunicorn-sync-with-gevent-imported": f"{SERVERS['gunicorn-sync-preload']} --config imports.py",
 }
 FLAG_SERVER_FILES = {
     "patch_off.ini": "[uwsgi]\ngevent-monkey-patch = false\n",
+    "patch_on.ini": "[uwsgi]\ngevent-monkey-patch = True\n",
+    "worker.py": """
+from functools import partial
+from gevent import monkey
+from gunicorn.workers.ggevent import GeventWorker
+
+class Worker(GeventWorker):
+    def patch(self):
+        monkey.patch_all = partial(monkey.patch_all, thread=False)
+        super().patch()
+""",
     "hook.py": """
 from concurrent.futures import ThreadPoolExecutor
 
@@ -68,6 +81,14 @@ def post_fork(server, worker):
 """,
     "imports.py": "import gunicorn.workers.ggevent\n",
 }
+CHILD = """
+import pathlib, signal
+
+if not (child := os.fork()):
+    while True:
+        signal.pause()
+pathlib.Path("child").write_text(str(child))
+"""
 POOL = """
 import json, multiprocessing, sys
 import application
@@ -259,6 +280,25 @@ def test_a_worker_gets_every_change_of_a_flag_and_runs_its_handler(name, environ
                     f"the handler gets change {count}",
                 )
                 assert request(1)["value"] is value
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        f"{UWSGI_GEVENT} --lazy-apps --processes 1",
+        f"{UWSGI_GEVENT} --lazy-apps --processes 1 --master",
+        f"{SERVERS['gunicorn-gevent']} --workers 1 --config hook.py",
+    ],
+    ids=["uwsgi-without-master", "uwsgi", "gunicorn"],
+)
+def test_a_child_of_a_worker_does_not_wait_for_the_workers_patches(command, environment, variables, tmp_path):
+    with (tmp_path / "application.py").open("a") as file:
+        file.write(CHILD)
+    (tmp_path / "hook.py").write_text("def post_fork(server, worker):\n    import application\n")
+    with running(command, environment, tmp_path, variables):
+        changes = tmp_path / f"changes-{(tmp_path / 'child').read_text()}"
+        store(variables, {"flags/version": "second"})
+        until(lambda: changes.exists() and changes.read_text().count("second") == 2, "the child is told")
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn"])
