@@ -81,6 +81,8 @@ def call_after_fork(callback: Callable[[], None]) -> None:
         previous_hook = getattr(uwsgi, "post_fork_hook", None)
 
         def call_both() -> None:
+            if (gevent := sys.modules.get("gevent")) is not None:
+                gevent.reinit()  # uWSGI omits this, so a connection would wait for the parent's DNS threads
             call_now_and_after_patches()
             if previous_hook is not None:
                 previous_hook()

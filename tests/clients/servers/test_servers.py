@@ -35,6 +35,7 @@ SERVERS = {
     "uwsgi-threads": f"{UWSGI} --master --threads 4",
     "uwsgi-lazy-apps": f"{UWSGI} --master --threads 4 --lazy-apps",
     "uwsgi-gevent": f"{UWSGI_GEVENT} --master",
+    "uwsgi-gevent-patched-early": f"{UWSGI} --master --gevent 20 --gevent-early-monkey-patch",
     **{
         f"gunicorn-{name}{preload.replace(' -', '')}": f"{GUNICORN} {worker}{preload} application:wsgi"
         for name, worker in {"sync": "-k sync", "gthread": "--threads 4", "gevent": "-k gevent"}.items()
@@ -280,6 +281,18 @@ def test_a_worker_gets_every_change_of_a_flag_and_runs_its_handler(name, environ
                     f"the handler gets change {count}",
                 )
                 assert request(1)["value"] is value
+
+
+def test_a_worker_can_connect_after_its_loader_has_used_gevents_resolver(environment, variables, tmp_path):
+    """The resolver's threads do not survive the fork, and a single lookup does not start another."""
+    shutil.copy(Path(__file__).with_name("flags_application.py"), tmp_path)
+    with (tmp_path / "flags_application.py").open("a") as file:
+        file.write("api.set_provider_and_wait(Flags(Client()))\n")
+    command = SERVERS["uwsgi-gevent-patched-early"].replace("application:", "flags_application:")
+    url = variables["KVGOSSIP_URLS"].split()[0]
+    with running(f"{command} --processes 1", environment, tmp_path, {"KVGOSSIP_URL": url}) as request:
+        store(variables, {"flags/ui": True})
+        until(lambda: request(1)["value"], "the worker gets the change")
 
 
 @pytest.mark.parametrize(
