@@ -43,9 +43,6 @@ class SeedWait:
     that already serves has settled the question, and ends that wait. So does an operator, with
     ``declare-complete``.
 
-    Behind NAT, a node's own public address may be a seed that never responds to it. It learns that address
-    when a peer reaches it there. Its peers may never learn theirs, so it then disregards their silent seeds.
-
     Three more waits have a limit. If several apply, the longest counts.
 
     * A member has sent no Hello, and may be the one with a silent seed. The node waits for up to
@@ -86,8 +83,6 @@ class SeedWait:
         self._next_retry_ms: int | None = None
         """None during the first ``DISCOVERY_MS``, in which a delay is normal."""
         self._is_remedy_pending = True
-        self._own_seeds: set[Address] = set()
-        """The seeds at which peers have reached this node, although it may be unable to do so itself."""
         self.connecting_seeds: Sequence[Address] = ()
         """The seeds that may still respond: their DNS lookup is running, or a connection may yet succeed."""
 
@@ -101,10 +96,6 @@ class SeedWait:
         if self._next_retry_ms is None:
             return None
         return f"{self._describe_cause()}: {NO_SEED_REMEDY}"
-
-    def handle_reached_at(self, dialed: Address) -> None:
-        if dialed in self._discovery.seeds.silent():
-            self._own_seeds.add(dialed)
 
     def must_wait(self) -> bool:
         """Return True if this node cannot tell yet that its seeds hold no data."""
@@ -137,7 +128,9 @@ class SeedWait:
             for address in self._unmet_peers():
                 self._send_hello(address)
         self._next_retry_ms = now_ms + DISCOVERY_MS
-        for address in (*self._unresponsive_seeds(), *self._peers_with_silent_seeds()):
+        # A seed that has changed its address is dialed again, because it may need to hear where that leads.
+        seeds = self._discovery.seeds.silent(self._peers.current_hellos())
+        for address in (*seeds, *self._peers_with_silent_seeds()):
             self._send_hello(address)
 
     def _waits_without_limit(self) -> bool:
@@ -151,11 +144,11 @@ class SeedWait:
             return []
         unmet = [peer.member.peer for peer in self._members.live() if not self._peers.has_hello_from(peer)]
         members = self._peers.member_addresses()
-        return unmet + [address for address in self._peers.hellos if address not in members]
+        return unmet + [address for address in self._peers.current_hellos() if address not in members]
 
     def _peers_with_silent_seeds(self) -> list[Address]:
         """Return the peers whose response proves nothing, because they still miss a seed themselves."""
-        hellos = {} if self._own_seeds.intersection(self._discovery.seeds.silent()) else self._peers.hellos
+        hellos = self._peers.current_hellos()
         return [address for address, hello in hellos.items() if hello.discovery is DiscoveryState.LOOKING]
 
     def _timeout_ms(self) -> int:
@@ -177,12 +170,10 @@ class SeedWait:
         return not self._peers.had_rows_before_peers and bool(self._unresponsive_connecting())
 
     def _unresponsive_seeds(self) -> list[Address]:
-        return self._discovery.seeds.silent({*self._peers.hellos, *self._own_seeds})
+        return self._discovery.seeds.silent(self._peers.hellos)
 
     def _unresponsive_connecting(self) -> list[Address]:
-        return self._discovery.seeds.silent_among(
-            self.connecting_seeds, {*self._peers.hellos, *self._own_seeds}
-        )
+        return self._discovery.seeds.silent_among(self.connecting_seeds, self._peers.hellos)
 
     # -- log messages
 

@@ -7,6 +7,9 @@ between the two.
 A name often has addresses at which nobody will ever respond, such as IPv6 on a LAN that does not route it. So
 one response is enough, with one exception. A name that leads to several nodes, as a headless Service does,
 stands for all of them, and the one that has not responded may be the only one with data.
+
+Behind NAT, a node may be unable to dial its own public address, and so cannot tell it from a silent seed.
+Its peers therefore report in their Hellos at which addresses they have reached it.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -31,7 +34,8 @@ class SeedList:
         self._names: SeedNames = {}
         self._local: Collection[Address] = ()
         """The addresses at which the runtime has found this node itself."""
-        self._advertised_by_dialed: dict[Address, Address] = {}
+        self._advertised_by_dialed: dict[Address, Address | None] = {}
+        """None stands for this node, whose address may change."""
         self._targets: dict[Address, dict[Address, None]] = {}
         """For each name, the ordered set of advertised addresses to which it has led."""
 
@@ -46,6 +50,10 @@ class SeedList:
         return address in dialed or any(
             self._advertised_by_dialed.get(target) == address for target in dialed
         )
+
+    def aliases_of(self, advertised: Address) -> list[Address]:
+        """Return the other addresses at which this node has reached the node at ``advertised``."""
+        return [dialed for dialed, target in self._advertised_by_dialed.items() if target == advertised]
 
     def is_shared_with(self, address: Address) -> bool:
         """Return True if a seed that has led to this cluster now leads to the node at ``address``."""
@@ -112,10 +120,16 @@ class SeedList:
         """Record that a node advertises ``address``, which therefore no longer leads to another one."""
         self._advertised_by_dialed.pop(address, None)
 
-    def record_advertised(self, dialed: Address, advertised: Address) -> None:
+    def record_own_aliases(self, aliases: Collection[str]) -> None:
+        """Record where a peer has reached this node. What this node finds there itself takes precedence."""
+        for dialed in self.addresses:
+            if dialed in aliases and dialed not in self._advertised_by_dialed:
+                self.record_advertised(dialed, None)
+
+    def record_advertised(self, dialed: Address, advertised: Address | None) -> None:
         for name, addresses in self._names.items():
             if dialed in addresses:
-                self._record_target(name, advertised)
+                self._record_target(name, advertised or self._own_address)
         self._advertised_by_dialed[dialed] = advertised
         if len(self._advertised_by_dialed) > ADVERTISED_MAX:
             del self._advertised_by_dialed[next(iter(self._advertised_by_dialed))]
@@ -145,7 +159,7 @@ class SeedList:
     def _target_of(self, dialed: Address) -> Address:
         if dialed == self._own_address or dialed in self._local:
             return self._own_address
-        return self._advertised_by_dialed.get(dialed, dialed)
+        return self._advertised_by_dialed.get(dialed, dialed) or self._own_address
 
     def _record_target(self, name: Address, target: Address) -> None:
         targets = self._targets.setdefault(name, {})

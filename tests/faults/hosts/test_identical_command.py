@@ -74,6 +74,19 @@ def test_three_machines_behind_address_translation(
             assert not any(machine.events("member-down") for machine in cluster_hosts)
 
 
+def test_a_node_behind_address_translation_may_start_last(tmp_path: Path) -> None:
+    """It then opens all its links itself, so no peer connects to its public address."""
+    with machines(tmp_path, ("box1", "box2", "box3"), inside=CLOUD_NAT) as cluster_hosts:
+        *others, last = cluster_hosts
+        seeds = ("--seeds", "198.18.0.1,198.18.0.2,198.18.0.3")
+        for machine in others:
+            machine.serve_open(*seeds, "--advertise-peer", f"{machine.address}:7701")
+        until(lambda: all(machine.events("waiting-for-seeds") for machine in others), "they wait for it")
+        last.serve_open(*seeds)
+        converged(cluster_hosts)
+        check_healthy(cluster_hosts)
+
+
 def test_node_of_the_last_release_can_join(tmp_path: Path) -> None:
     seeds = "198.18.0.1:7701,198.18.0.2:7701,198.18.0.3:7701"
     with machines(tmp_path, ("box1", "box2", "box3")) as cluster_hosts:

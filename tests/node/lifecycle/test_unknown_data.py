@@ -7,6 +7,8 @@ import pytest
 from kvgossip.errors import StoreFullError
 from kvgossip.node.interface.results import NoChange
 from kvgossip.node.lifecycle.bootstrap_peers import DISCOVERY_MS, SOURCE_TIMEOUT_MS
+from kvgossip.wire import codec
+from kvgossip.wire.messages import ALIASES_MAX, ExchangeMessage, Hello
 from tests.node.lifecycle.test_bootstrap import restore_backup, run_until
 from tests.node.lifecycle.test_restore_wait import COMMAND, logged_remedies
 from tests.node.manual_replica import ManualReplica, kv, run
@@ -31,6 +33,17 @@ def restart(node: ManualReplica, *, lose: tuple[str, ...] = (), **options) -> Ma
         awaits_silent_seeds=True,
         **options,
     )
+
+
+def move(node: ManualReplica, host: str, peers: list[ManualReplica]) -> None:
+    """Change the address of ``node``, and reopen its links, as the runtime does."""
+    node.address = f"{host}:1"
+    node.replica.move(node.address, f"{host}:2", node.now)
+    for peer in peers:
+        peer.replica.handle_connected(node.address, peer.now)
+        node.replica.handle_connected(peer.address, node.now)
+        peer.pump()
+    node.pump()
 
 
 def reports_absence(node: ManualReplica) -> bool:
@@ -89,12 +102,79 @@ def test_the_nodes_of_a_new_cluster_start_in_any_order(order, seeds):
     assert all(map(reports_absence, nodes))
 
 
-def test_a_node_behind_nat_does_not_wait_for_its_own_public_address():
-    n1, n2 = start(1, "public1", "n2"), start(2, "n1", "public2")
-    run([n1, n2], 5 * DISCOVERY_MS)
-    assert not reports_absence(n1)
-    n1.replica.handle_reached_at("public1:1")
+def test_nodes_behind_nat_learn_their_public_addresses_from_their_peers():
+    n1, n2 = start(1, "public1", "public2", "n2"), start(2, "public1", "public2")
+    n1.replica.handle_advertised("public2:1", n2.address)
+    run([n1, n2], LONG_MS)
+    assert "no response from public1:1" in n1.replica.bootstrap_remedy
+    check_names_the_remedy(n2)
+    n2.replica.handle_advertised("public1:1", n1.address)
     settle(n1, n2)
+
+
+@pytest.mark.parametrize("waiter", [0, 1])
+def test_nodes_behind_nat_still_wait_for_a_seed_that_nobody_has_reached(pair, waiter):
+    seeds = [["public3", "n4"], ["public3"]]
+    seeds[waiter].append("n1")
+    nodes = [start(3, *seeds[0]), start(4, *seeds[1])]
+    nodes[1].replica.handle_advertised("public3:1", nodes[0].address)
+    run(nodes, LONG_MS)
+    assert "no response from n1:1:" in nodes[waiter].replica.bootstrap_remedy
+    check_names_the_remedy(nodes[1 - waiter])
+    settle(*nodes, *pair)
+    assert [node.bodies(kv("a")) for node in nodes] == [[b"1"]] * 2
+
+
+def test_a_peer_does_not_overrule_what_a_node_has_found_behind_a_load_balancer(pair):
+    n3, n4 = start(3, "balancer", "n4"), start(4, "balancer")
+    n3.replica.handle_advertised("balancer:1", pair[0].address)
+    n4.replica.handle_advertised("balancer:1", n3.address)
+    run([n3, n4], LONG_MS)
+    assert "no response from balancer:1" in n3.replica.bootstrap_remedy
+    check_names_the_remedy(n4)
+
+
+def test_a_node_reports_no_more_aliases_than_a_hello_can_hold():
+    n1, n2 = start(1, "public1", "n2"), start(2, "public1")
+    for number in range(2 * ALIASES_MAX):
+        n2.replica.handle_advertised(f"balancer{number}:1", n1.address)
+    n2.replica.handle_advertised("public1:1", n1.address)
+    settle(n1, n2)
+
+
+def test_a_seed_behind_nat_that_has_moved_is_dialed_again_at_once():
+    n1, n2 = start(1, "public1", "n2"), start(2, "public1", "n3")
+    run([n1, n2], DISCOVERY_MS // 4)
+    n2.replica.handle_advertised("public1:1", n1.address)
+    move(n1, "moved1", [n2])
+    run([n1, n2], DISCOVERY_MS // 4)
+    n2.advance(DISCOVERY_MS)
+    assert "public1:1" in {send.to for send in n2.sends if codec.is_frame_of(send.data, Hello)}
+
+
+def test_new_nodes_do_not_wait_for_the_former_addresses_of_their_peers():
+    n1, n2 = start(1, "n2", "n3"), start(2, "n1", "n3")
+    run([n1, n2], DISCOVERY_MS // 4)
+    move(n1, "moved1", [n2])
+    run([n1, n2], DISCOVERY_MS // 4)
+    move(n2, "moved2", [n1])
+    for node in (n1, n2):
+        node.replica.handle_seeds([other.address for other in (n1, n2) if other is not node], node.now)
+    run([n1, n2], 3 * DISCOVERY_MS)
+    assert all(map(reports_absence, (n1, n2)))
+    assert not [event for node in (n1, n2) for event in node.events if event.name == "seeds-silent"]
+
+
+@pytest.mark.parametrize("is_reachable", [True, False])
+def test_a_peer_that_has_moved_is_awaited_while_it_misses_a_seed(pair, is_reachable):
+    n3, n4, n5 = nodes = [start(3, "n1", "n5"), start(4, "n3"), start(5, "n3", "n4")]
+    run(nodes, 3 * DISCOVERY_MS)
+    move(n3, "moved3", [n4, n5] if is_reachable else [n5])
+    run(nodes, LONG_MS, partitioned=() if is_reachable else (n3, n4))
+    for node in nodes:
+        check_names_the_remedy(node)
+    settle(*nodes, *pair)
+    assert [node.bodies(kv("a")) for node in nodes] == [[b"1"]] * 3
 
 
 def test_declaring_one_new_node_complete_releases_the_others():
@@ -154,6 +234,17 @@ def test_a_damaged_node_is_incomplete_until_it_has_synced_even_after_a_restart(p
 def test_nodes_that_are_all_damaged_complete_each_other(pair):
     nodes = [restart(pair[0], lose=("a",)), restart(pair[1], lose=("b",))]
     settle(*nodes)
+    assert [node.bodies(kv(name)) for node in nodes for name in "ab"] == [[b"1"]] * 4
+
+
+def test_a_damaged_node_does_not_wait_for_the_former_address_of_a_member(pair):
+    n1, n2 = nodes = [restart(pair[0], lose=("a",)), restart(pair[1], lose=("b",))]
+    run(nodes, DISCOVERY_MS // 4)
+    for node, host, peer in ((n1, "moved1", n2), (n2, "moved2", n1)):
+        move(node, host, [peer])
+        run(nodes, 2 * DISCOVERY_MS, drops=lambda send: isinstance(codec.decode(send.data), ExchangeMessage))
+    assert not any(map(reports_absence, nodes))
+    run_until(lambda: all(map(reports_absence, nodes)), nodes, LONG_MS)
     assert [node.bodies(kv(name)) for node in nodes for name in "ab"] == [[b"1"]] * 4
 
 
