@@ -118,3 +118,16 @@ def test_completed_join_does_not_apply_to_a_cluster_that_reuses_the_address() ->
     ours[0].replica.join(Address("b1:1"), ours[0].now)
     run([*ours, *others], 5_000)
     assert has_keys(ours[0], "c1") == [True]
+
+
+@pytest.mark.parametrize("earlier_target", ["a member", "this node", "no node"])
+def test_a_load_balancer_is_shared_once_it_has_led_to_this_cluster(earlier_target: str) -> None:
+    n1, n2 = ManualReplica("n1", seeds=["balancer"]), ManualReplica("n2", seeds=["n1"], start=2)
+    if earlier_target == "this node":
+        n2.replica.handle_advertised("balancer:1", n1.address)
+    elif earlier_target == "a member":
+        n1.replica.handle_advertised("balancer:1", n2.address)
+    run([n1, n2], 3_000)
+    n1.replica.handle_advertised("balancer:1", "n3:1")
+    seeds = n1.replica._peers.cluster_check.seed_discovery.seeds
+    assert seeds.is_shared_with("n3:1") == (earlier_target != "no node")
