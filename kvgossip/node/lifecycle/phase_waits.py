@@ -128,7 +128,7 @@ class SeedWait:
             for address in self._unmet_peers():
                 self._send_hello(address)
         self._next_retry_ms = now_ms + DISCOVERY_MS
-        # A seed that has changed its address is dialed again, because it may need to hear where that leads.
+        # A seed that has moved has already responded. It is dialed again only to update its alias for peers.
         seeds = self._discovery.seeds.silent(self._peers.current_hellos())
         for address in (*seeds, *self._peers_with_silent_seeds()):
             self._send_hello(address)

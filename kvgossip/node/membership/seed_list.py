@@ -8,8 +8,8 @@ A name often has addresses at which nobody will ever respond, such as IPv6 on a 
 one response is enough, with one exception. A name that leads to several nodes, as a headless Service does,
 stands for all of them, and the one that has not responded may be the only one with data.
 
-Behind NAT, a node may be unable to dial its own public address, and so cannot tell it from a silent seed.
-Its peers therefore report in their Hellos at which addresses they have reached it.
+Behind NAT, a node may be unable to dial the public addresses of its own router, which would then look like
+silent seeds. Its peers therefore report in their Hellos where the addresses that they have dialed lead.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -34,8 +34,9 @@ class SeedList:
         self._names: SeedNames = {}
         self._local: Collection[Address] = ()
         """The addresses at which the runtime has found this node itself."""
-        self._advertised_by_dialed: dict[Address, Address | None] = {}
-        """None stands for this node, whose address may change."""
+        self._advertised_by_dialed: dict[Address, Address] = {}
+        self._reported: dict[Address, Address] = {}
+        """Where peers say that seeds lead. What this node has found itself takes precedence."""
         self._targets: dict[Address, dict[Address, None]] = {}
         """For each name, the ordered set of advertised addresses to which it has led."""
 
@@ -51,9 +52,9 @@ class SeedList:
             self._advertised_by_dialed.get(target) == address for target in dialed
         )
 
-    def aliases_of(self, advertised: Address) -> list[Address]:
-        """Return the other addresses at which this node has reached the node at ``advertised``."""
-        return [dialed for dialed, target in self._advertised_by_dialed.items() if target == advertised]
+    def aliases(self) -> Collection[tuple[Address, Address]]:
+        """Return each address at which this node has found a node, with the one that it advertises."""
+        return self._advertised_by_dialed.items()
 
     def is_shared_with(self, address: Address) -> bool:
         """Return True if a seed that has led to this cluster now leads to the node at ``address``."""
@@ -111,6 +112,7 @@ class SeedList:
         """An address that is in ``names`` but not in ``addresses`` leads to this node."""
         named = {address for several in names.values() for address in several}
         self.addresses, self._local = tuple(addresses), named - set(addresses)
+        self._reported = {dialed: target for dialed, target in self._reported.items() if dialed in addresses}
         self._names = {**names, **{address: (address,) for address in addresses if address not in named}}
         for name, several in self._names.items():
             for address in several:
@@ -119,17 +121,15 @@ class SeedList:
     def record_sender(self, address: Address) -> None:
         """Record that a node advertises ``address``, which therefore no longer leads to another one."""
         self._advertised_by_dialed.pop(address, None)
+        self._reported.pop(address, None)
 
-    def record_own_aliases(self, aliases: Collection[str]) -> None:
-        """Record where a peer has reached this node. What this node finds there itself takes precedence."""
-        for dialed in self.addresses:
-            if dialed in aliases and dialed not in self._advertised_by_dialed:
-                self.record_advertised(dialed, None)
+    def record_reported(self, dialed: Address, advertised: Address) -> None:
+        if dialed in self.addresses:
+            self._record_target_of_names(dialed, advertised)
+            self._reported[dialed] = advertised
 
-    def record_advertised(self, dialed: Address, advertised: Address | None) -> None:
-        for name, addresses in self._names.items():
-            if dialed in addresses:
-                self._record_target(name, advertised or self._own_address)
+    def record_advertised(self, dialed: Address, advertised: Address) -> None:
+        self._record_target_of_names(dialed, advertised)
         self._advertised_by_dialed[dialed] = advertised
         if len(self._advertised_by_dialed) > ADVERTISED_MAX:
             del self._advertised_by_dialed[next(iter(self._advertised_by_dialed))]
@@ -159,7 +159,12 @@ class SeedList:
     def _target_of(self, dialed: Address) -> Address:
         if dialed == self._own_address or dialed in self._local:
             return self._own_address
-        return self._advertised_by_dialed.get(dialed, dialed) or self._own_address
+        return self._advertised_by_dialed.get(dialed, self._reported.get(dialed, dialed))
+
+    def _record_target_of_names(self, dialed: Address, target: Address) -> None:
+        for name, addresses in self._names.items():
+            if dialed in addresses:
+                self._record_target(name, target)
 
     def _record_target(self, name: Address, target: Address) -> None:
         targets = self._targets.setdefault(name, {})

@@ -68,6 +68,14 @@ class ReplicaInfo(Positional):
 NO_START = ids.StartNumber(0)
 """Stands for an unknown process start. A real start number is never 0."""
 ALIASES_MAX = 16
+"""How many aliases a Hello reports. Each waiting node requests Hellos every second, so they stay small."""
+
+
+class AddressAlias(Positional):
+    """The sender has dialed one address, and found a node that advertises another."""
+
+    dialed: AddressText
+    advertised: AddressText
 
 
 class DiscoveryState(IntEnum):
@@ -141,8 +149,8 @@ class Hello(Handshake, tag=1):
     """By the sender's own clock, its cluster is no longer young (``node/membership/merge_rule.py``)."""
     seeks_stopped_member: bool = False
     """The sender is looking for a stopped member at this address, so an unrelated node reports nothing."""
-    receiver_aliases: Annotated[tuple[AddressText, ...], Meta(max_length=ALIASES_MAX)] = ()
-    """Other addresses at which the sender has reached the receiver (``node/membership/seed_list.py``)."""
+    aliases: Annotated[tuple[AddressAlias, ...], Meta(max_length=ALIASES_MAX)] = ()
+    """For a receiver that cannot dial some of its seeds itself (``node/membership/seed_list.py``)."""
 
 
 # -- failure detection (SWIM: Das, Gupta, Motivala 2002; nack: Dadgar, Phillips, Currey 2017) -------------

@@ -125,6 +125,16 @@ def test_nodes_behind_nat_still_wait_for_a_seed_that_nobody_has_reached(pair, wa
     assert [node.bodies(kv("a")) for node in nodes] == [[b"1"]] * 2
 
 
+@pytest.mark.parametrize("is_neighbor_reachable", [True, False])
+def test_nodes_behind_one_router_learn_each_others_public_addresses_from_a_third(is_neighbor_reachable):
+    n1, n2, n3 = nodes = [start(number, "public1", "public2", "n3") for number in (1, 2, 3)]
+    n3.replica.handle_advertised("public1:1", n1.address)
+    n3.replica.handle_advertised("public2:1", n2.address)
+    run(nodes, 5 * DISCOVERY_MS, partitioned=() if is_neighbor_reachable else (n1, n2))
+    assert list(map(reports_absence, nodes)) == [is_neighbor_reachable] * 3
+    settle(*nodes)
+
+
 def test_a_peer_does_not_overrule_what_a_node_has_found_behind_a_load_balancer(pair):
     n3, n4 = start(3, "balancer", "n4"), start(4, "balancer")
     n3.replica.handle_advertised("balancer:1", pair[0].address)
@@ -137,7 +147,7 @@ def test_a_peer_does_not_overrule_what_a_node_has_found_behind_a_load_balancer(p
 def test_a_node_reports_no_more_aliases_than_a_hello_can_hold():
     n1, n2 = start(1, "public1", "n2"), start(2, "public1")
     for number in range(2 * ALIASES_MAX):
-        n2.replica.handle_advertised(f"balancer{number}:1", n1.address)
+        n2.replica.handle_advertised(f"public{number + 3}:1", f"n{number + 3}:1")
     n2.replica.handle_advertised("public1:1", n1.address)
     settle(n1, n2)
 
@@ -149,7 +159,7 @@ def test_a_seed_behind_nat_that_has_moved_is_dialed_again_at_once():
     move(n1, "moved1", [n2])
     run([n1, n2], DISCOVERY_MS // 4)
     n2.advance(DISCOVERY_MS)
-    assert "public1:1" in {send.to for send in n2.sends if codec.is_frame_of(send.data, Hello)}
+    assert "public1:1" in {send.to for send in n2.sends if isinstance(codec.decode(send.data), Hello)}
 
 
 def test_new_nodes_do_not_wait_for_the_former_addresses_of_their_peers():

@@ -131,3 +131,13 @@ def test_a_load_balancer_is_shared_once_it_has_led_to_this_cluster(earlier_targe
     n1.replica.handle_advertised("balancer:1", "n3:1")
     seeds = n1.replica._peers.cluster_check.seed_discovery.seeds
     assert seeds.is_shared_with("n3:1") == (earlier_target != "no node")
+
+
+def test_a_reported_alias_lapses_when_a_node_advertises_that_address() -> None:
+    n1, n2 = ManualReplica("n1", seeds=["n3"]), ManualReplica("n2", seeds=["n1"], start=2)
+    seeds = n1.replica._peers.cluster_check.seed_discovery.seeds
+    n2.replica.handle_advertised("n3:1", n1.address)
+    run([n1, n2], 3_000)
+    assert seeds.silent() == []
+    run([n1, ManualReplica("n3", seeds=["n1"], start=3)], 3_000)
+    assert seeds.silent() == ["n3:1"]
