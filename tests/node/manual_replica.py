@@ -72,6 +72,7 @@ class ManualReplica:
         self.events: list[Event] = []
         self.arrivals: list[Arrived] = []
         self.lags_ms: list[int] = []
+        self.open_aliases: dict[Address, Address] = {}
         self.replica = Replica(
             NodeProfile(
                 display_name or name,
@@ -180,6 +181,12 @@ class ManualReplica:
                 ),
             )
             receiver.take_messages()
+
+    def reach(self, dialed: Address, advertised: Address) -> None:
+        """Find a node that advertises another address than the dialed one, as the transport would."""
+        self.open_aliases[dialed] = advertised
+        self.replica.set_open_aliases(self.open_aliases)
+        self.replica.handle_advertised(dialed, advertised)
 
     def advance(self, ms: int) -> None:
         """Advance the clock by ``ms``, firing each timer at its deadline."""

@@ -128,9 +128,8 @@ class SeedWait:
             for address in self._unmet_peers():
                 self._send_hello(address)
         self._next_retry_ms = now_ms + DISCOVERY_MS
-        # A seed that has moved has already responded. It is dialed again only to update its alias for peers.
-        seeds = self._discovery.seeds.silent(self._peers.current_hellos())
-        for address in (*seeds, *self._peers_with_silent_seeds()):
+        lapsed = self._discovery.seeds.lapsed()  # peers may need their aliases, which a new dial confirms
+        for address in (*self._unresponsive_seeds(), *lapsed, *self._peers_with_silent_seeds()):
             self._send_hello(address)
 
     def _waits_without_limit(self) -> bool:

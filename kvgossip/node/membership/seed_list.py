@@ -9,10 +9,12 @@ one response is enough, with one exception. A name that leads to several nodes, 
 stands for all of them, and the one that has not responded may be the only one with data.
 
 Behind NAT, a node may be unable to dial the public addresses of its own router, which would then look like
-silent seeds. Its peers therefore report in their Hellos where the addresses that they have dialed lead.
+silent seeds. Its peers therefore report their *aliases*, the pairs of dialed and advertised address. A wrong
+report could hide a seed with data, so only those of open links are reported.
 """
 
 from collections.abc import Collection, Mapping, Sequence
+from ipaddress import ip_address
 
 from kvgossip.model.ids import Address
 from kvgossip.protocol.swim.member_table import MemberTable
@@ -36,7 +38,9 @@ class SeedList:
         """The addresses at which the runtime has found this node itself."""
         self._advertised_by_dialed: dict[Address, Address] = {}
         self._reported: dict[Address, Address] = {}
-        """Where peers say that seeds lead. What this node has found itself takes precedence."""
+        """The aliases of seeds that peers have reported. Those in ``_advertised_by_dialed`` come first."""
+        self.open_aliases: Mapping[Address, Address] = {}
+        """The transport's view of the aliases whose link is still open."""
         self._targets: dict[Address, dict[Address, None]] = {}
         """For each name, the ordered set of advertised addresses to which it has led."""
 
@@ -52,9 +56,18 @@ class SeedList:
             self._advertised_by_dialed.get(target) == address for target in dialed
         )
 
-    def aliases(self) -> Collection[tuple[Address, Address]]:
-        """Return each address at which this node has found a node, with the one that it advertises."""
-        return self._advertised_by_dialed.items()
+    def aliases_for(self, to: Address) -> list[tuple[Address, Address]]:
+        """Return the aliases to report to the node that advertises ``to``, with its own first.
+
+        The private address of a third node is left out, because it may mean another host in that network.
+        """
+        aliases = [pair for pair in self.open_aliases.items() if pair[1] == to or _is_public(pair[0])]
+        return sorted(aliases, key=lambda pair: pair[1] != to)
+
+    def lapsed(self) -> list[Address]:
+        """Return the addresses that were aliases of a link that has closed."""
+        aliases = (dialed for dialed in self.addresses if dialed in self._advertised_by_dialed)
+        return [dialed for dialed in aliases if dialed not in self.open_aliases]
 
     def is_shared_with(self, address: Address) -> bool:
         """Return True if a seed that has led to this cluster now leads to the node at ``address``."""
@@ -191,6 +204,13 @@ def _short_host(address: Address) -> str:
     """Return a host name without its domain, or an IP address with its port."""
     host = address.rpartition(":")[0]
     return address if _is_ipv6(address) or host.rpartition(".")[2].isdigit() else host.partition(".")[0]
+
+
+def _is_public(address: Address) -> bool:
+    try:
+        return ip_address(address.rpartition(":")[0].strip("[]")).is_global
+    except ValueError:  # it is a name
+        return False
 
 
 def _is_ipv6(address: Address) -> bool:

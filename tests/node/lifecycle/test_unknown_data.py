@@ -104,11 +104,11 @@ def test_the_nodes_of_a_new_cluster_start_in_any_order(order, seeds):
 
 def test_nodes_behind_nat_learn_their_public_addresses_from_their_peers():
     n1, n2 = start(1, "public1", "public2", "n2"), start(2, "public1", "public2")
-    n1.replica.handle_advertised("public2:1", n2.address)
+    n1.reach("public2:1", n2.address)
     run([n1, n2], LONG_MS)
     assert "no response from public1:1" in n1.replica.bootstrap_remedy
     check_names_the_remedy(n2)
-    n2.replica.handle_advertised("public1:1", n1.address)
+    n2.reach("public1:1", n1.address)
     settle(n1, n2)
 
 
@@ -117,7 +117,7 @@ def test_nodes_behind_nat_still_wait_for_a_seed_that_nobody_has_reached(pair, wa
     seeds = [["public3", "n4"], ["public3"]]
     seeds[waiter].append("n1")
     nodes = [start(3, *seeds[0]), start(4, *seeds[1])]
-    nodes[1].replica.handle_advertised("public3:1", nodes[0].address)
+    nodes[1].reach("public3:1", nodes[0].address)
     run(nodes, LONG_MS)
     assert "no response from n1:1:" in nodes[waiter].replica.bootstrap_remedy
     check_names_the_remedy(nodes[1 - waiter])
@@ -125,20 +125,43 @@ def test_nodes_behind_nat_still_wait_for_a_seed_that_nobody_has_reached(pair, wa
     assert [node.bodies(kv("a")) for node in nodes] == [[b"1"]] * 2
 
 
-@pytest.mark.parametrize("is_neighbor_reachable", [True, False])
-def test_nodes_behind_one_router_learn_each_others_public_addresses_from_a_third(is_neighbor_reachable):
-    n1, n2, n3 = nodes = [start(number, "public1", "public2", "n3") for number in (1, 2, 3)]
-    n3.replica.handle_advertised("public1:1", n1.address)
-    n3.replica.handle_advertised("public2:1", n2.address)
-    run(nodes, 5 * DISCOVERY_MS, partitioned=() if is_neighbor_reachable else (n1, n2))
-    assert list(map(reports_absence, nodes)) == [is_neighbor_reachable] * 3
-    settle(*nodes)
+def behind_one_router(first: str, second: str) -> list[ManualReplica]:
+    """Start three nodes. Only the third can dial the seeds that lead to the other two."""
+    n1, n2, n3 = (start(number, first, second, "n3") for number in (1, 2, 3))
+    n3.reach(f"{first}:1", n1.address)
+    n3.reach(f"{second}:1", n2.address)
+    return [n1, n2, n3]
+
+
+@pytest.mark.parametrize("hosts", [("11.0.0.1", "11.0.0.2"), ("[2600::1]", "[2600::2]")])
+def test_nodes_behind_one_router_learn_each_others_public_addresses_from_a_third(hosts):
+    nodes = behind_one_router(*hosts)
+    run(nodes, LONG_MS, partitioned=nodes[:2])
+    assert not any(map(reports_absence, nodes)), "a report does not replace the seed's own response"
+    run_until(lambda: all(map(reports_absence, nodes)), nodes, LONG_MS)
+
+
+@pytest.mark.parametrize("host", ["172.17.0.2", "127.0.0.1", "[fd00::2]", "name"])
+def test_a_private_address_of_a_third_node_may_mean_another_host(host):
+    n1, _, _ = nodes = behind_one_router("11.0.0.1", host)
+    run(nodes, LONG_MS)
+    assert f"no response from {host}:1:" in n1.replica.bootstrap_remedy
+
+
+def test_a_node_is_not_told_that_its_former_address_leads_to_it():
+    """The seed that has taken over the address may hold data."""
+    n1, n2 = start(1, "11.0.0.1", "n2"), start(2, "11.0.0.1")
+    n2.reach("11.0.0.1:1", n1.address)
+    n2.open_aliases.clear()
+    run([n1, n2], LONG_MS)
+    check_names_the_remedy(n1)
+    check_names_the_remedy(n2)
 
 
 def test_a_peer_does_not_overrule_what_a_node_has_found_behind_a_load_balancer(pair):
     n3, n4 = start(3, "balancer", "n4"), start(4, "balancer")
-    n3.replica.handle_advertised("balancer:1", pair[0].address)
-    n4.replica.handle_advertised("balancer:1", n3.address)
+    n3.reach("balancer:1", pair[0].address)
+    n4.reach("balancer:1", n3.address)
     run([n3, n4], LONG_MS)
     assert "no response from balancer:1" in n3.replica.bootstrap_remedy
     check_names_the_remedy(n4)
@@ -147,19 +170,21 @@ def test_a_peer_does_not_overrule_what_a_node_has_found_behind_a_load_balancer(p
 def test_a_node_reports_no_more_aliases_than_a_hello_can_hold():
     n1, n2 = start(1, "public1", "n2"), start(2, "public1")
     for number in range(2 * ALIASES_MAX):
-        n2.replica.handle_advertised(f"public{number + 3}:1", f"n{number + 3}:1")
-    n2.replica.handle_advertised("public1:1", n1.address)
+        n2.reach(f"11.0.0.{number}:1", f"n{number + 3}:1")
+    n2.reach("public1:1", n1.address)
     settle(n1, n2)
 
 
-def test_a_seed_behind_nat_that_has_moved_is_dialed_again_at_once():
+@pytest.mark.parametrize("is_open", [True, False])
+def test_a_waiting_node_dials_an_alias_again_when_its_link_has_closed(is_open):
     n1, n2 = start(1, "public1", "n2"), start(2, "public1", "n3")
-    run([n1, n2], DISCOVERY_MS // 4)
-    n2.replica.handle_advertised("public1:1", n1.address)
-    move(n1, "moved1", [n2])
-    run([n1, n2], DISCOVERY_MS // 4)
+    n2.reach("public1:1", n1.address)
+    run([n1, n2], DISCOVERY_MS // 2)
+    if not is_open:
+        n2.open_aliases.clear()
     n2.advance(DISCOVERY_MS)
-    assert "public1:1" in {send.to for send in n2.sends if isinstance(codec.decode(send.data), Hello)}
+    greeted = {send.to for send in n2.sends if isinstance(codec.decode(send.data), Hello)}
+    assert ("public1:1" in greeted) != is_open
 
 
 def test_new_nodes_do_not_wait_for_the_former_addresses_of_their_peers():

@@ -124,7 +124,7 @@ def test_completed_join_does_not_apply_to_a_cluster_that_reuses_the_address() ->
 def test_a_load_balancer_is_shared_once_it_has_led_to_this_cluster(earlier_target: str) -> None:
     n1, n2 = ManualReplica("n1", seeds=["balancer"]), ManualReplica("n2", seeds=["n1"], start=2)
     if earlier_target == "this node":
-        n2.replica.handle_advertised("balancer:1", n1.address)
+        n2.reach("balancer:1", n1.address)
     elif earlier_target == "a member":
         n1.replica.handle_advertised("balancer:1", n2.address)
     run([n1, n2], 3_000)
@@ -136,7 +136,7 @@ def test_a_load_balancer_is_shared_once_it_has_led_to_this_cluster(earlier_targe
 def test_a_reported_alias_lapses_when_a_node_advertises_that_address() -> None:
     n1, n2 = ManualReplica("n1", seeds=["n3"]), ManualReplica("n2", seeds=["n1"], start=2)
     seeds = n1.replica._peers.cluster_check.seed_discovery.seeds
-    n2.replica.handle_advertised("n3:1", n1.address)
+    n2.reach("n3:1", n1.address)
     run([n1, n2], 3_000)
     assert seeds.silent() == []
     run([n1, ManualReplica("n3", seeds=["n1"], start=3)], 3_000)
