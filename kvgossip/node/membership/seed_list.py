@@ -38,7 +38,7 @@ class SeedList:
         """The addresses at which the runtime has found this node itself."""
         self._advertised_by_dialed: dict[Address, Address] = {}
         self._reported: dict[Address, Address] = {}
-        """The aliases of seeds that peers have reported. Those in ``_advertised_by_dialed`` come first."""
+        """The aliases of seeds that peers have reported. This node's own findings take precedence."""
         self.open_aliases: Mapping[Address, Address] = {}
         """The transport's view of the aliases whose link is still open."""
         self._targets: dict[Address, dict[Address, None]] = {}
