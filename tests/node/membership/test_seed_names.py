@@ -4,6 +4,7 @@ import pytest
 
 from kvgossip.model.ids import Address
 from kvgossip.node.membership.seed_discovery import META_WAITING_SINCE, SILENT_SEED_MS
+from kvgossip.wire.messages import AddressAlias, Hello
 from tests.node.manual_replica import ManualReplica, kv, run
 from tests.node.membership.test_cluster_check import cluster_ids
 from tests.node.membership.test_seed_discovery import LATER_MS, cluster, has_keys, restart
@@ -141,3 +142,28 @@ def test_a_reported_alias_lapses_when_a_node_advertises_that_address() -> None:
     assert seeds.silent() == []
     run([n1, ManualReplica("n3", seeds=["n1"], start=3)], 3_000)
     assert seeds.silent() == ["n3:1"]
+
+
+def test_a_reported_alias_lapses_when_its_address_is_no_longer_a_seed() -> None:
+    n1, n2 = ManualReplica("n1", seeds=["n3"]), ManualReplica("n2", seeds=["n1"], start=2)
+    seeds = n1.replica._peers.cluster_check.seed_discovery.seeds
+    n2.reach("n3:1", n1.address)
+    run([n1, n2], 3_000)
+    assert seeds.silent() == []
+    n1.replica.handle_seeds(["n4:1"], n1.now)
+    n1.replica.handle_seeds(["n3:1"], n1.now)
+    assert seeds.silent() == ["n3:1"]
+
+
+@pytest.mark.parametrize("has_data", [False, True])
+def test_only_an_unsettled_node_reports_aliases(has_data: bool) -> None:
+    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"], start=2)
+    if has_data:
+        n1.write(kv("k"), b"1")
+    n2.reach("public1:1", n1.address)
+    run([n1, n2], 3_000)
+    assert is_settled(n2) == has_data
+    n2.replica.handle_connected(n1.address, n2.now)
+    n2.pump()
+    (hello,) = (message for message in n2.take_messages() if isinstance(message, Hello))
+    assert hello.aliases == (() if has_data else (AddressAlias("public1:1", n1.address),))
