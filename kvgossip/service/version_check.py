@@ -6,7 +6,7 @@ server ships this file, so ``RELEASE`` is always the server's version.
 
 import kvgossip
 
-RELEASE = "0.17.0"
+RELEASE = "0.18.0.dev0"
 
 
 def version_mismatch_reason() -> str | None:

@@ -13,4 +13,4 @@ labels:
       app.kubernetes.io/part-of: kvgossip
 images:
   - name: kvgossip
-    newTag: 0.17.0
+    newTag: 0.18.0.dev0

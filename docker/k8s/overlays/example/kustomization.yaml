@@ -11,7 +11,7 @@ replicas:
 images:
   - name: kvgossip
     newName: registry.example/kvgossip
-    newTag: 0.17.0
+    newTag: 0.18.0.dev0
 patches:
   - target:
       kind: StatefulSet
