@@ -42,8 +42,6 @@ class WriteEvent(NamedTuple):
     wall_ms: int
     collection_expiry: Expiry | None = None
     """For a write to a set member or map field, the TTL of the whole set or map."""
-    may_cover: bool = False
-    """True if ``stamp`` is far ahead, and all members understand a covering TTL."""
 
     @property
     def collection_cutoff(self) -> Stamp:
@@ -53,7 +51,7 @@ class WriteEvent(NamedTuple):
 
     def set_ttl(self, old: Expiry | None, at_ms: int) -> Expiry:
         """Return ``old`` after this write sets its time to ``at_ms``. What has expired stays expired."""
-        return next_expiry(old, self.dot, self.stamp, at_ms, wall_ms=self.wall_ms, may_cover=self.may_cover)
+        return next_expiry(old, self.dot, self.stamp, at_ms, wall_ms=self.wall_ms)
 
 
 # -- PUT and DELETE

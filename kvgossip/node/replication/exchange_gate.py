@@ -22,7 +22,6 @@ node therefore initiates one only if it has missed writes, and accepts one only 
 from collections.abc import Callable
 from typing import Protocol
 
-from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.ids import Address
 from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.replication.exchange_source import ExchangeSource
@@ -128,10 +127,6 @@ class ExchangeGate:
         # Another transfer with the peer's zone may have begun since this exchange opened.
         may_receive = may_start and self._zone_router.may_continue(sender, now_ms)
         exchange.handle_opened(response, now_ms, may_receive=may_receive, link=self._limits.link_to(sender))
-        if exchange.is_peer_behind and not self._has_applied_as_much(response):
-            # A peer of feature level 14 may accept an exchange without knowing the latest horizon. It is
-            # about to adopt deletes within that horizon, and must not accept the deleted values again.
-            self._share_horizon(sender)
         if exchange.is_receiving:
             self._zone_router.handle_difference(sender, now_ms)
 
@@ -143,10 +138,6 @@ class ExchangeGate:
             return False  # it was offered after this exchange had opened
         return not self._is_gossip_delivering(peer, peer_row_count, now_ms)
 
-    def _has_applied_as_much(self, opened: messages.ExchangeOpened) -> bool:
-        """Return True if this node's clock would add no write of the latest horizon to the peer's."""
-        return decode_clock(opened.clock).includes(self._horizon_state.applied_writes)
-
     # -- as responder
 
     def handle_open(self, sender: Address, request: messages.ExchangeOpen, now_ms: int) -> None:
@@ -154,16 +145,12 @@ class ExchangeGate:
         root, horizon = self._source.tree.root, self._horizon_state.effective
         roots_match = (root.sum, root.row_count) == (request.root, request.row_count)
         latest = self._horizon_state.latest
-        senders_latest_id = request.gc_horizon_id
-        if request.is_behind:
-            # A peer of feature level 14 may not say which horizon it is behind. It does not help to send it
-            # this node's each time, because it would respond with yet another exchange.
-            senders_latest_id = request.latest_horizon_id or latest.id
+        senders_latest_id = request.latest_horizon_id if request.is_behind else request.gc_horizon_id
         # With equal roots no data flows, so there is no transfer to approve.
         if not roots_match and not self._approve_transfer(sender, request.row_count, now_ms):
             self._decline(sender, request)
         elif senders_latest_id < latest.id:  # the sender is unaware of it
-            self._share_horizon(sender)
+            self._outbox.send(sender, messages.FrontierShare(latest.encode()))
             self._decline(sender, request)
         elif request.gc_horizon_id > horizon.id or senders_latest_id > latest.id:
             self._request_horizon(sender, now_ms)
@@ -266,6 +253,3 @@ class ExchangeGate:
         # A lower bound on the rows that the peer lacks. If gossip has fewer to send, an exchange is needed.
         missing_count = self._source.tree.root.row_count - peer_row_count
         return self._host.is_gossip_delivering(peer, missing_count, now_ms)
-
-    def _share_horizon(self, peer: Address) -> None:
-        self._outbox.send(peer, messages.FrontierShare(self._horizon_state.latest.encode()))

@@ -182,7 +182,7 @@ class ExchangeOpen(AntiEntropy, tag=40):
 
     ``gc_horizon_id`` identifies the sender's GC horizon. ``is_behind`` means that the sender knows of a later
     horizon but lacks some of its writes, and so may hold stale rows. ``latest_horizon_id`` then identifies
-    that one. A peer of feature level 14 may omit it.
+    that one.
     """
 
     session: U64

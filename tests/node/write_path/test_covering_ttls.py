@@ -7,7 +7,6 @@ import pytest
 from kvgossip.model.causality.hlc import STAMP_ZERO
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key
-from kvgossip.node import components
 from kvgossip.node.read_path.view import read_view
 from kvgossip.node.write_path.operations import Increment, Touch, Write
 from tests.node.history.recorded import apply
@@ -125,13 +124,3 @@ def test_it_covers_timestamps_of_which_the_node_has_no_record(subject: Subject, 
     subject.touch(nodes[0])
     run(nodes, TTL_MS)
     assert subject.read(nodes[0]) is None
-
-
-def test_it_is_not_written_while_a_member_cannot_read_it(
-    subject: Subject, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(components, "COVERING_TTL_FEATURES", 1_000)
-    nodes = after_fast_clock(subject)
-    subject.touch(nodes[0])
-    run(nodes, 2 * TTL_MS)
-    assert subject.read(nodes[0]) is not None
