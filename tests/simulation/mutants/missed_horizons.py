@@ -39,8 +39,8 @@ MISSED_HORIZON_MUTANTS = (
     Mutant(
         "effective-horizon-shared",
         "node/replication/exchange_gate.py",
-        "FrontierShare(self._horizon_state.latest.encode())",
-        "FrontierShare(self._horizon_state.effective.encode())",
+        "FrontierShare(latest.encode())",
+        "FrontierShare(horizon.encode())",
         "Convergence",
         "responder_misses_combined_horizon",
     ),
