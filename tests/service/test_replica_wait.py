@@ -6,7 +6,8 @@ import pytest
 
 from kvgossip.node.interface.status import ReadQuorumReport
 from tests.node_fixtures import server_per_module, three_nodes_per_module
-from tests.service.three_nodes import MAJORITY, with_query
+from tests.service.three_nodes import MAJORITY, lose_acknowledgments, three_nodes, with_query
+from tests.waiting import until
 
 NO_WAIT = "copies=majority&max-wait=0.05"
 JSON_LINES = {"Accept": "application/x-ndjson"}
@@ -183,7 +184,6 @@ def test_a_write_with_an_impossible_goal_stores_nothing(nodes, copies, method, t
     [
         ("PUT", "/v1/kv/lone", b"1", None),
         ("PUT", "/v1/mv/lone", b"1", None),
-        ("POST", "/v1/kv/lone-count?add=5", b"", 5),
         ("PUT", "/v1/set/lone?member=m", b"", None),
         ("POST", "/v1/set/lone", b'{"add": ["n"]}', {"added": 1, "removed": 0}),
     ],
@@ -196,6 +196,38 @@ def test_a_stored_write_that_lacks_its_copies_is_an_error_that_says_so(nodes, me
     assert "kv-session" in failed.headers
     assert ("kv-dot" in failed.headers) == (not body.startswith(b"{"))
     assert "retry-after" not in failed.headers
+
+
+def test_a_retried_increment_counts_once(nodes):
+    target = "/v1/kv/retried?add=1"
+    with nodes.cutting_off_c():
+        assert nodes.c.call("PUT", f"/v1/kv/retried?{NO_WAIT}", b"0").problem == "outcome-unknown"
+        for _ in range(3):
+            refused = nodes.c.call("POST", f"{target}&{NO_WAIT}")
+            assert (refused.status, refused.problem) == (503, "too-few-replicas")
+            assert "nothing was stored" in refused.json()["detail"]
+    assert nodes.c.call("POST", f"{target}&{MAJORITY}").body == b"1\n"
+
+
+def test_an_increment_stores_nothing_while_a_needed_disk_is_full():
+    def is_known_to_be_full():
+        members = nodes.a.in_loop(lambda: nodes.a.node.replica.members(nodes.a.node.now()))
+        return not all(status.member.can_store for status in members)
+
+    with three_nodes() as nodes:
+        nodes.c.node.replica._components.store.full_reason = "no space left"
+        until(is_known_to_be_full)
+        for key, query in (("kv/n", "add=1"), ("kv/n", "add=1&ttl=1h"), ("map/m", "field=n&add=1")):
+            target = f"/v1/{key}?{query}&copies=all&max-wait=0.1"
+            until(lambda: "(c cannot)" in nodes.a.call("POST", target).json()["detail"])  # noqa: B023
+        assert nodes.a.get("/v1/kv/n").status == nodes.a.get("/v1/map/m?field=n").status == 404
+        assert nodes.a.call("POST", f"/v1/kv/n?add=1&{MAJORITY}").body == b"1\n"
+
+
+def test_an_increment_whose_acknowledgments_are_lost_says_that_it_is_stored(alone, monkeypatch):
+    lose_acknowledgments(alone, monkeypatch)
+    failed = alone.call("POST", "/v1/kv/lone-count?add=5&copies=all")
+    assert (failed.problem, failed.json()["stored"], failed.json()["result"]) == ("outcome-unknown", True, 5)
 
 
 def test_an_increment_of_a_field_is_not_hidden_by_a_delete_that_its_node_had_missed(nodes):

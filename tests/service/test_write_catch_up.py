@@ -24,7 +24,7 @@ def spy(server, monkeypatch):
     spy = SimpleNamespace(report=CAUGHT_UP, row_counts=[], waits_ms=[], dot_counts=[], now_s=0.0)
     find_copies = server.node.begin_find_copies
 
-    async def catch_up_with(goal, *, wait_ms, keys):
+    async def catch_up_with(goal, *, wait_ms, keys=()):
         spy.row_counts.append(len(keys))
         spy.waits_ms.append(wait_ms)
         spy.now_s += wait_ms / 1_000
@@ -99,6 +99,12 @@ def test_catching_up_leaves_time_for_the_acknowledgments(server, spy, target, wa
     server.put("/v1/kv/t", b"1")
     server.call("DELETE", f"/v1/{target}copies=all")
     assert spy.waits_ms[:2] == waits_ms
+
+
+def test_a_probe_leaves_the_whole_time_for_the_acknowledgments(server, spy, monkeypatch):
+    monkeypatch.setattr(type(server.node.replica), "is_known_reachable", lambda *_: False)
+    assert server.call("POST", "/v1/kv/probed?add=1&copies=all&max-wait=0.75").body == b"1\n"
+    assert spy.waits_ms == [750, 750]
 
 
 def test_an_increment_and_its_retry_confirm_the_counter_and_the_record_and_nothing_else(server, spy):

@@ -25,7 +25,7 @@ class Role(Enum):
     DELETE = auto()
     """Both, because it removes what they have stored."""
     DEPENDENT = auto()
-    """Both, because it has a condition, resets a TTL, has an idempotency key, or increments a field."""
+    """Their responses before it is stored, because it has a condition, resets a TTL, or is an increment."""
     CONFLICT = auto()
     """Their writes, which fail its condition."""
     MISS = auto()
@@ -155,8 +155,9 @@ REQUESTS = (
         python=lambda kv, cell: kv.mv.set(cell.key, "mine", context=cell.fill("CONTEXT")),
     ),
     Request(
-        "increment", Role.WRITE, NOTHING, COUNTED_ONCE,
+        "increment", Role.DEPENDENT, NOTHING, COUNTED_ONCE,
         http="POST /v1/kv/KEY?add=1", lines=[{"op": "add", "add": 1}],
+        python=lambda kv, cell: kv.counter(cell.key).add(),
     ),
     Request(
         "member-add", Role.WRITE, NOTHING, Effect("/v1/set/KEY?member=mine", 204),
