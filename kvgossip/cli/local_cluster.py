@@ -24,6 +24,7 @@ from secrets import token_hex
 from types import MappingProxyType
 
 import kvgossip
+from kvgossip.cli.files.temporary import temporary_file_error
 from kvgossip.cli.flags.setting import PREFIX
 
 TUNING_PREFIX = f"{PREFIX}TUNING_"
@@ -164,9 +165,12 @@ class LocalCluster:
         With ``joined``, each node has all others as seeds. With ``has_secret``, their links are encrypted.
         ``tuning`` overrides fields of ``Tuning``. ``{name}`` and ``{dir}`` are substituted in ``flags``.
         """
-        self.directory = Path(tempfile.mkdtemp(prefix="kvgossip-"))
-        secret = self.directory / "secret"
-        secret.write_text(token_hex(32))
+        try:
+            self.directory = Path(tempfile.mkdtemp(prefix="kvgossip-"))
+            secret = self.directory / "secret"
+            secret.write_text(token_hex(32))
+        except OSError as error:
+            raise temporary_file_error(error) from None
         addresses = free_addresses(2 * count)
         apis, peers = addresses[:count], addresses[count:]
         self.nodes: list[NodeProcess] = []

@@ -10,7 +10,6 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from io import SEEK_END
-from tempfile import TemporaryFile
 from typing import IO, NamedTuple
 
 from kvgossip.cli.data.export_format import (
@@ -20,6 +19,7 @@ from kvgossip.cli.data.export_format import (
     read_line,
     text_lines,
 )
+from kvgossip.cli.files.temporary import temporary_copy
 from kvgossip.cli.files.text_lines import TextLine, read_content, read_text_lines
 from kvgossip.cli.remote.batches import encode_operation
 from kvgossip.cli.terminal.exit_code import CommandError
@@ -73,12 +73,9 @@ def as_export_lines(file: IO[bytes], name: str, prefix: str, options: ReadOption
     if parsed is None and not prefix:
         yield file
         return
-    with TemporaryFile() as lines:
-        if parsed is None:
-            _add_prefix(file, name, prefix, lines)
-        else:
-            _write(parsed, name, prefix, lines, sort=False)
-        yield lines
+    lines = _add_prefix(file, name, prefix) if parsed is None else _convert(parsed, name, prefix, sort=False)
+    with temporary_copy(lines) as copy:
+        yield copy
 
 
 @contextmanager
@@ -88,9 +85,8 @@ def as_sorted_export(file: IO[bytes], name: str, prefix: str, options: ReadOptio
     if parsed is None:
         yield file
         return
-    with TemporaryFile() as lines:
-        _write(parsed, name, prefix, lines, sort=True)
-        yield lines
+    with temporary_copy(_convert(parsed, name, prefix, sort=True)) as copy:
+        yield copy
 
 
 def _parse_foreign(file: IO[bytes], name: str, options: ReadOptions) -> ParsedFile | None:
@@ -111,15 +107,15 @@ def _parse_foreign(file: IO[bytes], name: str, options: ReadOptions) -> ParsedFi
     raise CommandError(f"{name} needs more memory than this process may use: split it")
 
 
-def _write(parsed: ParsedFile, name: str, prefix: str, lines: IO[bytes], *, sort: bool) -> None:
-    """Write a line for each key, and print the format and the notices. Raises ``CommandError``."""
+def _convert(parsed: ParsedFile, name: str, prefix: str, *, sort: bool) -> Iterator[bytes]:
+    """Yield a line for each key, and print the format and the notices. Raises ``CommandError``."""
     print_note(f"{name} is {parsed.format_name}")
     keys = _validated_keys(parsed, name, prefix)
     if sort:
         keys = sorted(keys, key=lambda encoded: encoded.file_key.key)
-    lines.writelines(encoded.line for encoded in keys)
-    if not lines.tell():
-        lines.write(b"\n")  # as in an export without keys
+    lines = (encoded.line for encoded in keys)
+    yield next(lines, b"\n")  # an export without keys is one blank line
+    yield from lines
     for notice in parsed.notices:
         print_note(notice)
 
@@ -159,11 +155,11 @@ def _encode(key: ParsedKey, prefix: str, now_ms: int) -> _EncodedKey:
     return _EncodedKey(line, FileKey(parsed.key, parsed.values, key.location))
 
 
-def _add_prefix(file: IO[bytes], name: str, prefix: str, lines: IO[bytes]) -> None:
-    """Copy native lines with prefixed keys, preserving line numbers for the later validation."""
+def _add_prefix(file: IO[bytes], name: str, prefix: str) -> Iterator[bytes]:
+    """Yield native lines with prefixed keys, preserving line numbers for the later validation."""
     previous_number = 0
     for line in text_lines(file, name):
-        lines.write(b"\n" * (line.number - previous_number - 1))
+        yield b"\n" * (line.number - previous_number - 1)
         previous_number = line.number
         try:
             fields = json.loads(line.text)
@@ -176,9 +172,9 @@ def _add_prefix(file: IO[bytes], name: str, prefix: str, lines: IO[bytes]) -> No
             )
         except ValueError, TypeError, AttributeError, RecursionError:
             text = line.text
-        lines.write(text + b"\n" * line.has_newline)
+        yield text + b"\n" * line.has_newline
     if not previous_number and file.seek(0, SEEK_END):  # blank lines, as in an export without keys
-        lines.write(b"\n")
+        yield b"\n"
 
 
 def _prefixed_key(prefix: str, key: str, kind_name: object) -> str:

@@ -3,10 +3,10 @@
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from tempfile import TemporaryFile
 from typing import IO
 
 from kvgossip.cli.files.environment import check_not_environment
+from kvgossip.cli.files.temporary import temporary_copy
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.terminal.output import escape
 from kvgossip.client.nodes.node_url import redact_secrets
@@ -38,8 +38,11 @@ def seekable(file: IO[bytes]) -> Iterator[IO[bytes]]:
     if file.seekable():
         yield file
     else:
-        with TemporaryFile() as copy:
-            while copy.write(file.read(COPY_BYTES)) == COPY_BYTES:  # a terminal reports EOF only once
-                pass
-            copy.seek(0)
+        with temporary_copy(_chunks(file)) as copy:
             yield copy
+
+
+def _chunks(file: IO[bytes]) -> Iterator[bytes]:
+    while len(chunk := file.read(COPY_BYTES)) == COPY_BYTES:  # a terminal reports EOF only once
+        yield chunk
+    yield chunk

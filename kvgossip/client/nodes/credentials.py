@@ -13,7 +13,7 @@ nodes do not know yet.
 import re
 import ssl
 from binascii import a2b_base64
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -288,9 +288,13 @@ def _context_from_blocks(file: Path, blocks: list[tuple[bytes, bytes, bytes]]) -
             return ssl.create_default_context(cafile=file)
     from tempfile import TemporaryDirectory
 
-    with TemporaryDirectory() as directory:
-        copy = Path(directory, "ca.pem")
-        copy.write_bytes(b"\n".join(line.strip() for block, _, _ in blocks for line in block.splitlines()))
+    with ExitStack() as stack:
+        try:
+            copy = Path(stack.enter_context(TemporaryDirectory()), "ca.pem")
+            copy.write_bytes(b"\n".join(line.strip() for pem, _, _ in blocks for line in pem.splitlines()))
+        except OSError as error:
+            reason = f"it needs a temporary copy, so set TMPDIR to a writable directory ({error.strerror})"
+            raise OSError(error.errno, reason) from None
         return ssl.create_default_context(cafile=copy)
 
 
