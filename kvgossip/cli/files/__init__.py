@@ -1,1 +1,1 @@
-"""File input and output for commands: files or stdin, backups, and atomic writes."""
+"""File input and output for commands: files or stdin, backups, secrets, temporary files and atomic writes."""

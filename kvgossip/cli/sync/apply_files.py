@@ -32,6 +32,7 @@ from kvgossip.cli.data.import_convert import FileKey, read_file_keys
 from kvgossip.cli.data.key_writer import Values
 from kvgossip.cli.data.reconcile import KeyState
 from kvgossip.cli.files.input_file import open_input, seekable
+from kvgossip.cli.files.secret_files import check_not_secret, describe_secret
 from kvgossip.cli.files.text_lines import read_content
 from kvgossip.cli.remote.batches import display_name
 from kvgossip.cli.remote.client import key_target
@@ -92,12 +93,14 @@ class SourceFiles:
             if path == "-":
                 self._parse_file(path, self.prefix)
             elif os.path.isdir(path):
+                check_not_secret(path)
                 if not self._read_directory(Path(path), Path(), ancestors=()):
                     self._prefix_gaps[self.prefix] = f"{path} has no files"
             elif self._is_excluded(Path(path), Path(path)):
                 self._prefix_gaps[self.prefix] = f"{path} is excluded"
             else:
                 self._parse_file(path, self.prefix)
+                check_not_secret(path)  # the parser comes first, because it has better advice for a backup
         unused = [pattern for pattern in self._excludes if pattern not in self._used_excludes]
         advice = "name one as a PATH to read its settings, or add --all-files to store each as one value"
         for line in (
@@ -141,7 +144,7 @@ class SourceFiles:
         return any(has_files)
 
     def _read_entry(self, path: Path, relative: Path, ancestors: tuple[Path, ...]) -> bool:
-        """Read a file or a subdirectory. Return False if it is hidden, or a directory without files."""
+        """Read a file or a subdirectory. Return False if it is hidden, secret, or has no files."""
         is_hidden = path.name.startswith(".")
         if self._is_excluded(path, relative):
             self._leave_gap(relative, f"{path} is excluded")
@@ -149,6 +152,11 @@ class SourceFiles:
             return not is_hidden
         if is_hidden:
             self._skip_hidden(path, relative)
+            return False
+        if secret := describe_secret(path):
+            print_note(f"skipped {path}: it is {secret}")
+            self._leave_gap(relative, f"{path} is skipped")
+            self._leave_renamed_gap(path, relative, f"{path} is skipped")
             return False
         try:
             mode = path.stat().st_mode
