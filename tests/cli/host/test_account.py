@@ -357,9 +357,11 @@ def test_replicate_needs_an_administrator_and_makes_later_edits_fail(run: Run, p
     assert "replicate" not in path.read_text()
     run("add", "admin", "--operate")
     assert run("replicate")[0] == ExitCode.OK
-    code, _, err = run("remove", "app")
-    assert code == ExitCode.FAILURE
-    assert "repeat the command with --cluster" in err
+    text = path.read_text()
+    for argv in (("remove", "app"), ("token", "app"), ("add", "app", "--read")):
+        code, out, err = run(*argv)
+        assert (code, out, path.read_text()) == (ExitCode.FAILURE, "", text)
+        assert "repeat the command with --cluster" in err
     assert run("add", "rescue", "--token")[0] == run("remove", "rescue")[0] == ExitCode.OK
 
 
