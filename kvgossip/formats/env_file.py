@@ -72,11 +72,6 @@ def bare_names(text: str) -> list[str]:
     return [match["name"] for match in _STATEMENT.finditer(text) if match.lastgroup == "name"]
 
 
-def has_section(text: str) -> bool:
-    """Return whether a line outside of quotes starts like the header of an INI section."""
-    return any(match[0].lstrip().startswith("[") for match in _STATEMENT.finditer(text))
-
-
 def _statements(text: str) -> Iterator[tuple[str, re.Match[str]]]:
     """Yield the statements and invalid lines, each with its location."""
     line, previous = 1, None

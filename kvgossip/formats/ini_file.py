@@ -13,7 +13,7 @@ from pathlib import PurePath
 
 from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.formats import limits
-from kvgossip.formats.env_file import has_section, read_env_file
+from kvgossip.formats.env_file import read_env_file
 from kvgossip.formats.parsed import ImportFormatError, ParsedFile, ReadOptions, notice
 from kvgossip.formats.tree import Flattener, Member, Table
 
@@ -28,8 +28,8 @@ _INCLUDE = re.compile(r"^!include(?:dir)?[ \t]+(.*)", re.MULTILINE)
 """Matches MySQL's directives, such as ``!includedir /etc/mysql/conf.d/``."""
 
 _ADVICE = "--ini-dialect php or --ini-dialect mysql"
-_COMMENT_NOTICE = {"the text after ; or # is kept": re.compile(r"(?:\A|\s)[;#]|[;#]\s")}
-_NOTICES = _COMMENT_NOTICE | {
+_NOTICES = {
+    "the text after ; or # is kept": re.compile(r"(?:\A|\s)[;#]|[;#]\s"),
     "the quotes are stored as part of the value": re.compile(r"\A[\"']"),
     "an indented line continues the previous value": re.compile(r"\n[\w.-]++ *+=(?!=)"),
 }
@@ -78,11 +78,6 @@ class _IniSyntaxError(ImportFormatError):
 def read_ini(text: str, name: str, options: ReadOptions) -> ParsedFile:
     """Raises ``ImportFormatError``. A file that is invalid in the detected dialect is read as plain."""
     dialect = options.ini_dialect or _detect_dialect(name, text)
-    if not (dialect or options.explicit_format or has_section(text)):
-        env = read_env_file(text, options)  # files of shell variables are often named .cfg
-        if not any(key.problem for key in env.keys):
-            values = [Member(key.fields["key"], key.fields["value"]) for key in env.keys]
-            return env._replace(notices=[*env.notices, *_notices({_TOP_LEVEL: values}, _COMMENT_NOTICE)])
     notices = notice("included files are not read", _INCLUDE.findall(text))
     statements = _INCLUDE.sub("", text)
     if dialect in _STATEMENTS:
@@ -94,13 +89,30 @@ def read_ini(text: str, name: str, options: ReadOptions) -> ParsedFile:
             return read_ini(text, name, options._replace(ini_dialect="plain"))
     else:
         sections = _LineNumberParser(options).read_sections(statements)
-        notices += _notices(sections, _NOTICES)
+        notices += _notices(sections)
         defaults = (f"DEFAULT/{member.name}" for member in sections.get("DEFAULT", ()))
         notices += notice("[DEFAULT] is not copied into the other sections", defaults)
     flattener = Flattener(options)
     for section, members in sections.items():
         flattener.add_table(Table(members), _prefix(section))
-    return flattener.result("INI", notices)
+    parsed = flattener.result("INI", notices)
+    is_cfg = name.lower().removesuffix(".gz").endswith(".cfg")
+    if is_cfg and not (dialect or options.explicit_format) and list(sections) == [_TOP_LEVEL]:
+        _check_same_as_env(sections[_TOP_LEVEL], text, options)
+    return parsed
+
+
+def _check_same_as_env(members: list[Member], text: str, options: ReadOptions) -> None:
+    """Shell variables are often kept in a ``.cfg`` file too, so refuse one that has two meanings."""
+    keys = list(read_env_file(text, options).keys)
+    if any(key.problem for key in keys):
+        return
+    if {key.fields["key"]: key.fields["value"] for key in keys} != {
+        name: value for name, value, _ in members
+    }:
+        raise ImportFormatError(
+            "has other values as INI than as .env: rename it to .ini or .env, or use --input-format"
+        )
 
 
 def _detect_dialect(name: str, text: str) -> str | None:
@@ -157,8 +169,8 @@ class _LineNumberParser(configparser.RawConfigParser):
             limits.TABLES.check(len(self) - 2, self._read_options)  # without the top level and the defaults
 
 
-def _notices(sections: _Sections, patterns: dict[str, re.Pattern[str]]) -> Iterator[str]:
-    for message, pattern in patterns.items():
+def _notices(sections: _Sections) -> Iterator[str]:
+    for message, pattern in _NOTICES.items():
         names = (
             _prefix(section) + name
             for section, members in sections.items()

@@ -371,6 +371,7 @@ REJECTED = {
         "key a: it has no value",
     ),
     "other-list": ("[1, 2]", "is a JSON list, but not a list of keys"),
+    "empty-value": (ETCD.replace('"value"', '"x"'), 'If they are all empty, add "value": ""'),
     "keys-only": (ETCD.replace('"value"', '"x"'), "get the keys without --keys-only"),
     "no-base64": ('[{"key": "a", "flags": 0, "value": "ü"}]', "key a: its value is not base64"),
     "etcd-fields": ('"ClusterID" : 14841639068965178418\n', "(etcdctl get --prefix '' -w json)"),
