@@ -100,3 +100,11 @@ def test_draining_stops_only_the_registration(tmp_path: Path) -> None:
         assert is_running("python3")
         (tmp_path / "drained").unlink()
         until(lambda: is_running("kvgossip"))
+
+
+def test_the_file_server_gets_a_new_directory_without_the_node_s_files(tmp_path: Path) -> None:
+    python3 = f'echo "$@" >arguments; {RUNS_UNTIL_STOPPED}'
+    with running(INSTANCE, tmp_path, python3=python3, kvgossip=RUNS_UNTIL_STOPPED, sleep=SHORT_SLEEP):
+        until((tmp_path / "python3.pid").exists)
+    served = (tmp_path / "arguments").read_text().partition("--directory")[2].strip()
+    assert not list((tmp_path / served).iterdir())

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NoReturn
 from kvgossip.cli.flags.arguments import Commands, Extend, add_url, comma_separated
 from kvgossip.cli.flags.key_selection import check_prefix
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.output import escape
+from kvgossip.cli.terminal.output import escape, print_note
 from kvgossip.formats.text import body_from_json
 
 if TYPE_CHECKING:
@@ -26,7 +26,8 @@ def add_command(commands: Commands) -> None:
         help="run a program with keys as environment variables",
         description="Loads the keys, starts the program, and restarts it whenever they change. With --prefix"
         " app/, the key app/db/host becomes the variable db_host. If the program exits, this"
-        " command exits with the same code."
+        " command exits with the same code. If a key cannot be passed as a variable, the program does not"
+        " start, and one that is already running keeps its variables until the key is corrected."
         "\n\nTo run a node, use `kvgossip serve`.",
         epilog="example: kvgossip run --prefix app/ --upcase -- python app.py",
     )
@@ -190,6 +191,8 @@ class ProgramRunner:
         self._builder = builder
         self._trackers = {prefix: ChangeTracker(keeps_events=True) for prefix in prefixes}
         self._environment: dict[bytes, bytes] | None = None
+        self._refusal = ""
+        """Why the running program lacks the latest changes, if it does."""
         self._supervisor = Supervisor([signal.SIGHUP] if forwards_hup else [])
 
     def handler(self, prefix: str) -> Handler:
@@ -221,7 +224,16 @@ class ProgramRunner:
         for prefix, tracker in self._trackers.items():
             tracker.mark_reported()
             items[prefix] = [event for _, event in sorted((tracker.events or {}).items())]
-        environment = self._builder.build(items)
+        try:
+            environment = self._builder.build(items)
+        except CommandError as error:
+            if self._environment is None:
+                raise
+            if str(error) != self._refusal:
+                print_note(f"the program keeps its previous variables, because {error}")
+            self._refusal = str(error)
+            return
+        self._refusal = ""
         if environment == self._environment:
             return  # only a content type or an overridden key has changed
         self.stop()
@@ -244,8 +256,11 @@ class EnvironmentBuilder:
         self._warnings: set[str] = set()
 
     def build(self, items_by_prefix: Mapping[str, Iterable[Event]]) -> dict[bytes, bytes]:
-        """Return this process's environment, overlaid with a variable for each eligible key."""
-        environment = dict(os.environb)
+        """Return this process's environment, overlaid with a variable for each key.
+
+        Raises ``CommandError`` if a key cannot be passed, because the program would use a default instead.
+        """
+        variables: dict[str, dict[bytes, str]] = {}
         warnings: list[str] = []
         has_keys = False
         for prefix, events in items_by_prefix.items():
@@ -256,42 +271,50 @@ class EnvironmentBuilder:
                     f"no key starts with {escape(prefix)}, so it sets no variables; check it with"
                     " `kvgossip list`"
                 )
-            environment |= self._variables(prefix, items, warnings)
+            variables |= self._variables(prefix, items, warnings)
+        if problems := [
+            problem for name, keys in variables.items() if (problem := self._problem(name, keys))
+        ]:
+            raise CommandError("; ".join(problems))
         for warning in warnings:
             if warning not in self._warnings:
                 print(f"kvgossip: {warning}", file=sys.stderr)
         self._warnings = set(warnings)
-        return environment
+        return {**os.environb, **{name.encode(): value for name, (value,) in variables.items()}}
 
-    def _variables(self, prefix: str, items: Iterable[Event], warnings: list[str]) -> dict[bytes, bytes]:
+    def _variables(
+        self, prefix: str, items: Iterable[Event], warnings: list[str]
+    ) -> dict[str, dict[bytes, str]]:
+        """Return the distinct values of each variable, each with a key that has it."""
         from kvgossip.client.values import JSON
 
-        variables: dict[bytes, bytes] = {}
+        variables: dict[str, dict[bytes, str]] = {}
         for item in items:
             name = re.sub(r"[^A-Za-z0-9_]", "_", item["key"][len(prefix) :].strip("/"))
-            name = name.upper() if self._upcase else name
             key, value = escape(item["key"]), body_from_json(item)
             if value == b"null" and item.get("type") == JSON:
                 value = b""
-            if not name:
-                if value:  # an empty one is a folder that was imported from Consul
-                    warnings.append(f"{key} is skipped because nothing follows the prefix {escape(prefix)}")
-                continue
-            if b"\0" in value or len(name) + len(value) + 2 > VARIABLE_BYTES_MAX:
-                warnings.append(
-                    f"{key} is skipped because a variable cannot exceed 128 KiB or contain NUL bytes"
-                )
-                continue
-            if _loads_code(name, value) and name not in self._allowed:
-                warnings.append(
-                    f"{key} is skipped because anyone who can write it could run code as the program;"
-                    f" accept that with --allow-env {quote(name)}"
-                )
-                continue
-            if name.encode() in variables:
-                warnings.append(f"{key} overrides another key that also maps to {name}")
-            variables[name.encode()] = value
+            if name:
+                variables.setdefault(name.upper() if self._upcase else name, {})[value] = key
+            elif value:  # an empty one is a folder that was imported from Consul
+                warnings.append(f"{key} is skipped because nothing follows the prefix {escape(prefix)}")
         return variables
+
+    def _problem(self, name: str, keys: dict[bytes, str]) -> str | None:
+        """Say why a variable cannot be set, and what to do about it."""
+        (value, key), *others = keys.items()
+        if others:
+            return f"{' and '.join(keys.values())} give {name} different values: rename or delete one"
+        if b"\0" in value or len(name) + len(value) + 2 > VARIABLE_BYTES_MAX:
+            return (
+                f"{key} is too large for a variable (128 KiB), or has a NUL byte: move it to another prefix"
+            )
+        if _loads_code(name, value) and name not in self._allowed and value != os.environb.get(name.encode()):
+            return (
+                f"anyone who can write {key} could run code as the program: delete the key, or accept that"
+                f" with --allow-env {quote(name)}"
+            )
+        return None
 
 
 def _loads_code(name: str, value: bytes) -> bool:

@@ -110,8 +110,8 @@ def site(make_cluster: MakeCluster, tmp_path: Path) -> Iterator[tuple[Network, l
             host.node.command[host.node.command.index("--listen") + 1] = "0.0.0.0:7700"
             host.node.command += ["--allow-host", host.name]  # the node runs under this machine's name
             host.node.api = f"{host.address}:7700"
-            host.directory.mkdir()
-            (host.directory / "index.html").write_text(host.name)
+            (host.directory / "public").mkdir(parents=True)
+            (host.directory / "public/index.html").write_text(host.name)
             (host.directory / "nginx.conf").write_text(NGINX_CONF)
         yield net, hosts
         for host in hosts:  # pytest shows this if the test fails
