@@ -152,6 +152,7 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "copy_waits_for_silent_seed": bootstrap.copy_waits_for_silent_seed,
     "two_seed_clusters": joins.two_seed_clusters,
     "foreign_seed": joins.foreign_seed,
+    "leftover_keys": joins.leftover_keys,
     "reused_address": joins.reused_address,
     "lost_introducer": joins.lost_introducer,
     "snapshot_transfer": joins.snapshot_transfer,

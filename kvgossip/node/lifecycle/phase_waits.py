@@ -1,9 +1,11 @@
 """Decides when a node stops waiting in the ``DISCOVERING``, ``RESTORED`` and ``RECOVERING`` phases.
 
-In each of them, the node cannot tell whether peers that it has not reached hold data that it lacks.
+In each of them, the node cannot tell whether peers that it has not reached hold data that it lacks. A
+standalone node has a wait of its own, in any phase.
 """
 
 from collections.abc import Callable, Sequence
+from shlex import quote
 
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.node.interface.effects import EffectQueue
@@ -13,12 +15,13 @@ from kvgossip.node.lifecycle.bootstrap_peers import (
     BootstrapPeers,
     reports_complete,
 )
+from kvgossip.node.membership.cluster_check import ClusterCheck
 from kvgossip.node.membership.local_cluster import LocalCluster
 from kvgossip.node.membership.seed_discovery import SeedDiscovery
 from kvgossip.protocol.anti_entropy.scheduler import ExchangeScheduler
 from kvgossip.protocol.swim.member_rows import TrackedMember
 from kvgossip.protocol.swim.member_table import MemberTable
-from kvgossip.wire.messages import DiscoveryState
+from kvgossip.wire.messages import DiscoveryState, Standalone
 
 CONNECT_MS_MAX = 20_000
 """How long an empty node waits while it is connecting to a seed. Covers the DNS and connect timeouts."""
@@ -334,3 +337,46 @@ class RowRecovery:
 
     def _unsynced(self) -> list[TrackedMember]:
         return [peer for peer in self._peers.counted_members() if peer.member.replica not in self._synced]
+
+
+class StandaloneWait:
+    """Keeps a standalone node unready while it is closed (``node/membership/merge_rule.py``).
+
+    Its seeds get ``DISCOVERY_MS`` to respond. A silent seed delays it no longer, because a single node must
+    keep serving while the others that it expects are being set up.
+    """
+
+    def __init__(self, cluster_check: ClusterCheck, send_hello: Callable[[Address], None]) -> None:
+        self._cluster_check = cluster_check
+        self._send_hello = send_hello
+        self.check_ends_ms: int | None = None
+
+    @property
+    def reason(self) -> str | None:
+        """Why this node is unready, phrased to follow "the node", or None if it is not."""
+        if (seed := self._cluster_check.seed_with_other_data) is not None:
+            return f"has data that it stored alone, and its seed {seed} has other data"
+        if self._cluster_check.standalone is Standalone.CLOSED:
+            return "has data that it stored alone, and is checking whether its seeds have other data"
+        return None
+
+    @property
+    def remedy(self) -> str | None:
+        if (seed := self._cluster_check.seed_with_other_data) is None:
+            return None
+        return (
+            "to join without this node's data, stop it, move its data directory away and start it again; to"
+            " merge the data, which can replace or delete that cluster's keys, run"
+            f" `kvgossip join {quote(seed)}`"
+        )
+
+    def start(self, now_ms: int) -> None:
+        check = self._cluster_check
+        if check.seed_discovery.is_standalone and check.may_find_peers:
+            check.is_checking_seeds, self.check_ends_ms = True, now_ms + DISCOVERY_MS
+
+    def advance(self, now_ms: int) -> None:
+        if self.check_ends_ms is not None and now_ms >= self.check_ends_ms:
+            self._cluster_check.is_checking_seeds, self.check_ends_ms = False, None
+            for address in self._cluster_check.foreign_nodes.addresses:  # the empty ones may join now
+                self._send_hello(address)

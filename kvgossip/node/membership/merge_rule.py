@@ -10,6 +10,12 @@ or a round-robin name, leads to different nodes at different times, so new nodes
 accept writes and settle as separate clusters. These must still merge. But if the seed is later pointed at
 another cluster, one of the two is no longer young.
 
+A node is *standalone* if an earlier run stored data with neither seeds nor members. Without seeds, it is a
+cluster of one, which new nodes may join. With seeds, it may instead be the remains of a trial, whose keys
+must not replace those of a real cluster. It then merges with other data only through ``kvgossip join``. While
+those seeds have other data, or have not had time to say so, it is *closed*: it serves no clients, and not
+even an empty node joins it.
+
 ``docs/internals/protocol.md`` has the rule as a table, and ``tests/releases/test_merge_rule.py`` enumerates
 it.
 """
@@ -18,7 +24,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from kvgossip.model.cluster_identity import ClusterIdentity
-from kvgossip.wire.messages import DiscoveryState, Hello
+from kvgossip.wire.messages import DiscoveryState, Hello, Standalone
 
 FORMATION_MS = 600_000
 
@@ -46,6 +52,9 @@ class Encounter:
     is_settled: bool
     is_restored: bool
     is_founder: bool
+    has_data: bool
+    discovery: DiscoveryState
+    standalone: Standalone
     are_both_young: bool
     is_member: bool
     is_join_target: bool
@@ -66,12 +75,15 @@ def find_merge_reason(encounter: Encounter) -> MergeReason | None:
         return MergeReason.MEMBER
     if encounter.is_join_target:
         return MergeReason.JOIN
+    if _needs_join(encounter, other=hello) or _needs_join(hello, other=encounter):
+        return MergeReason.PROPOSAL if encounter.has_proposal and hello.is_unconditional else None
     # An operator who tests a backup must not join the live cluster by accident.
     if encounter.is_seed and not encounter.is_restored:
         if not encounter.is_settled:
             return MergeReason.OWN_SEED
         is_forming = hello.discovery is DiscoveryState.LOOKING and encounter.are_both_young
-        if not hello.has_data or is_forming or (encounter.replaces_member and not is_peer_settled):
+        has_new_disk = encounter.replaces_member and not is_peer_settled and not hello.standalone
+        if not hello.has_data or is_forming or has_new_disk:
             return MergeReason.NEW_SEED
         # Only a founder counts, so that a new node cannot connect two clusters that share a name in DNS.
         if encounter.is_shared_seed and encounter.is_founder and encounter.are_both_young:
@@ -84,3 +96,9 @@ def find_merge_reason(encounter: Encounter) -> MergeReason | None:
 
 def is_young(identity: ClusterIdentity, wall_ms: int) -> bool:
     return abs(wall_ms - identity.created_ms) < FORMATION_MS
+
+
+def _needs_join(node: Encounter | Hello, *, other: Encounter | Hello) -> bool:
+    if node.standalone is Standalone.OPEN:
+        return other.has_data and node.discovery is DiscoveryState.LOOKING
+    return node.standalone is Standalone.CLOSED

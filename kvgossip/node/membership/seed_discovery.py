@@ -31,6 +31,8 @@ SILENT_SEED_MS = 3_600_000
 class DiscoveryRecord(Enum):
     NEW = b"new"
     """Not settled: a seed may still lead this node into another cluster."""
+    STANDALONE = b"standalone"
+    """Not settled, but with data that was stored with neither seeds nor members."""
     SETTLED = b"settled"
     RESTORED = b"parted"
     """The data directory was restored from a backup."""
@@ -65,7 +67,11 @@ class SeedDiscovery:
 
     @property
     def is_settled(self) -> bool:
-        return self._record is not DiscoveryRecord.NEW
+        return self._record not in (DiscoveryRecord.NEW, DiscoveryRecord.STANDALONE)
+
+    @property
+    def is_standalone(self) -> bool:
+        return self._record is DiscoveryRecord.STANDALONE
 
     @property
     def is_restored(self) -> bool:
@@ -78,6 +84,13 @@ class SeedDiscovery:
         return DiscoveryState.LOOKING if self.seeds.silent(self._responded) else DiscoveryState.ALONE
 
     # -- inputs
+
+    def mark_standalone_if_alone(self) -> None:
+        """Call this at startup if the stored data was not written during a search for the seeds."""
+        has_had_members = bool(self._table.peers) or self._waiting_since_ms is not None
+        if not self.is_settled and not has_had_members:
+            self._record = DiscoveryRecord.STANDALONE
+            self.stage()
 
     def record_member(self, address: Address) -> None:
         """Record that a member of this cluster has responded at ``address``."""

@@ -88,6 +88,16 @@ class DiscoveryState(IntEnum):
     SETTLED = 3
 
 
+class Standalone(IntEnum):
+    """Whether a node has data that it stored alone (``node/membership/merge_rule.py``)."""
+
+    NO = 0
+    OPEN = 1
+    """New nodes may join it."""
+    CLOSED = 2
+    """No node may join it, because it was probably meant for the cluster of its seeds."""
+
+
 class Hello(Handshake, tag=1):
     """The handshake message. Peers exchange it until each has learned what the other knows about it.
 
@@ -151,6 +161,7 @@ class Hello(Handshake, tag=1):
     """The sender is looking for a stopped member at this address, so an unrelated node reports nothing."""
     aliases: Annotated[tuple[AddressAlias, ...], Meta(max_length=ALIASES_MAX)] = ()
     """For a receiver that cannot dial some of its seeds itself (``node/membership/seed_list.py``)."""
+    standalone: Standalone = Standalone.NO
 
 
 # -- failure detection (SWIM: Das, Gupta, Motivala 2002; nack: Dadgar, Phillips, Currey 2017) -------------

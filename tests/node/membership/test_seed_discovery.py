@@ -107,14 +107,6 @@ def test_seeds_do_not_merge_two_settled_clusters() -> None:
     assert len(cluster_ids(all_nodes)) == len(roots(all_nodes)) == 1
 
 
-def test_single_node_with_data_joins_through_its_seeds() -> None:
-    cluster_a, (alone,) = cluster("a1", "a2", start=1), cluster("b1", start=10)
-    alone = restart(alone, "a2", start=20)
-    run([*cluster_a, alone], 20_000)
-    assert len(cluster_ids([*cluster_a, alone])) == len(roots([*cluster_a, alone])) == 1
-    assert has_keys(alone, "a1", "b1") == [True, True]
-
-
 @pytest.mark.long
 def test_halves_of_a_partitioned_first_start_merge_with_their_data() -> None:
     names = ("n1", "n2", "n3", "n4")

@@ -82,6 +82,7 @@ SCENARIOS = [
     "copy_waits_for_silent_seed",
     "two_seed_clusters",
     "foreign_seed",
+    "leftover_keys",
     "reused_address",
     "lost_introducer",
     "snapshot_transfer",

@@ -17,8 +17,9 @@ cannot determine:
   replaces a value whose delete has already been garbage-collected. A node creates one when it fetches such a
   value from a peer that missed the delete.
 * ``Convergence`` does not require separate clusters to merge by themselves. When the workload ends, the
-  operator joins two nodes if they have settled in different clusters, one of which has a wiped node, and
-  neither knows the other as a member. From then on, it also joins any node that logs ``cluster-differs``.
+  operator joins two nodes if they are settled or standalone in different clusters, one of which has a wiped
+  node, and neither knows the other as a member. From then on, it also joins any node that logs
+  ``cluster-differs``.
 * ``DurableBeforeSeen`` and ``AckedWritesSurvive`` require only the row, and no entry in the node clock, for a
   deduplicated retry at a node that is rebuilding that clock after it lost rows.
 * ``AvailableAlone`` skips a request if its node was down, frozen or had a failing disk while the request was

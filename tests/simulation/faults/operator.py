@@ -200,11 +200,11 @@ class Operator:
         self._cluster.requests.leave(node, finish, will_return=will_return)
 
     def _must_reject(self, node: SimNode, peer: SimNode) -> bool:
-        """Return True if ``node`` has settled in another cluster, and does not know ``peer`` as a member."""
+        """Return True if ``node`` is settled or standalone in another cluster, and does not know ``peer``."""
         if node.running.cluster_id == peer.running.cluster_id:
             return False
         peer_id, *_ = self._member_ids(peer)
-        return node.has_settled_in_cluster and peer_id not in self._member_ids(node)
+        return (node.has_settled_in_cluster or node.is_standalone) and peer_id not in self._member_ids(node)
 
     def _member_ids(self, node: SimNode) -> list[ReplicaId]:
         """Return the ID of ``node``, followed by those of the members that it knows."""

@@ -367,7 +367,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-new-node-joins-the-clusters-of-all-its-seeds",
         "node/membership/seed_discovery.py",
-        "        return self._record is not DiscoveryRecord.NEW\n",
+        "        return self._record not in (DiscoveryRecord.NEW, DiscoveryRecord.STANDALONE)\n",
         "        return self._record is DiscoveryRecord.RESTORED\n",
         "ClustersStayApart",
         experiment="two_seed_clusters",
@@ -380,6 +380,15 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
         "        return False\n",
         "ClustersStayApart",
         experiment="foreign_seed",
+    ),
+    # Data that a node stored alone follows the seeds that the node is given later.
+    Mutant(
+        "a-trial-takes-its-keys-to-its-seeds",
+        "node/membership/seed_discovery.py",
+        "        return self._record is DiscoveryRecord.STANDALONE\n",
+        "        return False\n",
+        "ClustersStayApart",
+        experiment="leftover_keys",
     ),
     # -- watches
     # A watch resumes on a node that lacks writes that the client has already seen.

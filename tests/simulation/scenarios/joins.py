@@ -51,6 +51,24 @@ def foreign_seed(seed: int) -> None:
     _check_rejected(harness)
 
 
+def leftover_keys(seed: int) -> None:
+    """A node stores a key alone, and restarts with a seed in a cluster with data."""
+    harness = Harness(2, seed, checkers=[ClustersStayApart])
+    ours = list(harness.nodes)
+    _settle(harness, ours)
+    trial = _start_foreign_node(harness, [])
+    harness.run(REPLICATION_MS)
+    harness.write(trial, "key of the trial")
+    harness.run(REPLICATION_MS)
+    harness.cluster.crash(trial, is_power_loss=False)
+    trial.seeds = (harness.rng.choice(ours).address,)
+    harness.cluster.start(trial)
+    harness.run_and_check(JOIN_MS)
+    _check_rejected(harness)
+    if not trial.running.is_bootstrapping:
+        raise Violation("ClustersStayApart", "the refused node serves its own keys")
+
+
 def reused_address(seed: int) -> None:
     """A member's address, which is nobody's seed, passes to a node of another settled cluster with data."""
     harness = Harness(3, seed, checkers=[ClustersStayApart])

@@ -211,6 +211,11 @@ class SimNode:
         return self.disk.store.get_meta(META_DISCOVERY) == DiscoveryRecord.SETTLED.value
 
     @property
+    def is_standalone(self) -> bool:
+        """True if the node has recorded on disk that it stored its data alone."""
+        return self.disk.store.get_meta(META_DISCOVERY) == DiscoveryRecord.STANDALONE.value
+
+    @property
     def replica_id(self) -> ReplicaId:
         return self.running._peers.membership.table.local_member.replica
 
