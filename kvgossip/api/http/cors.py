@@ -8,7 +8,8 @@ therefore rejected if their headers show another origin:
   ``same-origin`` and ``none``, which means that no page was involved.
 * Without that header, ``Origin`` must match the host that the request was sent to.
 * A page can become same-origin by pointing its own name at this machine (DNS rebinding). If there is an
-  ``Origin``, the ``Host`` must therefore be an IP address, ``localhost``, or the host of an allowed origin.
+  ``Origin``, the ``Host`` must therefore be an IP address, a name that nobody can register, such as
+  ``localhost``, or the host of an allowed origin.
 
 Pages cannot forge these headers. Non-browser clients send neither, so they always pass. Reads pass too,
 because without CORS headers another origin cannot see the response.
@@ -257,9 +258,9 @@ async def check_allowed_host(
 class AllowedHosts:
     """The host names under which clients may address a node.
 
-    They are any IP address, ``localhost``, the machine's short and fully qualified name, the hosts that the
-    node listens on or advertises, those in ``seeds``, ``allow_host`` and ``allow_origin``, and the names in
-    the node's certificate, where ``*`` matches one label.
+    They are those that are safe from DNS rebinding, the machine's short and fully qualified name, the hosts
+    that the node listens on or advertises, those in ``seeds``, ``allow_host`` and ``allow_origin``, and the
+    names in the node's certificate, where ``*`` matches one label.
     """
 
     def __init__(self, node: Node) -> None:

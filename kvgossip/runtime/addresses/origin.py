@@ -20,6 +20,8 @@ _HOST = re.compile(
 """The groups are an IPv6 address without its zone, or else a name or IPv4 address, and then the port."""
 _ORIGIN = re.compile(r"([A-Za-z][A-Za-z0-9+.-]{0,63})://([^/?#]*)(.*)", re.DOTALL)
 """The groups are the scheme, ``host[:port]``, and any path, query or fragment."""
+_PRIVATE_DOMAINS = (".internal", ".svc", ".svc.cluster.local")
+"""Nobody can register a name under these. Docker and Podman name the host there, and Kubernetes Services."""
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 
 
@@ -53,8 +55,9 @@ class Host(NamedTuple):
 
     @property
     def is_rebinding_safe(self) -> bool:
-        """True for an IP address or ``localhost``, which DNS rebinding cannot redirect."""
-        return self.name == "localhost" or Endpoint(self.name, 0).is_numeric
+        """True for an IP address, ``localhost`` or a private domain, which DNS rebinding cannot redirect."""
+        name = self.name
+        return name == "localhost" or name.endswith(_PRIVATE_DOMAINS) or Endpoint(name, 0).is_numeric
 
 
 class Origin(NamedTuple):

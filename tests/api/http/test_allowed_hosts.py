@@ -42,6 +42,7 @@ def status(
         ),
         *(gethostname(), f"{gethostname().upper()}:7700", "proxy.example", "proxy.example.:443", "kv:7700"),
         *("app.example", "app.example:8443", ""),
+        *("host.docker.internal:7700", "host.containers.internal", "kv.ns.svc", "kv.ns.svc.cluster.local."),
     ],
 )
 def test_allowed_host_is_accepted(server: RunningServer, host: str) -> None:
@@ -50,7 +51,16 @@ def test_allowed_host_is_accepted(server: RunningServer, host: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "host", ["evil.example", "x.proxy.example", "127.0.0.1.evil.example", "a!b", "kv:99999"]
+    "host",
+    [
+        "evil.example",
+        "x.proxy.example",
+        "127.0.0.1.evil.example",
+        "a!b",
+        "kv:99999",
+        "kv.svc.evil.example",
+        "evil.local",
+    ],
 )
 def test_other_hosts_are_421_except_for_health_probes(server: RunningServer, host: str) -> None:
     for method, target in (
@@ -125,7 +135,7 @@ def test_only_current_certificate_names_are_allowed(monkeypatch: pytest.MonkeyPa
 @pytest.fixture(scope="module")
 def plain(request_path_mode: None) -> Iterator[RunningServer]:
     """A node with neither accounts nor TLS, whose key ``a`` is in the read cache if that is in use."""
-    node = memory_node(allow_host=("kv.ns.svc",))
+    node = memory_node(allow_host=("kv.example",))
     node.settings = replace(node.settings, advertise_api="api.example:80", advertise_peer="peer.example:80")
     with serving(node) as server:
         server.put("/v1/kv/a", b"hunter2")
@@ -136,7 +146,17 @@ def plain(request_path_mode: None) -> Iterator[RunningServer]:
 
 @pytest.mark.parametrize(
     "host",
-    ["n7", "n7:7700", "app.localhost", "10.0.0.1", "[::1]", "kv.ns.svc:7700", "api.example", "peer.example"],
+    [
+        "n7",
+        "n7:7700",
+        "app.localhost",
+        "10.0.0.1",
+        "[::1]",
+        "kv.example",
+        "kv.ns.svc:7700",
+        "api.example",
+        "peer.example",
+    ],
 )
 def test_plain_node_accepts_its_own_names_and_those_without_a_domain(plain: RunningServer, host: str) -> None:
     for _ in range(3):
@@ -157,7 +177,7 @@ def test_plain_node_checks_an_absolute_form_target_despite_a_known_host(plain: R
 
 
 def test_the_names_of_the_seeds_are_allowed() -> None:
-    assert AllowedHosts(memory_node(seeds=("kv-peers.ns.svc",))).accepts("kv-peers.ns.svc:7700")
+    assert AllowedHosts(memory_node(seeds=("peers.example",))).accepts("peers.example:7700")
 
 
 def test_the_fully_qualified_name_is_looked_up_once_and_only_for_a_candidate(
