@@ -10,6 +10,7 @@ def from_another_host() -> Iterator[None]:
     """Affects the clients and peers that a node of this process first sees within the block."""
     with (
         patch("kvgossip.runtime.admission.is_within_host", return_value=False),
+        patch("kvgossip.runtime.listeners.listener.is_within_host", return_value=False),
         patch("kvgossip.runtime.transport.link_opener.is_within_host", return_value=False),
     ):
         yield

@@ -14,6 +14,7 @@ from kvgossip.resp.commands.table import COMMANDS
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.security.auth import authenticator
 from tests.docs.markdown import read, section
+from tests.other_host import from_another_host
 from tests.resp.port import Error, encode, redis_port
 from tests.runtime.listeners.limits import limit_connections
 from tests.security.accounts import password, token, write_accounts
@@ -162,13 +163,15 @@ def test_a_connection_is_closed_when_it_loses_a_permission_or_its_credential(tmp
         assert clients["kept"]("get a") is None
 
 
-def test_with_a_certificate_the_port_requires_tls(tmp_path, make_loop):
+def test_with_a_certificate_the_port_requires_tls_from_other_hosts(tmp_path, make_loop):
     authority = write_authority(tmp_path)
     write_certificate(tmp_path / "node.pem")
     with redis_port(tls_cert=tmp_path / "node.pem", make_loop=make_loop) as port:
         client = port.connect(ssl.create_default_context(cafile=authority))
         assert client.pipeline(("set", "k", b"x" * 500_000), "strlen k", "quit") == ["OK", 500_000, "OK"]
-        assert "rediss://" in port.connect()("ping")
+        assert port.connect()("ping") == "PONG"
+        with from_another_host():
+            assert "rediss://" in port.connect()("ping")
 
 
 def test_the_body_of_an_http_request_is_not_executed(port):

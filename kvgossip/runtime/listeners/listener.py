@@ -9,6 +9,7 @@ from contextlib import suppress
 from struct import pack
 from typing import Protocol
 
+from kvgossip.runtime.addresses.address_discovery import is_within_host
 from kvgossip.runtime.listeners.connection_limits import HANDSHAKES_MIN, ConnectionLimits, Port
 from kvgossip.runtime.listeners.lingering_close import UNREAD_TIMEOUT_S
 from kvgossip.runtime.transport.websocket import BACKLOG
@@ -132,7 +133,15 @@ async def listen(
     *,
     tls_required_response: bytes,
 ) -> ClientListener:
-    """Serve a listening socket. Plaintext clients get ``tls_required_response`` if TLS is required."""
+    """Serve a listening socket.
+
+    If TLS is required, plaintext clients of other hosts get ``tls_required_response``. Those of this host,
+    such as an SSH tunnel, send nothing over the network, and are served.
+    """
+
+    def reject_plaintext(sock: socket.socket) -> bytes | None:
+        is_allowed = not (tls and tls.is_required) or is_within_host(sock.getpeername(), sock.getsockname())
+        return None if is_allowed else tls_required_response
 
     async def accept_on(sock: socket.socket) -> asyncio.Server | TlsAcceptor:
         if tls is None:
@@ -141,7 +150,7 @@ async def listen(
             sock,
             connections,
             context=lambda: tls.server_context,
-            plaintext_rejection=tls_required_response if tls.is_required else None,
+            plaintext_rejection=reject_plaintext,
             pending_max=HANDSHAKES_MIN,
             has_room=connections.limits.has_room,
             handshake_timeout_s=HEAD_TIMEOUT_S,

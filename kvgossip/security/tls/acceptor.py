@@ -57,14 +57,14 @@ class TlsAcceptor:
         make_protocol: ProtocolFactory,
         *,
         context: Callable[[], ssl.SSLContext],
-        plaintext_rejection: bytes | None = None,
+        plaintext_rejection: Callable[[socket.socket], bytes | None] = lambda _: None,
         pending_max: int,
         has_room: Callable[[], bool] = lambda: False,
         handshake_timeout_s: float,
         shutdown_timeout_s: float,
         has_small_buffers: bool = False,
     ) -> None:
-        """Plaintext clients receive ``plaintext_rejection``, or are served normally if it is None.
+        """A plaintext client receives what ``plaintext_rejection`` returns, or is served if that is None.
 
         More than ``pending_max`` connections may be pending while ``has_room`` returns True.
         ``handshake_timeout_s`` applies to the first byte, and again to the TLS handshake.
@@ -175,10 +175,10 @@ class TlsAcceptor:
                 ssl_handshake_timeout=self._handshake_timeout_s,
                 ssl_shutdown_timeout=self._shutdown_timeout_s,
             )
-        elif self._plaintext_rejection is None:
+        elif (rejection := self._plaintext_rejection(sock)) is None:
             await self._loop.connect_accepted_socket(self._make_protocol, sock)
         else:
-            rejecting = _RejectingProtocol(self._plaintext_rejection)
+            rejecting = _RejectingProtocol(rejection)
             await self._loop.connect_accepted_socket(lambda: rejecting, sock)
             await rejecting.closed.wait()
 

@@ -21,6 +21,7 @@ from kvgossip.security.tls import contexts
 from tests.api.fast_path_fuzzing import FakeTransport
 from tests.api.http_server.shutdown import begin_blocked_shutdown
 from tests.api.server import RunningServer, memory_node, read_to_end, serving
+from tests.other_host import from_another_host
 from tests.runtime.listeners.limits import limit_connections
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import DEADLINE_S, until
@@ -79,15 +80,20 @@ def test_values_are_written_and_read_over_a_kept_connection(
     client.close()
 
 
+def test_plaintext_is_served_to_the_own_host(secured: RunningServer) -> None:
+    assert secured.call("PUT", "/v1/kv/tunneled", b"x").status in (201, 204)
+
+
 def test_plaintext_request_error_suggests_https(secured: RunningServer) -> None:
-    response = secured.call("PUT", "/v1/kv/plain", b"x" * 100_000)
+    with from_another_host():
+        response = secured.call("PUT", "/v1/kv/plain", b"x" * 100_000)
     assert response.status == 400
     assert "https://" in str(response.json()["detail"])
 
 
 def test_allow_mode_serves_tls_and_plaintext(directory: Path, context: ssl.SSLContext) -> None:
     node = memory_node(tls="allow", tls_cert=directory / "node.pem")
-    with serving(node) as server, dial(server, context) as secured:
+    with from_another_host(), serving(node) as server, dial(server, context) as secured:
         assert server.get("/livez").status == 200
         assert round_trip(secured, LIVEZ).startswith(b"HTTP/1.1 200 ")
 
