@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from shutil import rmtree
 
 from kvgossip.cli.local_cluster import TUNING_PREFIX, NodeProcess, free_addresses
 from tests.convergence import Convergence, differing_at
@@ -99,11 +98,6 @@ class MixedCluster:
         """Check a node for errors, and stop it gracefully."""
         check_no_errors([node])
         stop(node)
-
-    def downgrade(self, node: NodeProcess, code: Code) -> None:
-        """Start a stopped node with a release, as the manual says: on an empty data directory."""
-        rmtree(node.data_dir)
-        self.start(node, code)
 
     def restart_all(self, code: Code, flags: Callable[[], Sequence[str]] = tuple) -> None:
         """Stop all nodes, start them with the version ``code``, and wait until they have converged."""

@@ -12,7 +12,16 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import Client
 from tests.releases.nodes import MixedCluster
-from tests.releases.release import CURRENT, LAST, RELEASES, THIRD, Release, cases_of, unpack
+from tests.releases.release import (
+    CURRENT,
+    LAST,
+    LAST_WITH_ROCKSDB,
+    RELEASES,
+    THIRD,
+    Release,
+    cases_of,
+    unpack,
+)
 from tests.releases.visible_state import Directory, read_row, take_reading
 from tests.waiting import DEADLINE_S
 
@@ -22,7 +31,9 @@ WITH_BACKUPS = RELEASES[1:]
 """The first release had neither command."""
 
 
-@pytest.mark.parametrize("old", cases_of(WITH_BACKUPS, in_ci=(WITH_BACKUPS[0], THIRD, LAST)))
+@pytest.mark.parametrize(
+    "old", cases_of(WITH_BACKUPS, in_ci=(WITH_BACKUPS[0], THIRD, LAST_WITH_ROCKSDB, LAST))
+)
 def test_the_backup_and_the_export_of_a_release_restore_all_its_data(
     old: Release,
     shared: Path,

@@ -27,7 +27,7 @@ from kvgossip.store.sqlite.repair import repair_directory
 from kvgossip.store.sqlite.rocksdb_reader import RocksDirectory
 from kvgossip.store.sqlite.store import SqliteStore
 from tests.faults.conftest import need
-from tests.releases.release import CHECKOUT, LAST, Release, unpack
+from tests.releases.release import CHECKOUT, LAST_WITH_ROCKSDB, WITH_ROCKSDB, Release, unpack
 from tests.store.crashes import crash_images, read_files
 
 MANY = 1 << 30
@@ -36,7 +36,7 @@ DAMAGED_MESSAGE = r"left unchanged.*kvgossip repair.*0\.16\.0.*peers"
 
 @pytest.fixture
 def stopped(tmp_path: Path) -> Path:
-    unpack(LAST.data, tmp_path)
+    unpack(LAST_WITH_ROCKSDB.data, tmp_path)
     return tmp_path / "stopped"
 
 
@@ -83,6 +83,7 @@ def flip_bit(data: bytes) -> bytes:
     return data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]
 
 
+@pytest.mark.parametrize("release", WITH_ROCKSDB, ids=lambda release: release.name)
 def test_every_directory_of_a_release_opens_whole(release: Release, data: Path) -> None:
     """The root is the one that the release reported, and depends on every byte of every row."""
     contents = release.read_contents()
@@ -113,7 +114,7 @@ def test_progress_is_reported_and_a_second_start_converts_nothing(killed: Path) 
     for steps in (first, second):
         open_directory(killed, stored_digest_seed, report=steps.append).close()
     assert [step.description.split()[0] for step in first if step.is_milestone] == ["converting", "converted"]
-    total = LAST.read_contents().directories["killed"].entries
+    total = LAST_WITH_ROCKSDB.read_contents().directories["killed"].entries
     assert Step(f"converting to disk format 8: writing row 257 of {total}") in first
     assert not any("convert" in step.description for step in second)
 
@@ -335,7 +336,7 @@ def test_an_interrupted_repair_of_an_earlier_release_is_finished(
 
 
 def test_checks_and_repairs_do_not_convert(killed: Path) -> None:
-    before, cluster = read_files(killed), LAST.read_contents().cluster
+    before, cluster = read_files(killed), LAST_WITH_ROCKSDB.read_contents().cluster
     flags = ["serve", "--data-dir", str(killed), "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"]
     assert main([*flags, "--cluster", cluster, "--print-config"]) == ExitCode.OK
     with pytest.raises(StoreError, match=r"repair it with kvgossip 0\.16\.0"):

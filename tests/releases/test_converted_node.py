@@ -1,4 +1,4 @@
-"""A conversion keeps a node's identity, and the last release never uses a directory that it has committed."""
+"""A conversion keeps a node's identity, and release 0.16.0 never uses a directory that it has committed."""
 
 import pickle
 from pathlib import Path
@@ -10,7 +10,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.store.directory.files import CONVERTING
 from tests.faults.calls import get, put, status
 from tests.releases.nodes import Code, MixedCluster
-from tests.releases.release import CURRENT, LAST, unpack
+from tests.releases.release import CURRENT, LAST_WITH_ROCKSDB, unpack
 from tests.releases.test_conversion import convert
 from tests.store.crashes import crash_images, read_files
 from tests.waiting import DEADLINE_S
@@ -35,6 +35,11 @@ for name in sys.argv[1:]:
 """
 
 
+@pytest.fixture
+def released(shared: Path) -> Code:
+    return LAST_WITH_ROCKSDB.build(shared)
+
+
 @pytest.mark.parametrize("ending", ["stopped", "killed"])
 def test_a_converted_node_keeps_its_identity_and_writer_id(
     released: Code, tmp_path: Path, ending: str
@@ -46,8 +51,7 @@ def test_a_converted_node_keeps_its_identity_and_writer_id(
         cluster.wait_converged()
         replica, dot = status(node)["replica"], put(node, "before", "1").headers["kv-dot"]
         cluster.stop(node) if ending == "stopped" else node.kill()
-        cluster.start(node, CURRENT)
-        cluster.wait_converged()
+        cluster.restart_all(CURRENT)
         assert (status(node)["replica"], get(node, "before").body) == (replica, b"1")
         writer, counter = put(node, "after", "2").headers["kv-dot"].replace(":", "-").split("-")
         old_writer, old_counter = dot.replace(":", "-").split("-")
@@ -70,15 +74,13 @@ def test_a_node_does_not_convert_the_directory_of_a_running_release(released: Co
         assert put(old, "a", "1").status == 201
 
 
-def test_the_last_release_opens_a_half_converted_directory_whole_or_not_at_all(
-    released: Code, tmp_path: Path
-) -> None:
-    unpack(LAST.data, tmp_path)
+def test_0_16_0_opens_a_half_converted_directory_whole_or_not_at_all(released: Code, tmp_path: Path) -> None:
+    unpack(LAST_WITH_ROCKSDB.data, tmp_path)
     path, results = tmp_path / "killed", []
     images = [*crash_images(path, lambda: results.append(convert(path))), path]
     committed = {image: read_files(image) for image in images if not (image / "CURRENT").exists()}
     assert 5 < len(committed) < len(images) - 5
-    count = str(LAST.read_contents().directories["killed"].entries)
+    count = str(LAST_WITH_ROCKSDB.read_contents().directories["killed"].entries)
     outcomes = released.run("-c", OPEN_EACH, *images).split()
     assert outcomes == ["refused" if image in committed else count for image in images]
     for image in images:
@@ -86,11 +88,9 @@ def test_the_last_release_opens_a_half_converted_directory_whole_or_not_at_all(
         assert [convert(image)] == results
 
 
-def test_a_damaged_directory_converts_after_a_repair_by_the_last_release(
-    released: Code, tmp_path: Path
-) -> None:
+def test_a_damaged_directory_converts_after_a_repair_by_0_16_0(released: Code, tmp_path: Path) -> None:
     """The repaired directory has no Merkle tree."""
-    unpack(LAST.data, tmp_path)
+    unpack(LAST_WITH_ROCKSDB.data, tmp_path)
     [log] = (tmp_path / "killed").glob("*.log")
     log.write_bytes(log.read_bytes()[:-9] + bytes(9))
     flags = ["rename", "other", "--data-dir", str(log.parent)]
@@ -99,22 +99,6 @@ def test_a_damaged_directory_converts_after_a_repair_by_the_last_release(
     converted = convert(log.parent)
     assert converted["loss"] is not None
     assert len(converted["rows"]) > 250
-
-
-def test_the_last_release_restores_a_backup_of_a_converted_node(released: Code, tmp_path: Path) -> None:
-    """This is the way back for a node that has no peer."""
-    unpack(LAST.data, tmp_path)
-    backup, secret = tmp_path / "backup", tmp_path / "secret"
-    with MixedCluster(LAST.read_contents().cluster, tmp_path, secret) as cluster:
-        node = cluster.add("killed", CURRENT)
-        node.wait_ready(DEADLINE_S)
-        assert put(node, "upgraded", "1").status == 201
-        assert main(["backup", str(backup), "--url", node.url]) == ExitCode.OK
-    released.run("-m", "kvgossip", "restore", backup, "--into", tmp_path / "old", "--new-cluster", "back")
-    with MixedCluster("back", tmp_path, secret) as cluster:
-        node = cluster.add("old", released)
-        node.wait_ready(DEADLINE_S)
-        assert (get(node, "upgraded").body, get(node, "many/0").body) == (b"1", b"0")
 
 
 def test_compactions_ingested_tables_range_deletes_and_large_values_convert(

@@ -15,7 +15,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import Client, call, status
 from tests.releases.nodes import GC_INTERVAL_VARIABLE, MixedCluster, check_no_errors, stop
 from tests.releases.redis_values import check_redis_databases, check_redis_values, redis_flags
-from tests.releases.release import CURRENT, FIFTH, RELEASES, Release, cases_of, unpack
+from tests.releases.release import CURRENT, FIFTH, RELEASES, WITH_ROCKSDB, Release, cases_of, unpack
 from tests.releases.visible_state import (
     KINDS,
     Directory,
@@ -37,7 +37,7 @@ DIRECTORIES = [
         release,
         name,
         id=f"{release.name}-{name}",
-        marks=pytest.mark.extended if name == "stopped" and release in RELEASES[6:-1] else (),
+        marks=pytest.mark.extended if name == "stopped" and release in WITH_ROCKSDB[6:-1] else (),
     )
     for release in RELEASES
     for name in ("stopped", "killed")

@@ -92,7 +92,7 @@ def test_node_of_the_last_release_can_join(tmp_path: Path) -> None:
     with machines(tmp_path, ("box1", "box2", "box3")) as cluster_hosts:
         old, *others = cluster_hosts
         old.program = RELEASES[-1].build(tmp_path).python("-m", "kvgossip")
-        old.serve("--seeds", seeds, "--peer-listen", "0.0.0.0:7701")
+        old.serve_open("--seeds", seeds)
         for machine in others:
             machine.serve_open("--seeds", seeds)
         converged(cluster_hosts)
