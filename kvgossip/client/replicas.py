@@ -5,7 +5,6 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from kvgossip.client.calls import read_simple_put, read_written
-from kvgossip.client.errors import Unavailable
 from kvgossip.client.http.request import Call, HttpResponse, Request
 from kvgossip.client.http.urls import query_of
 
@@ -47,9 +46,6 @@ class ReplicaGoal(NamedTuple):
             if response.lacks_copies:
                 read_written(response)  # raises
             result: T = parse(response)
-            if response.status in (404, 412) and response.missing:
-                # A node of 0.16.0 has checked only its own state, which a result such as False cannot say.
-                raise Unavailable(str(response.error()), status=503, problem="too-few-replicas")
             return result
 
         return Call(self.apply_to_request(call.request), read, call.finish)

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvgossip import Conflict, TooFewReplicasError, Unavailable
+from kvgossip import TooFewReplicasError
 from kvgossip.client import element_calls
 from tests.api.server import url_of
 from tests.api.stub_server import respond_with, stub_server
@@ -24,9 +24,9 @@ WRITES = (
 )
 
 
-def rejecting(status, **headers):
-    body = json.dumps({"type": "/problems/any", "title": "No", "detail": "not here"}).encode()
-    return stub_server(respond_with(status, body, Content_Type="application/problem+json", **headers))
+def lacking_copies(**headers):
+    body = json.dumps({"type": "/problems/outcome-unknown", "title": "No", "detail": "", "stored": True})
+    return respond_with(503, body.encode(), Content_Type="application/problem+json", **MISSING, **headers)
 
 
 def stored_set(kv, name):
@@ -34,29 +34,13 @@ def stored_set(kv, name):
 
 
 @pytest.mark.parametrize("counts", [{}, {"Kv_Copies": "2/5"}])
-def test_a_202_raises_with_or_without_a_count(connect, counts):
-    with stub_server(respond_with(202, **MISSING, **counts)) as node:
+def test_a_missed_goal_raises_with_or_without_a_count(connect, counts):
+    with stub_server(lacking_copies(**counts)) as node:
         kv = connect(node.url)
         for write in (*WRITES, lambda _: kv.set("k", 1, replicas=3), lambda _: kv.delete("k", replicas=3)):
             with pytest.raises(TooFewReplicasError, match="start n2") as caught:
                 write(kv.with_replicas("majority"))
             assert ("in the cluster" in str(caught.value)) == bool(counts)
-
-
-def test_a_failed_condition_stays_a_conflict_and_says_what_is_missing(connect):
-    with rejecting(412, **MISSING) as node:
-        kv = connect(node.url)
-        with pytest.raises(Conflict, match="not here; start n2"):
-            kv.set("k", 1, if_absent=True, replicas="majority")
-        with pytest.raises(Conflict, match="not here; start n2"):
-            kv.with_replicas("majority").touch("k", 5, if_match='"e"')
-
-
-def test_a_touch_returns_false_only_if_the_node_has_caught_up(connect):
-    with rejecting(404, **MISSING) as node, pytest.raises(Unavailable, match="start n2"):
-        connect(node.url).with_replicas("majority").touch("k", 5)
-    with rejecting(404) as node:
-        assert connect(node.url).with_replicas("majority").touch("k", 5) is False
 
 
 def test_an_update_in_several_requests_is_stored_in_full_before_it_raises(kv, server, monkeypatch):
@@ -70,17 +54,10 @@ def test_an_update_in_several_requests_is_stored_in_full_before_it_raises(kv, se
 
 @pytest.mark.parametrize("command", ["set k v", "delete k", "map-remove k f"])
 def test_a_command_invents_no_count(command):
-    with stub_server(respond_with(202, Kv_Dot="d", **MISSING)) as node:
+    with stub_server(lacking_copies(Kv_Dot="d")) as node:
         result = run_in_process(*command.split(), "--replicas", "2", "--url", node.url)
     assert result.returncode == 7
     assert "not confirmed by any other node" in result.stderr
-    assert "start n2" in result.stderr
-
-
-def test_a_command_says_that_a_condition_was_checked_locally():
-    with rejecting(412, **MISSING) as node:
-        result = run_in_process("set", "k", "v", "--if-absent", "--replicas", "all", "--url", node.url)
-    assert result.returncode == 6
     assert "start n2" in result.stderr
 
 
@@ -93,8 +70,7 @@ def test_an_earlier_failure_in_a_batch_does_not_hide_a_missed_goal(server, tmp_p
 
 
 def test_a_stored_write_that_lacks_its_copies_is_sent_only_once(connect):
-    body = json.dumps({"type": "/problems/outcome-unknown", "title": "No", "detail": "", "stored": True})
-    respond = respond_with(503, body.encode(), Content_Type="application/problem+json", **MISSING)
+    respond = lacking_copies()
     methods = []
 
     def record(handler):

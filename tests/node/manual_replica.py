@@ -85,10 +85,9 @@ class ManualReplica:
                 location=location,
                 announces_arrivals=announces_arrivals,
                 wait_for_seeds_ms=wait_for_seeds_ms,
-                # The last release, which also runs on this harness, has no such fields.
+                awaits_silent_seeds=awaits_silent_seeds,
+                scans_local_ports=scans_local_ports,
                 **({} if delta_dots_min is None else {"delta_dots_min": delta_dots_min}),
-                **({"awaits_silent_seeds": True} if awaits_silent_seeds else {}),
-                **({"scans_local_ports": True} if scans_local_ports else {}),
             ),
             store=self.store,
             secret=SECRET,

@@ -1,4 +1,4 @@
-"""A node in the middle of a secret rotation works with older nodes that have a single secret."""
+"""A node in the middle of a secret rotation works with the last release's nodes that have a single secret."""
 
 from pathlib import Path
 

@@ -29,7 +29,7 @@ def test_a_delete_that_ties_with_a_ttl_is_reported_once(
     apply(deleting, Touch(SET, deleting.now.wall_ms + HOUR_MS))
     run(nodes, 1_000)
     apply(deleting, DropCollection(SET))
-    # A node of the previous release can give a TTL the odd timestamp of a delete.
+    # A TTL that an earlier release has stored can have the odd timestamp of a delete.
     with monkeypatch.context() as patch:
         patch.setattr(ttl_writes, "_plan_write", partial(ttl_writes._plan_write, is_drop=True))
         apply(watched, Touch(SET, watched.now.wall_ms + 2 * HOUR_MS))
