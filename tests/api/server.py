@@ -22,6 +22,7 @@ from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport.websocket import bind
+from tests.delete_header import confirmed
 from tests.waiting import DEADLINE_S
 
 TRANSPORT_HEADERS = {"connection", "content-length", "content-type", "keep-alive", "transfer-encoding"}
@@ -72,7 +73,7 @@ class RunningServer:
         """Send the target exactly as given; head and body in one piece, as most clients do."""
         connection = _SingleWriteConnection("127.0.0.1", self.port, timeout=DEADLINE_S)
         try:
-            connection.request(method, target, body=body, headers=headers or {})
+            connection.request(method, target, body=body, headers=confirmed(method, target, headers))
             response = connection.getresponse()
             lowered = {name.lower(): value for name, value in response.getheaders()}
             return HttpResult(response.status, lowered, response.read())

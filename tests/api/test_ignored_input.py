@@ -89,17 +89,31 @@ def test_a_placeholder_body_is_accepted(server, body: bytes) -> None:
 
 @pytest.mark.parametrize(
     ("method", "target"),
-    [("POST", "/v1/revert/kv?to=0s&prefix="), ("PUT", "/v1/history/kv?keep=off&prefix=")],
+    [
+        ("POST", "/v1/revert/kv?to=0s&prefix="),
+        ("PUT", "/v1/history/kv?keep=off&prefix="),
+        ("PUT", "/v1/history/kv?keep=1m&prefix="),
+        ("PUT", "/v1/history/kv?keep=1h&versions=1&prefix="),
+    ],
 )
 def test_an_empty_prefix_must_be_confirmed(server, method: str, target: str) -> None:
-    server.put("/v1/history/kv?keep=1h&prefix=", b"")
-    curl = {"Accept": "*/*"}
-    assert "Kv-Delete: all" in server.call(method, target, headers=curl).json()["detail"]
-    assert server.get("/v1/history").json()["policies"][0]["keep_ms"]
-    assert server.call(method, f"{target}a", headers=curl).status == 200
-    for headers in ({**curl, "Kv-Delete": "all"}, {"Accept-Encoding": "identity"}):  # the second is 0.16.0
-        server.put("/v1/history/kv?keep=1h&prefix=", b"")
-        assert server.call(method, target, headers=headers).status == 200
+    policy = server.put("/v1/history/kv?keep=1h&versions=100&prefix=", b"").json()["policy"]
+    for headers in ({"Accept": "*/*"}, {"Accept-Encoding": "identity"}):  # curl and urllib
+        assert "Kv-Delete: all" in server.call(method, target, headers=headers).json()["detail"]
+    assert policy in server.get("/v1/history").json()["policies"]
+    assert server.call(method, f"{target}a").status == 200
+    assert server.call(method, target, headers={"Kv-Delete": "all"}).status == 200
+
+
+def test_a_policy_for_all_keys_needs_no_confirmation_unless_it_keeps_less() -> None:
+    with serving(memory_node()) as server:
+        target = "/v1/history/kv?prefix=&keep="
+        for query in ("1h&versions=5", "1h&versions=5", "2h", "2h&versions=6"):
+            assert server.put(target + query, b"").status == 200, query
+        server.put("/v1/kv/k", b"1")
+        assert server.call("PUT", f"{target}off", headers={"Kv-Delete": "all"}).status == 200
+        assert server.put(f"{target}1h&versions=5", b"").status == 400, "the records have outlived the policy"
+        assert server.put(f"{target}1h&versions=6", b"").status == 200
 
 
 def test_an_element_may_have_an_empty_name(server) -> None:

@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 from kvgossip.cli.local_cluster import NodeProcess
 from tests.convergence import Convergence, differing_at
+from tests.delete_header import confirmed
 from tests.waiting import DEADLINE_S, until
 
 ACKNOWLEDGED = (201, 204)
@@ -46,7 +47,7 @@ class Client:
         began_s = monotonic()
         try:
             try:
-                self._connection.request(method, target, body, headers or {})
+                self._connection.request(method, target, body, confirmed(method, target, headers))
             finally:
                 self.sending_s = monotonic() - began_s
             response = self._connection.getresponse()

@@ -30,10 +30,11 @@ async def put(kind: Kind, caller: Caller, request: Request, _: Key, query: Query
             "prefix and keep are required, as in ?prefix=config/&keep=30d; an empty prefix covers all keys"
         )
         raise ProblemError(Problem.BAD_PARAMETER, detail)
-    if query["keep"] == policies.OFF:
-        check_empty_prefix(request, query)
     prefix = policies.prefix_key(kind, query["prefix"].encode())
-    await policies.set_policy(caller, prefix, query["keep"], query.get("versions"))
+    keep, versions = query["keep"], query.get("versions")
+    if not query["prefix"] and await policies.keeps_less(caller, prefix, keep, versions):
+        check_empty_prefix(request, query)
+    await policies.set_policy(caller, prefix, keep, versions)
     request.audit_details = query
     return compact_json_response({"policy": policies.to_json(policies.find_policy(caller, prefix))})
 

@@ -24,7 +24,7 @@ ROUTER_HEADERS = frozenset(
 STABLE_HEADERS = ROUTER_HEADERS | {
     *("host", "connection", "transfer-encoding", "expect", "content-type", "accept", "authorization"),
     *("origin", "sec-fetch-site", "access-control-request-method", "prefer", "kv-fragile-segments"),
-    *("kv-delete", "accept-encoding"),
+    "kv-delete",
     *("proxy-connection", "upgrade"),  # read by httptools
 }
 """A client repeats their values, so they are parsed once and cached."""
@@ -49,11 +49,5 @@ SINGLETON_HEADERS = frozenset(
 
 
 def means_everything(headers: Mapping[str, str]) -> bool:
-    """Return False if a request may select everything by accident, through a dropped or empty parameter.
-
-    Our own commands and Python client never drop one, so they need no ``DELETE_HEADER``. Unlike HTTP
-    libraries, they send no ``Accept``, and decline compression.
-    """
-    if DELETE_HEADER in headers:
-        return headers[DELETE_HEADER] == "all"
-    return "Accept" not in headers and headers.get("Accept-Encoding") == "identity"
+    """Return False if a request may select everything by accident, through a dropped or empty parameter."""
+    return headers.get(DELETE_HEADER) == "all"

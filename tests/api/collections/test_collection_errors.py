@@ -96,7 +96,7 @@ def test_elements_are_counted_whatever_they_contain(
         ({"Accept-Encoding": "gzip"}, False),
         ({"Kv-Delete": "none"}, False),
         ({"Accept": "*/*", "Kv-Delete": "all"}, True),
-        ({"Accept-Encoding": "identity"}, True),  # all that the client and the commands of 0.16.0 send
+        ({"Accept-Encoding": "identity"}, False),  # all that urllib sends
     ],
 )
 def test_deleting_a_whole_collection_needs_a_header(
