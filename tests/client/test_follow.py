@@ -131,8 +131,15 @@ def test_a_snapshot_of_another_cluster_is_not_loaded(connect, kv, tmp_path, capl
     ):
         pass
     assert "it may belong to another cluster" in caplog.text
+    content = saved.read_text()
     with kv.follow("staging/", cache_file=saved) as flags:
         assert values_of(flags) == {}
+        until(lambda: flags.age < 15)
+    kv.set("staging/b", 2)
+    assert saved.read_text() == content, "a cluster without keys does not empty the file"
+    with kv.follow("staging/", cache_file=saved):
+        until(lambda: list(json.loads(saved.read_text())["items"]) == ["b"])
+    kv.delete("staging/b")
 
 
 @pytest.mark.parametrize("url", [None, UNREACHABLE_URL + "/", UNREACHABLE_URL.replace("//", "//***@")])
@@ -143,13 +150,14 @@ def test_a_snapshot_of_an_earlier_release_is_loaded_without_a_node(connect, tmp_
         assert values_of(keys) == {"old": 1}
 
 
-def test_a_snapshot_that_names_no_node_yields_even_to_an_empty_cluster(connect, tmp_path):
+def test_a_snapshot_that_names_no_node_outlasts_an_empty_cluster(connect, tmp_path, caplog):
     (tmp_path / "copy").write_bytes(FIRST_RELEASE)
     with (
         serving(memory_node()) as server,
         connect(url_of(server)).follow(cache_file=tmp_path / "copy") as keys,
     ):
-        until(lambda: not values_of(keys))
+        until(lambda: "another cluster" in caplog.text)
+        assert values_of(keys) == {"old": 1}
 
 
 @pytest.mark.parametrize("text", ["", '{"format": 1, "prefix": "none/", "token": "t"}'])

@@ -75,7 +75,11 @@ def test_a_client_finds_its_ca_at_its_first_request(elsewhere: Path, monkeypatch
     asyncio.run(run())
 
 
-def test_a_cache_file_is_loaded_only_by_the_cluster_that_wrote_it(tmp_path: Path) -> None:
+def test_a_cache_file_yields_to_the_keys_of_another_cluster_before_the_first_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvgossip.client.following.live_mapping.CONFIRM_TIMEOUT_S", 1_000)
+
     async def cached_keys(cluster: str) -> list[str]:
         async with Node(cluster=cluster, data_dir=tmp_path / cluster, peer_listen="127.0.0.1:0") as node:
             await node.set(cluster, "1")
@@ -84,4 +88,28 @@ def test_a_cache_file_is_loaded_only_by_the_cluster_that_wrote_it(tmp_path: Path
                 await until_async(lambda: keys.age < inf)
             return cached
 
-    assert [asyncio.run(cached_keys(cluster)) for cluster in ("a", "a", "b")] == [[], ["a"], []]
+    assert [asyncio.run(cached_keys(cluster)) for cluster in ("a", "a", "b")] == [[], ["a"], ["b"]]
+
+
+def test_a_node_in_the_wrong_directory_does_not_empty_a_cache_file(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    cache = tmp_path / "cache"
+
+    async def run() -> None:
+        async with Node(data_dir=tmp_path / "right", peer_listen="127.0.0.1:0") as node:
+            await node.set("flags/a", 1)
+            async with node.follow("flags/", cache_file=cache):
+                pass
+        content = cache.read_text()
+        async with (
+            Node(data_dir=tmp_path / "wrong", peer_listen="127.0.0.1:0") as node,
+            node.follow("flags/", cache_file=cache) as flags,
+        ):
+            assert flags.copy() == {"a": 1}
+            await until_async(lambda: "keeping the last keys" in caplog.text)
+            assert (flags.copy(), cache.read_text()) == ({"a": 1}, content)
+            await node.set("flags/b", 2)
+            await until_async(lambda: flags.copy() == {"b": 2})
+
+    asyncio.run(run())

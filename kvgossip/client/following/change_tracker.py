@@ -16,13 +16,8 @@ from kvgossip.client.log import log
 class ChangeTracker(Subscription[Change]):
     """A watch of the ``kv`` keys under a prefix, which produces ``Change`` items."""
 
-    def __init__(
-        self, prefix: str, *, only_new: bool = False, token: str = "", is_copied: bool = False
-    ) -> None:
-        """With ``only_new``, the keys that already exist are tracked, but are not reported as changes.
-
-        ``is_copied`` means that the caller keeps a copy of the keys (see ``Subscription.has_copy``).
-        """
+    def __init__(self, prefix: str, *, only_new: bool = False, token: str = "") -> None:
+        """With ``only_new``, the keys that already exist are tracked, but are not reported as changes."""
         self.prefix = read_prefix_text(prefix)
         super().__init__(prefix_target("kv", self.prefix, {"watch": FLAG}), token)
         self.etags: dict[str, str] = {}
@@ -30,7 +25,6 @@ class ChangeTracker(Subscription[Change]):
         self.has_initial_keys = False
         """Whether all keys that existed when the watch started have arrived."""
         self.skips_initial_keys = only_new
-        self._is_copied = is_copied
         self._keys_since_reset: set[str] | None = None
         """The keys received since the last reset, or None if no full resend is in progress."""
         self._has_doubts = False
@@ -38,7 +32,7 @@ class ChangeTracker(Subscription[Change]):
 
     @property
     def has_copy(self) -> bool:
-        return self._is_copied and bool(self.etags)
+        return bool(self.etags)
 
     @property
     def has_earlier_keys(self) -> bool:
@@ -93,7 +87,8 @@ class ChangeTracker(Subscription[Change]):
     def log_other_cluster(self) -> None:
         log.warning(
             "keeping the last keys of %r, because the node has none and seems to belong to another cluster."
-            " Correct the URL, or restart the program without its cache file",
+            " Correct the URL or the node's data directory. To follow that cluster, write a key under the"
+            " prefix, or restart the program without its cache file",
             self.prefix,
         )
 

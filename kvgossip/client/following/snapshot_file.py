@@ -104,10 +104,10 @@ def write_snapshot(path: str, prefix: str, snapshot: FollowerSnapshot) -> None:
             os.unlink(temporary_path)
 
 
-def read_snapshot(path: str, prefix: str, nodes: Sequence[StreamSource]) -> FollowerSnapshot | None:
+def read_snapshot(path: str, prefix: str) -> FollowerSnapshot | None:
     """Load a snapshot. Return None if the file is missing, or has another prefix or format version.
 
-    Raises ``OSError``, or ``ValueError`` if it is damaged or from other ``nodes``.
+    Raises ``OSError``, or ``ValueError`` if it is damaged.
     """
     try:
         _check_is_ours(path)
@@ -122,20 +122,16 @@ def read_snapshot(path: str, prefix: str, nodes: Sequence[StreamSource]) -> Foll
         age_s = max(time.time() - document["heard_ms"] / 1_000, 0.0)
         source = StreamSource(str(document.get("url", "")), str(document.get("cluster_id", "")))
         renewed = {name for name, item in document["items"].items() if item.get("renewed")}
-        return FollowerSnapshot(str(document["token"]), age_s, entries, _find_source(source, nodes), renewed)
+        return FollowerSnapshot(str(document["token"]), age_s, entries, source, renewed)
     except KeyError, TypeError, AttributeError:
         raise ValueError("the file is damaged") from None
 
 
-def _find_source(saved: StreamSource, nodes: Sequence[StreamSource]) -> StreamSource:
-    """Return ``saved`` with its URL as ``nodes`` spell it. Raises ``ValueError`` if it is none of them."""
+def find_node(saved: StreamSource, nodes: Sequence[StreamSource]) -> StreamSource | None:
+    """Return the one of ``nodes`` that has the URL of a snapshot's source, in any spelling."""
     if not saved.url:
         return nodes[0] if nodes else saved
-    for node in nodes:
-        is_other_cluster = node.cluster_id and saved.cluster_id and node.cluster_id != saved.cluster_id
-        if _address_of(node.url) == _address_of(saved.url) and not is_other_cluster:
-            return saved._replace(url=node.url)
-    raise ValueError(f"it may belong to another cluster, since its node ({saved.url}) is not this client's")
+    return next((node for node in nodes if _address_of(node.url) == _address_of(saved.url)), None)
 
 
 def _address_of(url: str) -> tuple[str | None, int | None, str]:
