@@ -65,7 +65,7 @@ def test_none_is_a_valid_prefix_for_reads_but_not_for_deletes(kv, name):
 def test_a_number_as_a_prefix_means_its_digits(kv, name):
     kv.set(name, 1)
     kv.set("0/zero", 1)
-    assert (list(kv.list(0)), kv.count(0), kv.delete_prefix(0)) == (["0/zero"], 1, 1)
+    assert (list(kv.list(0)), kv.count(0), kv.delete_prefix(0, partial_prefix=True)) == (["0/zero"], 1, 1)
 
 
 @pytest.mark.parametrize("condition", [False, 0, b"", [], True, WriteResult(True), Entry("k", b"", "")])

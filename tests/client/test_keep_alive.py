@@ -28,7 +28,7 @@ def key():
 
 
 def test_key_is_renewed_without_events_and_deleted_at_the_end(kv, server, key):
-    changes = kv.watch(key)
+    changes = kv.watch(key, partial_prefix=True)
     with kv.keep_alive(key, {"port": 80}, ttl=1_000):
         assert kv.session
         written = next(changes).entry
@@ -170,7 +170,7 @@ def test_embedded_node_keeps_a_key_alive():
             assert await node.get("k") is None
             async with node.keep_alive("k", "mine", ttl=1_000) as keep_alive:
                 await node.delete("k")
-                async for _, entry in node.watch("k"):
+                async for _, entry in node.watch("k", partial_prefix=True):
                     if entry is not None:
                         break
                 await node.set("k", "theirs")

@@ -20,7 +20,7 @@ WRITES = (
     lambda kv: kv.mv.set("k", 1),
     lambda kv: kv.mv.delete("k"),
     lambda kv: kv.counter("k").add(),
-    lambda kv: kv.delete_prefix("k"),
+    lambda kv: kv.delete_prefix("k/", types="kv"),
 )
 
 
@@ -52,7 +52,7 @@ def test_an_update_in_several_requests_is_stored_in_full_before_it_raises(kv, se
     assert stored_set(kv, "several").copy() == {"a", "b", "c"}
 
 
-@pytest.mark.parametrize("command", ["set k v", "delete k", "map-remove k f"])
+@pytest.mark.parametrize("command", ["set k v", "delete k --types kv", "map-remove k f"])
 def test_a_command_invents_no_count(command):
     with stub_server(lacking_copies(Kv_Dot="d")) as node:
         result = run_in_process(*command.split(), "--replicas", "2", "--url", node.url)

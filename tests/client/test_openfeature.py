@@ -118,7 +118,7 @@ def test_shutdown_is_idempotent_and_returns_to_the_uninitialized_state(provider)
     assert provider.resolve_integer_details("number", 0).value == 3
 
 
-def test_the_status_follows_the_connection(monkeypatch, tmp_path):
+def test_the_status_follows_the_connection(monkeypatch, tmp_path, caplog):
     def has_status(status):
         return lambda: flags.get_provider_status() == status
 
@@ -138,5 +138,20 @@ def test_the_status_follows_the_connection(monkeypatch, tmp_path):
     assert flags.get_boolean_value("ui", False) is True
     monkeypatch.setattr(cursor, "CATCH_UP_MS_MAX", 100)
     with serving(memory_node(), port=server.port):
-        until(has_status(ProviderStatus.READY), "it recovers, also without any flag")
+        until(lambda: "another cluster" in caplog.text, "the empty node has responded")
+        assert flags.get_boolean_value("ui", False) is True
+        assert flags.get_provider_status() == ProviderStatus.ERROR
+        kv.resume().set("flags/ui", False)
+        until(has_status(ProviderStatus.READY), "it recovers once the flags are written again")
+        assert flags.get_boolean_value("ui", True) is False
     api.shutdown()
+
+
+def test_a_prefix_without_a_separator_is_refused_at_once(server):
+    with Client(f"http://127.0.0.1:{server.port}") as kv:
+        with pytest.raises(ValueError, match="partial_prefix=True"):
+            Flags(kv, prefix="flags")
+        kv.set("featureA", True)
+        api.set_provider_and_wait(Flags(kv, prefix="feature", partial_prefix=True))
+        assert api.get_client().get_boolean_value("A", False) is True
+        api.shutdown()

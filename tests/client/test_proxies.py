@@ -160,7 +160,7 @@ LIMITS = {403: "denied access", 413: "body as too large", 414: "URL", 429: "rate
 def test_a_limit_of_a_proxy_is_not_reported_as_a_wrong_url(connect, status, capsys):
     with stub_server(respond_with(status, gzip.compress(b"<html>"), Content_Encoding="gzip")) as proxy:
         kv = connect(proxy.url)
-        for call in (lambda: kv.get("a"), lambda: kv.set("a", 1), lambda: next(kv.watch("a"))):
+        for call in (lambda: kv.get("a"), lambda: kv.set("a", 1), lambda: next(kv.watch("a/"))):
             with pytest.raises(
                 UnexpectedResponseError, match=f"a proxy.*{LIMITS[status]}.*{status}"
             ) as error:
@@ -198,7 +198,7 @@ def test_a_compressed_body_is_an_error_for_values_streams_and_commands(connect, 
     )
     with stub_server(respond) as proxy:
         kv = connect(proxy.url)
-        for call in (lambda: kv.get("a"), lambda: kv.mv.get("a"), lambda: next(kv.watch("a"))):
+        for call in (lambda: kv.get("a"), lambda: kv.mv.get("a"), lambda: next(kv.watch("a/"))):
             with pytest.raises(UnreachableError, match="Content-Encoding 'gzip'"):
                 call()
         for command in (["get", "a"], ["watch", "a/"], ["export"]):

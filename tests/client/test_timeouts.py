@@ -106,7 +106,7 @@ def deleting_node(counts, finished):
                 b'HTTP/1.1 200 OK\r\nKv-Session: s\r\nContent-Length: 13\r\n\r\n{"deleted":9}'
             )
             return
-        if handler.path == "/v1/kv?prefix=p&count":
+        if handler.path == "/v1/kv?prefix=p%2F&count":
             document = {"count": next(counts)}
             if document["count"] == 0:
                 finished.set()
@@ -118,7 +118,7 @@ def deleting_node(counts, finished):
 @pytest.mark.usefixtures("patient_probes")
 def test_a_prefix_delete_may_take_as_long_as_it_advances(connect):
     with deleting_node(count(3, -1), Event()) as node:
-        assert connect(node.url).delete_prefix("p") == 9
+        assert connect(node.url).delete_prefix("p/", types="kv") == 9
 
 
 @pytest.mark.usefixtures("patient_probes")
@@ -127,7 +127,7 @@ def test_a_prefix_delete_times_out_without_evidence_of_progress(connect, counts)
     remaining, finished = iter(counts), Event()
     with deleting_node(remaining, finished) as node:
         with pytest.raises(UnreachableError) as caught:
-            connect(node.url).delete_prefix("p")
+            connect(node.url).delete_prefix("p/", types="kv")
         finished.set()
     assert caught.value.maybe_applied
     assert not list(remaining)

@@ -135,7 +135,7 @@ def test_a_consumed_body_is_not_resent(site):
 
 @pytest.mark.sampled(1)
 def test_background_work_resumes_after_a_late_update_of_the_file(connect, site, caplog):
-    changes = connect(site.url).watch("app/late")
+    changes = connect(site.url).watch("app/late", partial_prefix=True)
     site.call("PUT", "app/late", b"1")
     next(changes)
     with connect(site.url).keep_alive("app/me", "up", ttl=1), connect(site.url).follow("app/") as keys:

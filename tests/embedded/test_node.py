@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from contextlib import aclosing
 
 import pytest
 
@@ -28,7 +29,7 @@ def test_an_embedded_node_supports_the_client_api():
             assert [key async for key, _ in node.items("b")] == ["b"]
             await node.mv.set("m", 1)
             assert (await node.mv.get("m")).values == (1,)
-            assert await node.delete_prefix("b") == 1
+            assert await node.delete_prefix("b", partial_prefix=True) == 1
             assert await node.count() == 0
         for read in (lambda: node.get("a"), lambda: Node().get("a")):
             with pytest.raises(RuntimeError, match="not running"):
@@ -122,5 +123,24 @@ def test_a_default_peer_port_rejects_public_peers(monkeypatch, caplog):
             ) as second:
                 assert not second._node.has_joined
                 await until_async(lambda: "peer-refused" in caplog.text)
+
+    asyncio.run(main())
+
+
+def test_a_prefix_needs_a_separator_and_a_choice_of_types():
+    async def main():
+        async with Node(peer_listen="127.0.0.1:0") as node:
+            await node.set("u/name", 1)
+            await node.mv.set("u/cart", 1)
+            await node.sets["u/roles"].add("admin")
+            await node.maps["u/profile"].set("email", "x")
+            for call in (node.watch, node.follow):
+                with pytest.raises(ValueError, match="partial_prefix"):
+                    call("u")
+            async with aclosing(node.watch("u", partial_prefix=True)) as changes:
+                assert (await anext(changes)).key == "u/name"
+            with pytest.raises(Conflict, match="types="):
+                await node.delete_prefix("u/")
+            assert [await node.delete_prefix("u/", types="all") for _ in range(2)] == [4, 0]
 
     asyncio.run(main())

@@ -250,7 +250,7 @@ def test_an_embedded_node_follows_the_rule(incomplete):
                 node.get("x"),
                 node.set("x", 1, if_absent=True),
                 node.count(),
-                node.delete_prefix("k"),
+                node.delete_prefix("k", partial_prefix=True),
                 node.batch().get("x").run(),
                 anext(node.list()),
                 anext(node.watch()),
@@ -287,7 +287,7 @@ def test_clients_fail_over_to_a_complete_node(port, tmp_path):
             lambda kv: kv.count(),
             lambda kv: kv.batch().get("x").run()[0],
             followed,
-            lambda kv: kv.delete_prefix("x"),
+            lambda kv: kv.delete_prefix("x", partial_prefix=True),
         ):
             with Client(urls) as kv:
                 assert call(kv) == 1

@@ -94,7 +94,7 @@ async def _clean_up(
     """Warn of failures and add them to ``problems``. Raising would hide the error that ended the run."""
     progress.begin(f"Cleaning up {prefix}")
     expiry = f"any remaining fault rules of this run expire within {LEASE_S:.0f} s"
-    remedy = f"delete the remaining keys with `kvgossip delete --prefix {quote(prefix)}`, and again with --mv"
+    remedy = f"delete the remaining keys with `kvgossip delete --prefix {quote(prefix)} --types all`"
     try:
         try:
             await partition.release()

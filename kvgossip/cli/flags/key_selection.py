@@ -1,4 +1,4 @@
-"""The arguments of commands that take keys or a prefix, and the rule for prefixes.
+"""The arguments of commands that take keys or a prefix (``client/http/urls.py`` has the rule for prefixes).
 
 ``--prefix app/`` and ``app/ --prefix`` are equivalent, since etcdctl users write the latter. Prefix mode can
 be selected only on the command line: a ``prefix`` that a variable or file sets for ``restore`` must not make
@@ -6,32 +6,40 @@ be selected only on the command line: a ``prefix`` that a variable or file sets 
 """
 
 import argparse
-from unicodedata import category
 
 from kvgossip.cli.flags.arguments import LastWins, add_mv
 from kvgossip.cli.terminal.exit_code import usage_error
+lazy from kvgossip.client.http import urls
 
 
-def check_prefix(prefix: str) -> None:
-    """Raise a usage error unless the prefix ends at a separator: ``shops/1`` also matches ``shops/10/``.
+def add_partial_prefix(parser: argparse.ArgumentParser) -> None:
+    """Every command that calls ``check_prefix`` has this flag."""
+    parser.add_argument(
+        "--partial-prefix",
+        action="store_true",
+        help="accept a prefix that ends within a name, so that tmp matches both tmp/a and tmp2/a",
+    )
 
-    This holds for every command that writes, deletes, copies or follows the keys under a prefix. An empty
-    prefix passes, because ``parser.py`` has refused it unless the user asked for all keys.
+
+def check_prefix(prefix: str, *, is_partial: bool = False) -> None:
+    """Raise a usage error unless the prefix ends at a separator, or ``--partial-prefix`` waives that.
+
+    An empty prefix passes, because ``parser.py`` has refused it unless the user asked for all keys.
     """
-    check_literal(prefix)
     if not prefix.isprintable():
         raise usage_error(f"the prefix {prefix!r} must be printable UTF-8 text")
-    if prefix and category(prefix[-1])[0] in "LMN":  # a letter, its combining mark, or a digit
-        raise usage_error(
-            f"the prefix {prefix} also matches keys such as {prefix}2/host; end it with a separator, as in"
-            f" {prefix}/ or {prefix}:"
-        )
+    try:
+        urls.check_prefix(prefix, is_partial=is_partial, option="--partial-prefix")
+    except ValueError as error:
+        raise usage_error(str(error)) from None
 
 
 def check_literal(prefix: str) -> None:
     """Raise a usage error for a pattern. Searches, policies and permissions may end within a name."""
-    if prefix.endswith("*"):
-        raise usage_error(f"the prefix {prefix} is the start of the keys, not a pattern; remove the *")
+    try:
+        urls.check_literal(prefix)
+    except ValueError as error:
+        raise usage_error(str(error)) from None
 
 
 def add_keys_or_prefix(parser: argparse.ArgumentParser) -> None:

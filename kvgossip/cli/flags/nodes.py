@@ -64,6 +64,10 @@ class Nodes:
     def with_timeout(self, timeout_s: float) -> Nodes:
         return self._with(timeout_s=timeout_s)
 
+    def reading_like_writes(self) -> Nodes:
+        """Return a copy whose reads see all that the command's deletes would cover."""
+        return self._with(read_replicas=self.write_replicas)
+
     def split(self) -> list[Nodes]:
         """Return a copy for each URL, which never fails over. Raises ``SettingError`` if one is invalid."""
         return [self._with(node_order=NodeOrder([url])) for url in self._urls()]

@@ -89,9 +89,16 @@ def change(
         print_note(f"longer prefixes keep their own policies: {', '.join(longer)}")
 
 
-def purge(client: Client, kind: str, key: str, output: str) -> None:
+def purge(client: Client, kind: str, key: str, output: str, *, is_type_chosen: bool) -> None:
     """Purge a key even if this node has no versions of it, because other nodes may have some."""
-    is_unknown = _is_unknown(client, kind, key)
+    other, other_name = ("mv", "multi-value key") if kind == "kv" else ("kv", "plain key")
+    if not is_type_chosen and _has_versions(client, other, key):
+        raise CommandError(
+            f"nothing was purged, because the {other_name} {quote(key)} has versions; choose with --types kv"
+            " or --types mv, or run the command with each",
+            ExitCode.CONFLICT,
+        )
+    is_unknown = _has_versions(client, kind, key) is False  # purging a misspelled key would silently succeed
     if is_unknown:
         hint = other_kind_hint(client, kind, key, is_prefix=False) or "; check the name"
         print_note(f"this node has no versions of {quote(key)}{hint}")
@@ -164,12 +171,12 @@ def _covering(policies: Sequence[HistoryPolicy], kind: str, name: str) -> Histor
     return longest if longest is not None and longest.keep_ms else None
 
 
-def _is_unknown(client: Client, kind: str, key: str) -> bool:
-    """Return whether the key has no versions, since purging a misspelled key would silently succeed."""
+def _has_versions(client: Client, kind: str, key: str) -> bool | None:
+    """Return whether the node has versions of the key, or None if it does not say."""
     try:
-        return not client.call(calls.versions(kind, raw(key))).versions
+        return bool(client.call(calls.versions(kind, raw(key))).versions)
     except CommandError:  # an operator need not have the permission to read the key
-        return False
+        return None
 
 
 def _row(policy: HistoryPolicy, *, is_plain: bool) -> tuple[str, ...]:

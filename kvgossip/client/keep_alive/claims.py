@@ -15,6 +15,7 @@ Redis listings, exports and diffs omit these fields, and recognize them by forma
 
 import json
 import os
+import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -31,6 +32,10 @@ MAP_SUFFIX = "~holders"
 Whoever can write a claim can choose the key's next value. The suffix therefore starts with none of the usual
 separators, or a permission for ``web.`` would cover the claims of ``web``.
 """
+
+
+def is_claim_field(name: str) -> bool:
+    return re.fullmatch(r'claim "[^" ]+" [0-9a-f]{8}|release "[^" ]+"', name) is not None
 
 
 class Claim(NamedTuple):

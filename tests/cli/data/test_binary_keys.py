@@ -54,16 +54,21 @@ def test_export_and_diff(client, run, tmp_path, account, prefix):
 
 
 def test_delete(client, run, capsys):
-    assert run(APP, "delete", "--prefix", "app:", "--dry-run") == ExitCode.OK
+    assert run(APP, "delete", "--prefix", "app:", "--yes") == ExitCode.CONFLICT
+    assert run(APP, "delete", "--prefix", "app:", "--types", "kv", "--dry-run") == ExitCode.OK
     assert "would delete 2 keys" in capsys.readouterr().err
-    assert run(APP, "delete", "--prefix", "app:", "--yes") == ExitCode.OK
+    assert run(APP, "delete", "--prefix", "app:", "--types", "kv", "--yes") == ExitCode.OK
     assert capsys.readouterr().out == "deleted 2 keys\n"
     assert client.pipeline("keys *", "select 1", "dbsize") == [[b"other\xff", b"app:\0"], "OK", 1]
+    assert run(APP, "delete", "--prefix", "app:", "--types", "all", "--yes") == ExitCode.OK
+    assert client.pipeline("select 0", "keys *") == ["OK", [b"other\xff"]]
 
 
-def test_deleting_a_database_reports_the_hashes_that_remain(client, run, capsys):
+def test_deleting_a_database_leaves_no_hashes(client, run, capsys):
     client.pipeline("select 1", "hset h f v")
-    assert run(ROOT, "delete", "--prefix", "@kvgossip-db/1/", "--yes") == ExitCode.OK
+    assert run(ROOT, "delete", "--prefix", "@kvgossip-db/1/", "--yes") == ExitCode.CONFLICT
+    assert run(ROOT, "delete", "--prefix", "@kvgossip-db/1/", "--types", "all", "--yes") == ExitCode.OK
+    assert client("dbsize") == 0
 
 
 def test_rollback(client, run, tmp_path):

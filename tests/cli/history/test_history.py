@@ -215,6 +215,21 @@ def test_a_purge_of_an_unknown_name_warns_first(kv: Client) -> None:
     assert b"purged the values" not in output
 
 
+def test_a_purge_leaves_no_other_type_unless_it_is_chosen(kv: Client, run: Run) -> None:
+    kv.mv.history.enable("c/", keep="1d")
+    kv.set("c/password", "hunter2")
+    kv.mv.set("c/password", "hunter2")
+
+    def kept() -> list[bool]:
+        return ["hunter2" in run("history", "c/password", *flags)[1] for flags in ((), ("--mv",))]
+
+    for flags in ((), ("--mv",)):
+        assert run("history", "--purge", "c/password", *flags)[0] == ExitCode.CONFLICT
+    assert kept() == [True, True]
+    assert run("history", "--purge", "c/password", "--types", "mv")[0] == ExitCode.OK
+    assert kept() == [True, False]
+
+
 def test_purge_warns_about_remaining_copies(kv: Client, run: Run) -> None:
     kv.set("c/password", "hunter2")
     kv.set("c/password", "changed")

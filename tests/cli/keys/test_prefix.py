@@ -100,6 +100,24 @@ def test_a_prefix_must_end_at_a_separator(
     assert remaining_keys(server) == list(VALUES)
 
 
+def test_a_partial_prefix_needs_its_flag(
+    run: Run, server: RunningServer, capfd: Captured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("KVGOSSIP_PARTIAL_PREFIX", "true")
+    assert run("delete", "--prefix", "p", "--yes") == ExitCode.USAGE
+    monkeypatch.delenv("KVGOSSIP_PARTIAL_PREFIX")
+    assert run("delete", "--prefix", "p", "--yes") == ExitCode.USAGE
+    assert "add --partial-prefix" in capfd.readouterr().err
+    assert run("delete", "--prefix", "p*", "--partial-prefix", "--yes") == ExitCode.USAGE
+    for argv in (("--prefix", ""), ("--prefix",), ("p",)):
+        with pytest.raises(SystemExit):
+            run("delete", *argv, "--partial-prefix", "--yes")
+    assert run("export", "p", "--partial-prefix") == ExitCode.OK
+    assert len(capfd.readouterr().out.splitlines()) == 3
+    assert run("delete", "--prefix", "p", "--partial-prefix", "--yes") == ExitCode.OK
+    assert remaining_keys(server) == ["q"]
+
+
 @pytest.mark.parametrize("command", ["list", "get", "history", "history --keep 1d"])
 def test_a_search_or_policy_may_end_within_a_name_but_takes_no_pattern(run: Run, command: str) -> None:
     assert run(*command.split(), "--prefix", "p/a") == ExitCode.OK
