@@ -50,7 +50,7 @@ def test_the_directories_and_credentials_files_of_a_release_stay_in_use(old: Rel
                 with kvgossip.Client(f"https://{node.api}", credentials_file=app) as kv:
                     assert kv.get("app/color") == "blue"
                     kv.set(f"app/{node.name}", "written")
-                assert "app/" in run(CURRENT, node, app, "set", "other", "refused").stderr
+                assert "lacks a permission" in run(CURRENT, node, app, "set", "other", "refused").stderr
                 assert error_lines(node) == []
             assert json.loads(output_of(CURRENT, new, admin, "status", "-o", "json"))["cluster"] == CLUSTER
             members = json.loads(output_of(CURRENT, new, admin, "members", "-o", "json"))["members"]
