@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kvgossip.model.health import HealthProblem
-from kvgossip.node.replication.write_acks import RETRY_MS, AckGoal, Quorum
+from kvgossip.node.replication.write_acks import PUSH_WAIT_MS, REACHED_MS, RETRY_MS, AckGoal, Quorum
 from tests.node.manual_replica import ManualReplica, kv, run
 from tests.node.replication.test_read_quorum import (
     GOSSIP_AND_EXCHANGES,
@@ -92,8 +92,19 @@ def test_an_acknowledged_write_spares_the_probe_for_a_moment() -> None:
     assert write(nodes, MAJORITY).is_goal_reached
     assert is_known_reachable(nodes[0], MAJORITY)
     assert not is_known_reachable(nodes[0], ALL)
-    run(nodes, RETRY_MS)
+    run(nodes, RETRY_MS + REACHED_MS)
     assert not is_known_reachable(nodes[0], MAJORITY)
+
+
+def test_so_does_one_that_is_acknowledged_just_before_its_retry() -> None:
+    node, *_ = nodes = cluster()
+    ticket = node.replica.find_copies(node.write(kv("k"), b"v").dot, node.now, goal=MAJORITY, wait_ms=1_000)
+    node.pump()
+    for each in nodes:
+        each.advance(PUSH_WAIT_MS - 10)
+    assert run_until_done(nodes, node, ticket).is_goal_reached
+    run(nodes, REACHED_MS)
+    assert is_known_reachable(node, MAJORITY)
 
 
 def test_a_write_that_misses_its_goal_ends_that_moment() -> None:
