@@ -13,8 +13,9 @@ from math import inf
 
 from kvgossip.client import calls, element_calls, listings
 from kvgossip.client.errors import Conflict
+from kvgossip.client.http.request import Call
 from kvgossip.client.keep_alive.claims import MAP_SUFFIX, is_claim_field
-from kvgossip.client.procedures import Procedure, send_all
+from kvgossip.client.procedures import Procedure
 
 TYPES = {"kv": "key", "mv": "multi-value key", "set": "set", "map": "map"}
 """What messages call each type."""
@@ -29,10 +30,10 @@ def parse_types(types: str | Iterable[str]) -> tuple[str, ...]:
     return tuple(kind for kind in TYPES if kind in names or "all" in names)
 
 
-def delete_prefix(prefix: str, types: str | Iterable[str] | None) -> Procedure[int]:
-    """Delete what starts with ``prefix``, and return the number of keys, sets and maps.
+def plan_prefix_delete(prefix: str, types: str | Iterable[str] | None) -> Procedure[list[Call[int]]]:
+    """Return the calls that delete what starts with ``prefix``. Each counts its keys, sets or maps.
 
-    Without ``types``, raise ``Conflict`` and change nothing if anything but ``kv`` keys matches.
+    This only reads. Without ``types``, it raises ``Conflict`` if anything but ``kv`` keys matches.
     """
     if not prefix:
         raise ValueError("an empty prefix would delete every key; pass a non-empty prefix")
@@ -43,13 +44,10 @@ def delete_prefix(prefix: str, types: str | Iterable[str] | None) -> Procedure[i
         )
     kinds = parse_types("kv" if types is None else types)
     deletes = [calls.delete_prefix(kind, prefix) for kind in kinds if kind not in COLLECTIONS]
-    clears = []
     for kind in kinds:
         if kind in COLLECTIONS:
-            clears += [element_calls.clear(kind, name) for name in (yield from list_names(kind, prefix))]
-    key_count = yield from send_all(deletes)
-    yield from send_all(clears)
-    return key_count + len(clears)
+            deletes += [_delete_collection(kind, name) for name in (yield from list_names(kind, prefix))]
+    return deletes
 
 
 def find_other_type(kind: str, prefix: str) -> Procedure[tuple[str, str] | None]:
@@ -80,3 +78,8 @@ def is_user_data(kind: str, name: str) -> Procedure[bool]:
         if not all(is_claim_field(field) for field, _ in (yield page)):
             return True
     return False
+
+
+def _delete_collection(kind: str, name: str) -> Call[int]:
+    call = element_calls.clear(kind, name)
+    return Call(call.request, lambda response: min(call.read(response), 1), lambda count: min(count, 1))

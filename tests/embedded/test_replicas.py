@@ -52,7 +52,7 @@ def test_a_missed_goal_raises_as_it_does_in_a_client():
             for write in (
                 lambda: both.sets["s"].discard("m"),
                 lambda: both.batch().set("k", 2).run(),
-                lambda: both.delete_prefix("k", types="kv", partial_prefix=True),
+                lambda: both.delete_prefix("k", partial_prefix=True),
             ):
                 with pytest.raises(Unavailable, match="nothing was stored"):
                     await write()

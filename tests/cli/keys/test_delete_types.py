@@ -9,7 +9,6 @@ from kvgossip import Client
 from kvgossip.cli.main import main
 from kvgossip.cli.remote import client
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.client import listings
 from tests.api.server import RunningServer, url_of
 from tests.api.stub_server import respond_with, stub_server
 
@@ -90,10 +89,10 @@ def test_missing_keys_and_the_claims_of_a_keep_alive_stop_nothing(
     assert kinds_of(server, f"{prefix}a") == []
 
 
-def test_a_name_is_found_among_more_than_a_page_of_others(
+def test_a_name_is_found_among_more_others_than_one_listing_returns(
     server: RunningServer, prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listings, "PAGE_MAX", 2)
+    monkeypatch.setattr("kvgossip.cli.keys.delete.NAMES_PER_KEY", 1)
     for name in ("a1", "a2", "b1", "b2", "c1", "d"):
         write(server, prefix + name, "set")
     assert main(["delete", *(prefix + name for name in "abc")]) == ExitCode.OK
