@@ -9,10 +9,17 @@ import pytest
 
 from kvgossip import Client
 from kvgossip.client.following import live_mapping
+from kvgossip.node.watches import cursor
 from kvgossip.service import watch
 from tests.api.server import memory_node, serving, url_of
 from tests.client.blocking_adapter import values_of
 from tests.waiting import DEADLINE_S, until
+
+
+@pytest.fixture(autouse=True)
+def short_catch_up(monkeypatch):
+    """The new node waits this long for the writes of the old one's token."""
+    monkeypatch.setattr(cursor, "CATCH_UP_MS_MAX", 100)
 
 
 @pytest.mark.parametrize("restarts_program", [False, True])
@@ -67,6 +74,8 @@ def test_a_watch_reports_no_delete_that_nobody_made(caplog):
             assert next(changes).entry.body == b"2"
         with ThreadPoolExecutor() as pool, serving(memory_node(), port=old.port) as new:
             change = pool.submit(next, changes)
-            until(lambda: "another cluster" in caplog.text or change.done())
-            new.put("/v1/kv/flags/a", b"3")
+            try:
+                until(lambda: "another cluster" in caplog.text or change.done())
+            finally:
+                new.put("/v1/kv/flags/a", b"3")  # this also ends the thread
             assert change.result(DEADLINE_S).entry is not None
