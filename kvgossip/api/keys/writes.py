@@ -33,7 +33,7 @@ from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot, parse_dot
 from kvgossip.model.causality.hlc import Stamp, format_stamp
 from kvgossip.model.causality.version_vector import VersionVector
-from kvgossip.model.ids import Key, format_id
+from kvgossip.model.ids import Key, Kind, format_id
 from kvgossip.model.tokens.causal_context import encode_context
 from kvgossip.node.interface.results import Written
 from kvgossip.node.interface.status import MemberAckStatus
@@ -58,14 +58,18 @@ async def put(
     context: VersionVector | None = None,
 ) -> BufferedResponse:
     """Store the body of a request. A TTL starts when the body has arrived."""
-    ttl = query.get("ttl")
+    # The TTL of a ``kv`` key can change without its ETag, so a client cannot safely send it back.
+    keeps_ttl = query.get("ttl") == "keep"
+    if keeps_ttl and (key[0] != Kind.KV or condition.if_match is None):
+        raise ProblemError(Problem.BAD_TTL, "ttl=keep needs a kv key and an If-Match header, which may be *")
+    ttl = None if keeps_ttl else query.get("ttl")
     validation.expiry_after(0, ttl)  # bad parameters are rejected before the body is read
     content_type = validation.checked_content_type(request.headers.get("Content-Type", ""))
     body = await read_body(request, problem=Problem.VALUE_TOO_LARGE, limit="value_bytes_max")
     write = validation.put(
         key, body, content_type, validation.expiry_after(caller.wall_ms(), ttl), context, condition
     )
-    written = await operations.write(caller, write, request.replicas)
+    written = await operations.write(caller, write, request.replicas, keeps_ttl=keeps_ttl)
     assert written is not None  # a PUT always writes
     return build_put_response(caller, key, written)
 
