@@ -126,6 +126,12 @@ class Tab:
         write = f"one.value = {json.dumps(text)}; {notify}"
         self.until(f"(() => {{ const one = {found}; if (one) {{ {write}; }} return !!one; }})()")
 
+    def choose_file(self, selector: str, path: Path) -> None:
+        found = f"document.querySelector({json.dumps(selector)})"
+        self.until(found)
+        field = self.call("Runtime.evaluate", expression=found)["result"]["objectId"]
+        self.call("DOM.setFileInputFiles", files=[str(path)], objectId=field)
+
     def screenshot(self, path: Path) -> None:
         shot = self.call("Page.captureScreenshot", format="png", captureBeyondViewport=True)
         path.write_bytes(b64decode(shot["data"]))

@@ -66,6 +66,8 @@ def build_document(name: str, *, connect_src: str, features: tuple[str, ...] = (
         "Referrer-Policy": "no-referrer",
         "ETag": etag,
     }
+    if "accounts" in features:  # keeps a signed-in page out of the back/forward cache (see account.js)
+        headers["Cache-Control"] = "no-store"
     return Document(body, etag, headers)
 
 

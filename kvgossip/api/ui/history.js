@@ -2,10 +2,6 @@
 // The history of a `kv` or `mv` key: its versions, diffs between them, and a button that restores one.
 
 const PAGE_VERSIONS = 100;
-/** A revert first synchronizes with the other nodes, which takes up to 8 seconds if one of them is slow. */
-const REVERT_MS = 30_000;
-const RESTORE_CHANGED = "The key has changed since you opened its history, so nothing was written. Restoring it again also replaces any further changes.";
-const RESTORE_UNCHECKED = `${UNCHECKED} Nothing was written. Restoring it again skips the check.`;
 /** The class, the label and the explanation of each state of a version. */
 const VERSION_STATES = {
   current: ["ok", "current", "The key holds this version now."],
@@ -19,14 +15,17 @@ const historyButton = (kind, name) => el("button", { type: "button", onclick: ()
 const hasExpired = (version) => version.expires_ms <= nodeNow();
 /** True if a read of the key returns this version. */
 const isLive = (version) => version.state === "current" && !version.deleted && !hasExpired(version);
-const readHistory = ({ kind, name }, copies) => requestDataJson(`/v1/history/${kind}/${encodeURIComponent(name)}`, { timeoutMs: 20_000, copies });
+const readHistory = ({ kind, name }) => requestDataJson(`/v1/history/${kind}/${encodeURIComponent(name)}`, { timeoutMs: 20_000 });
 /** An abbreviation that `kvgossip revert --to` accepts. */
 const shortVersion = (version) => version.replace(/^(.{4}).+-/, "$1…-").replace(/-\d{2,}(\d{5})$/, "-…$1");
 
-/** Show the history of a key in `pane`, with the version `requested` selected. `onChange` is called after a restore. */
-async function showHistory(pane, kind, name, requested, onChange, outcome = null) {
+/** Show the history of a key in `pane`. `key.selected` names the selected version, and follows the user's choice. `onChange` is
+ *  called after a restore, whose `outcome` is then shown. */
+async function showHistory(pane, key, onChange, outcome = null) {
   const isCurrent = beginRender(pane);
-  const key = { kind, name, warned: { version: requested, text: outcome?.textContent } };
+  const { kind, name, selected: requested } = key;
+  const target = (kind === "mv" ? mvTarget : keyTarget)(name);
+  const seen = await target.read(); // first, so that it is not newer than the versions
   const { versions, policy } = await readHistory(key);
   if (!isCurrent() || (!outcome && !mayDiscard(pane))) return;
   const [unusedTtl] = unsavedFields(pane); // a refused restore passes it on to the new form
@@ -45,10 +44,16 @@ async function showHistory(pane, kind, name, requested, onChange, outcome = null
   function choose(version) {
     body.querySelector("[aria-current]")?.removeAttribute("aria-current");
     body.children[versions.indexOf(version)].setAttribute("aria-current", "true");
-    showVersion(detail, key, version, versions, async (text, tone = "ok") => {
+    key.selected = version.version;
+    showVersion(detail, key, version, versions, async (readValue, ttl) => {
+      const consent = version.version === requested ? outcome?.consent : {};
+      const latest = await replaceSeen(target, seen, consent, { readValue, again: "Restoring it again", fields: ttl ? [ttl] : [] });
+      if (ttl && latest.isStored) guarded(ttl);
+      const done = latest.status === "done" && (version.deleted ? "Deleted the key." : `Restored version ${shortVersion(version.version)}.`);
       onChange();
-      if (!isCurrent()) return;
-      await showHistory(pane, kind, name, version.version, onChange, el("p", { class: `notice ${tone}`, role: "status" }, text));
+      if (!isCurrent() || latest.status === "discarded") return;
+      key.selected = version.version;
+      await showHistory(pane, key, onChange, { ...latest, message: [done, latest.message].filter(Boolean).join(" ") });
     });
   }
 
@@ -61,7 +66,7 @@ async function showHistory(pane, kind, name, requested, onChange, outcome = null
     name,
     actions: el("button", { type: "button", onclick: () => navigate(keyLink(kind, name)) }, "Back to the key"),
     body: [
-      outcome,
+      outcome && el("p", { class: `notice ${outcome.status === "done" ? "ok" : "bad"}`, role: "status" }, outcome.message),
       requested && !linked && el("p", { class: "notice", role: "status" }, "The version in this link is not in the history on this node."),
       !policy && [el("p", { class: "notice" }, "History is off for this key. To switch it on, run:"), nodeCommandBox(switchOn)],
       first ? [
@@ -116,7 +121,7 @@ function comparisonsOf(version, versions) {
 }
 
 /** Show one version in `container`: its description, a diff or its full value, and the Restore button. */
-function showVersion(container, key, version, versions, onRestored) {
+function showVersion(container, key, version, versions, onRestore) {
   const hasValue = !version.deleted && !version.purged;
   const views = [
     ...(version.purged ? [] : comparisonsOf(version, versions)).map(([label, other]) => [label, () => compareVersions(key, other, version)]),
@@ -138,7 +143,7 @@ function showVersion(container, key, version, versions, onRestored) {
       hasValue && el("button", { type: "button", class: "small", onclick: download }, "Download")),
     el("p", { class: "soft" }, describeVersion(version, versions)),
     content,
-    !version.purged && !isOnlyLiveVersion && restoreForm(key, version, versions, onRestored));
+    !version.purged && !isOnlyLiveVersion && restoreForm(key, version, versions, onRestore));
   if (views.length) draw();
 }
 
@@ -167,35 +172,16 @@ async function compareVersions(key, before, after) {
   return [retyped, paragraph(`Binary values are not compared line by line. The change is from ${describe(from)} to ${describe(to)}.`)];
 }
 
-/** Create the button that restores a version after confirmation. `onRestored` receives a description of the result. */
-function restoreForm({ kind, name, warned }, version, versions, onRestored) {
+/** Create the button that restores a version after confirmation. `onRestore` receives a function that reads the value, and the
+ *  TTL field. It writes the value like a save, because the API's revert takes neither a condition nor `copies`. */
+function restoreForm({ kind, name }, version, versions, onRestore) {
   const ttl = version.expires_ms && guarded(el("input", { id: "ttl", placeholder: hasExpired(version) ? "required" : "unchanged" }));
-  const restore = async () => {
+  const restore = () => {
     const newTtl = ttl ? ttl.value.trim() : "";
-    // A revert has no precondition, so compare the current versions first. Do it only once, since a key may keep changing.
-    const liveOf = (all) => JSON.stringify(all.filter(isLive).map((live) => [live.version, live.value]));
-    const shownWarning = warned.version === version.version && warned.text;
-    const isUnchecked = shownWarning === RESTORE_UNCHECKED;
-    try {
-      const current = isUnchecked ? null : await readHistory({ kind, name }, "majority");
-      if (current && shownWarning !== RESTORE_CHANGED && liveOf(current.versions) !== liveOf(versions)) return await onRestored(RESTORE_CHANGED, "bad");
-    } catch (error) {
-      if (!lacksMajority(error)) throw error;
-      return onRestored(RESTORE_UNCHECKED, "bad");
-    }
-    const value = version.deleted ? null : await readVersion({ kind, name }, version);
-    const result = await requestDataJson(`/v1/revert/${kind}/${encodeURIComponent(name)}?to=${version.version}${newTtl && `&ttl=${encodeURIComponent(newTtl)}`}`, { method: "POST", timeoutMs: REVERT_MS });
-    const [{ action, unrecorded }] = result.keys;
-    const done = { restore: `Restored version ${shortVersion(version.version)}.`, delete: "Deleted the key.", unchanged: "The key already matches this version, so nothing was written." }[action];
-    if (!done) throw new Error("The key changed in the meantime, so nothing was written.");
-    if (ttl) guarded(ttl);
-    const warning = !isUnchecked && OUTCOMES[await outcomeOf((kind === "mv" ? mvTarget : keyTarget)(name), value)];
-    if (warning) return onRestored(warning, "bad");
-    return onRestored([
-      done,
-      unrecorded && "This write could not be recorded in the history.",
-      result.unsynchronized.length > 0 && `This node may lack the latest writes of ${result.unsynchronized.map(escapeInvisible).join(", ")}.`,
-    ].filter(Boolean).join(" "));
+    if (hasExpired(version) && !newTtl) throw new Error("This version has expired, so it needs a new TTL.");
+    const readValue = async () => (version.deleted ? null
+      : { ...await readVersion({ kind, name }, version), type: version.type, ttl: newTtl || remainingTtl(version.expires_ms) });
+    return onRestore(readValue, ttl);
   };
   const liveCount = versions.filter(isLive).length;
   const question = version.deleted ? `Delete ${escapeInvisible(name)}, as this version did?`

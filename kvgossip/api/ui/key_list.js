@@ -155,29 +155,26 @@ function moveInList(event) {
   links[to].focus();
 }
 
-/** Count or delete everything under the prefix. The API deletes `kv` and `mv` keys by prefix, but no sets or maps. */
+/** Count or delete everything under the prefix. Sets and maps are deleted only one at a time. */
 function folderActions({ filter, prefix }, report, onChange) {
   const { stores } = FILTERS[filter];
   const deletable = stores.filter((kind) => !(kind in ELEMENTS));
-  const totalOf = async (kinds) => (await Promise.all(kinds.map((kind) => countKeys(kind, prefix)))).reduce((sum, item) => sum + item);
+  let consent = {}; // valid as long as its warning is shown
   const count = async () => {
+    consent = {};
     report("Counting…");
-    report(`${plural(await totalOf(stores), "key")} in total, including subfolders.`);
+    const counts = await Promise.all(stores.map((kind) => countKeys(kind, prefix)));
+    report(`${plural(counts.reduce((sum, item) => sum + item), "key")} in total, including subfolders.`);
   };
   const exclusionNote = deletable.length < stores.length ? " Sets and maps are not deleted." : "";
+  const listings = deletable.map((kind) => [withParameter(`/v1/${kind}`, "prefix", prefix), ({ items }) => items.map(({ key, etag }) => [{ kind, key }, etag])]);
+  const deletion = bulkDelete({ changed: "A key has changed since it was counted", noun: "key", listings });
   const removeAll = async () => {
-    let [deleted, kept] = [0, 0];
-    try {
-      for (const kind of deletable) {
-        const done = await requestJson(`/v1/${kind}?prefix=${encodeURIComponent(prefix)}`, { method: "DELETE", timeoutMs: 60_000 });
-        [deleted, kept] = [deleted + done.deleted, kept + done.kept];
-      }
-    } finally {
-      onChange();
-    }
-    report(`Deleted ${plural(deleted, "key")}.${kept ? ` Kept ${plural(kept, "key")} that changed in the meantime.` : ""}`);
+    const outcome = await deletion.remove(consent).finally(onChange);
+    consent = outcome.consent;
+    report(outcome.message);
   };
-  const question = async () => `Type ${escapeInvisible(prefix)} to delete ${plural(await totalOf(deletable), "key")}: every ${deletable.join(" and ")} key with this prefix${deletable.includes("kv") ? ", including counters" : ""}.${exclusionNote}`;
+  const question = async () => `Type ${escapeInvisible(prefix)} to delete ${plural(await deletion.count(), "key")}: every ${deletable.join(" and ")} key with this prefix${deletable.includes("kv") ? ", including counters" : ""}.${exclusionNote}`;
   return [
     stores.length > 0 && el("button", { type: "button", onclick: () => count().catch((error) => report(error.message)) }, "Count"),
     deletable.length > 0 && prefix && confirmButton("Delete all…", question, "Delete all", removeAll, "write", prefix, prefix),

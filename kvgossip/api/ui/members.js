@@ -167,7 +167,8 @@ function showMember(panel, member) {
   const isGone = (member.state === "down" && !hasFaultRule(member)) || member.state === "left";
   if (panel.dataset.of !== `${member.replica} ${isGone}` || !panel.childElementCount) {
     panel.dataset.of = `${member.replica} ${isGone}`;
-    const forget = async () => { await request(`/v1/cluster/forget/${member.replica}`, { method: "POST" }); };
+    const send = async () => { await request(`/v1/cluster/forget/${member.replica}`, { method: "POST" }); };
+    const forget = () => applyChange({ send }, { isUnchecked: true }); // this is how a cluster regains its majority
     fill(panel,
       el("div", { class: "head" }, el("h2", { class: "grow" }, "Node ", nameElement(member.name)),
         isGone && !hasPermission("operate") && el("span", { class: "soft" }, `Forgetting a node ${denialReason("operate")}.`),

@@ -51,8 +51,9 @@ class HttpError extends Error {
 }
 
 /** Send a request to the API at the base URL `node`. Throws `HttpError` for an error response, and `Error` if no response
- *  arrives in time. A 401 opens the sign-in form, after which the request is retried. */
-async function request(path, { node = ROOT, method = "GET", body, headers = {}, timeoutMs = REQUEST_TIMEOUT_MS } = {}) {
+ *  arrives in time. A 401 opens the sign-in form, after which the request is retried. A write is retried only for the same account. */
+async function request(path, { node = ROOT, method = "GET", isRead = method === "GET", body, headers = {}, timeoutMs = REQUEST_TIMEOUT_MS } = {}) {
+  const author = accountName;
   for (;;) {
     const account = sessionStorage.getItem("account");
     const response = await send(node + path, {
@@ -65,18 +66,20 @@ async function request(path, { node = ROOT, method = "GET", body, headers = {}, 
     try { problem = JSON.parse(text); } catch { /* a proxy's error page is not JSON */ }
     if (response.status !== 401) throw new HttpError(response.status, problem, response.headers);
     await signIn(account, problem.detail || "");
+    if (!isRead) checkSameAccount(author);
   }
 }
 
 const requestJson = async (path, options) => (await request(path, options)).json();
 
-/** Send a request. The timeout applies to the response headers, and the body may take longer. */
+/** Send a request. The timeout applies to the response headers, and the body may take longer. The browser's cache
+ *  would keep the response on disk after the user has signed out. */
 async function send(url, options, timeoutMs) {
   const controller = new AbortController();
   const timer = setTimeout(() => controller.abort(), timeoutMs);
   setTimeout(() => controller.abort(), BODY_TIMEOUT_MS);
   try {
-    return await fetch(url, { ...options, credentials: HAS_ACCOUNTS ? "omit" : "same-origin", signal: controller.signal });
+    return await fetch(url, { ...options, cache: "no-store", credentials: HAS_ACCOUNTS ? "omit" : "same-origin", signal: controller.signal });
   } catch {
     throw new Error(controller.signal.aborted ? `The node did not answer within ${Math.round(timeoutMs / 1e3)} s.` : "The node does not answer.");
   } finally {

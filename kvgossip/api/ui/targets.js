@@ -3,19 +3,16 @@
 //
 // A *target* has a `type`, a display `name`, the `key` whose permission applies, and the methods `read` and `write`.
 // `read()` returns a *state*: the `values` (none, one, or the siblings of an `mv` key) and their `etag`.
-// `write(state, value)` replaces that state, or deletes it if `value` is null. It fails with 412 if the state is outdated,
+// `write(state, value, copies)` replaces that state, or deletes it if `value` is null. It fails with 412 if the state is outdated,
 // unless the state has `isForced`: a user who was told of a change must be able to replace a value that keeps changing.
-//
-// A write has `copies=majority`, so its condition covers every save that another node has confirmed, unless the state has
-// `isUnchecked`. Two simultaneous writes can still both pass, so `outcomeOf` then looks for a rival on the other nodes.
-/* exported keyTarget, fieldTarget, mvTarget, remainingTtl, isSameState, isRefusal, lacksMajority, writeAndCheck */
+// Only the changes that are passed to `applyChange` call it.
+/* exported keyTarget, fieldTarget, mvTarget, isSameState, holdsOnly, readLatest, keptTtl, requestDataJson */
 
 const UTF8_DECODER = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const NO_VALUE = { values: [] };
 const TTL_UNITS_S = { ms: 0.001, s: 1, m: 60, h: 3600, d: 86_400 };
 const TTL_MS_MAX = 315_360_000_000;
-/** The search for a rival waits as long as the rival's write may, so that it covers every node that can confirm a save. */
-const COPIES = { majority: "copies=majority&max-wait=3", all: "copies=all&max-wait=3" };
+const KEEP_TTL = "keep";
 const COPIES_TIMEOUT_MS = 10_000;
 let clockOffsetMs = 0;
 
@@ -23,12 +20,12 @@ let clockOffsetMs = 0;
 const nodeNow = () => Date.now() + clockOffsetMs;
 const remainingTtl = (expiresMs) => (expiresMs ? `${Math.min(Math.max(1, expiresMs - nodeNow()), TTL_MS_MAX)}ms` : "");
 const bytesOf = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+const base64Of = (bytes) => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
 const isSameBytes = (left, right) => left.length === right.length && left.every((byte, at) => byte === right[at]);
 const isSameState = (left, right) => left.etag === right.etag && (!left.etag || left.context === right.context);
-/** True if a failed write certainly had no effect. After a timeout or a proxy's 502, it may have been applied. */
-const isRefusal = (error) => error.status < 500 || error.status === 507;
-/** True if a request had no effect, because the node could not catch up with enough others. */
-const lacksMajority = (error) => /(too-few|behind)-replicas$/.test(error.problem?.type);
+const holdsOnly = ({ values }, value) => values.length === 1 && isSameBytes(values[0].body, value.body) && values[0].type === value.type;
+/** The `ttl` with which a write keeps the expiry of `value`. That of a `kv` key can change without its ETag, so the node looks it up. */
+const keptTtl = (target, value) => (target.type === "kv" && target.url ? KEEP_TTL : remainingTtl(value.ownExpiresMs));
 
 /** True if a proxy that merges slashes and resolves `..` would leave the endpoint's path. nginx does so in any spelling. */
 function climbsOutOfPath(name) {
@@ -36,7 +33,7 @@ function climbsOutOfPath(name) {
   return name.split("/").some((segment) => (depth += segment === ".." ? -1 : Number(segment !== "" && segment !== ".")) < 0);
 }
 
-/** Like `request`, but note the node's time, and have the node refuse a key that a proxy has rewritten. `copies` is a key of `COPIES`. */
+/** Like `request`, but note the node's time, and have the node refuse a key that a proxy has rewritten. `copies` is added to the query. */
 async function requestData(path, { copies, ...options } = {}) {
   if (climbsOutOfPath(path.split("?")[0].split("/").pop().replaceAll("%2F", "/"))) {
     throw new HttpError(400, { detail: "This name is not sent in a URL, because a proxy could follow its “..” to another application. Use kvgossip export and kvgossip batch." });
@@ -44,7 +41,7 @@ async function requestData(path, { copies, ...options } = {}) {
   const fragile = path.split("?")[0].replaceAll("%2F", "/").match(/\/(?=\/|\.\.?(?:\/|$))/g);
   const startMs = performance.now();
   const headers = { ...options.headers, ...(fragile && { "Kv-Fragile-Segments": fragile.length }) };
-  const url = copies ? `${path}${path.includes("?") ? "&" : "?"}${COPIES[copies]}` : path;
+  const url = copies ? `${path}${path.includes("?") ? "&" : "?"}${copies}` : path;
   const response = await request(url, { ...(copies && { timeoutMs: COPIES_TIMEOUT_MS }), ...options, headers });
   // `Date` has whole seconds, so the browser's clock is more precise as long as the two agree.
   const aheadMs = Date.now() - Date.parse(response.headers.get("Date"));
@@ -55,10 +52,12 @@ async function requestData(path, { copies, ...options } = {}) {
 const requestDataJson = async (path, options) => (await requestData(path, options)).json();
 
 /** Return one result for each operation. Throws `HttpError` if one fails for another reason than a missing value. */
-async function runBatch(operations, copies) {
-  const response = await requestData("/v1/batch", { method: "POST", copies, body: operations.map((operation) => `${JSON.stringify(operation)}\n`).join("") });
+async function runBatch(operations, copies, timeoutMs) {
+  const body = operations.map((operation) => `${JSON.stringify(operation)}\n`).join("");
+  const response = await requestData("/v1/batch", { method: "POST", isRead: operations.every(({ op }) => op === "get"), copies, body, ...(timeoutMs && { timeoutMs }) });
   const lines = (await response.text()).trim().split("\n").slice(0, operations.length).map((line) => JSON.parse(line));
-  const failed = lines.find((line) => line.status >= 400 && line.status !== 404);
+  const failures = lines.filter((line) => line.status >= 400 && line.status !== 404);
+  const failed = failures.find((line) => !line.problem?.stored) ?? failures[0];
   if (failed) throw new HttpError(failed.status, failed.problem || {});
   return lines;
 }
@@ -95,72 +94,42 @@ async function readWithGet({ url }) {
 
 const withParameter = (url, name, text) => (text ? `${url}${url.includes("?") ? "&" : "?"}${name}=${encodeURIComponent(text)}` : url);
 
-const copiesFor = (state) => (state.isUnchecked ? null : "majority");
-
 /** A value with `isTouch` has the stored bytes, so only its TTL is sent. */
-function writeIfUnchanged(url, state, value) {
-  const { etag, context, isForced } = state;
-  const headers = { ...(!isForced && (etag ? { "If-Match": etag } : { "If-None-Match": "*" })), ...(context && { "Kv-Context": context }) };
-  const copies = copiesFor(state);
+function writeIfUnchanged(url, { etag, context, isForced }, value, copies) {
+  const needsValue = value?.isTouch || value?.ttl === KEEP_TTL;
+  const condition = isForced ? needsValue && { "If-Match": "*" } : etag ? { "If-Match": etag } : { "If-None-Match": "*" };
+  const headers = { ...condition, ...(context && { "Kv-Context": context }) };
   if (!value) return requestData(url, { method: "DELETE", headers, copies });
   if (value.isTouch) return requestData(withParameter(url, "ttl", value.ttl || "never"), { method: "POST", headers, copies });
   return requestData(withParameter(url, "ttl", value.ttl), { method: "PUT", body: value.body, headers: { ...headers, "Content-Type": value.type }, copies });
 }
 
-/** Have this node fetch a target from a majority or from all nodes, without sending the value to the browser. */
-async function catchUp({ url, address }, copies) {
+/** Read a target, after this node has fetched it from the nodes that `copies` asks for. */
+async function readLatest(target, copies) {
+  const { url, address } = target;
   try {
-    await (url ? requestData(url, { headers: { "If-None-Match": "*" }, copies }) : runBatch([{ op: "get", ...address }], copies));
+    if (copies) await (url ? requestData(url, { headers: { "If-None-Match": "*" }, copies }) : runBatch([{ op: "get", ...address }], copies));
   } catch (error) {
     if (![304, 404].includes(error.status)) throw error;
   }
+  return target.read();
 }
 
-/** Tell what has become of a stored write: "saved", "replaced" by a simultaneous one, or "unconfirmed". A rival may so far be
- *  only on the node that accepted it, so all nodes are asked. `expiresMs` is the expiry time that a touch has set. */
-async function outcomeOf(target, value, expiresMs = null) {
-  try {
-    await catchUp(target, "all").catch((error) => {
-      if (!/too-few-replicas$/.test(error.problem?.type)) throw error; // otherwise a node has responded with newer writes
-      return catchUp(target, "majority");
-    });
-    const { values } = await target.read();
-    const isOwn = (current) => isSameBytes(current.body, value.body) && (expiresMs === null || current.expiresMs === expiresMs);
-    return (value ? values.some(isOwn) : !values.length) ? "saved" : "replaced";
-  } catch {
-    return "unconfirmed";
-  }
-}
-
-/** Like `target.write`, but return the write's outcome. Whoever asks for an unchecked write has already been warned. */
-async function writeAndCheck(target, state, value) {
-  try {
-    const { headers } = await target.write(state, value);
-    if (state.isUnchecked || headers?.get("Kv-Copies") === "1/1") return "saved";
-    return await outcomeOf(target, value, value?.isTouch && headers ? Number(headers.get("Kv-Expires")) : null);
-  } catch (error) {
-    if (error.problem?.stored) return "unconfirmed";
-    throw error;
-  }
-}
-
-/** The methods of `kv` keys and fields. Their `address` names them in a batch, and `edit` and `put` are CLI commands. */
+/** The methods of `kv` keys and fields. Their `address` names them in a batch. */
 const SINGLE_VALUE = {
   async read() { return (await readStates([this]))[0]; },
-  write(state, value) { return writeIfUnchanged(this.url, state, value); },
-  increment(amount, headers) { return requestDataJson(withParameter(this.url, "add", amount), { method: "POST", headers }); },
+  write(state, value, copies) { return writeIfUnchanged(this.url, state, value, copies); },
+  increment(amount, headers, copies) { return requestData(withParameter(this.url, "add", amount), { method: "POST", headers, copies }); },
 };
 
 /** Browsers normalize `.` in a path, and `..` may climb out of it, so such keys are written in batches, which have no preconditions. */
 const DOT_SEGMENT = {
   url: null,
   increment: null,
-  async write(state, value) {
-    if (!state.isUnchecked) await catchUp(this, "majority");
-    if (!state.isForced && (await this.read()).etag !== state.etag) throw new HttpError(412, {});
+  write(state, value, copies) {
     const operation = !value ? { op: "delete" } : value.isTouch ? { op: "touch", ttl: secondsOf(value.ttl || "never") }
-      : { op: "put", value: UTF8_DECODER.decode(value.body), type: value.type, ...(value.ttl && { ttl: secondsOf(value.ttl) }) };
-    return runBatch([{ ...operation, ...this.address }], copiesFor(state));
+      : { op: "put", value_base64: base64Of(value.body), type: value.type, ...(value.ttl && { ttl: secondsOf(value.ttl) }) };
+    return runBatch([{ ...operation, ...this.address }], copies);
   },
 };
 
@@ -173,13 +142,13 @@ function secondsOf(ttl) {
 
 const keyTarget = (name) => ({
   ...SINGLE_VALUE, type: "kv", noun: "key", name, key: name, address: { key: name },
-  url: `/v1/kv/${encodeURIComponent(name)}`, edit: ["edit", name], put: ["put", name, "FILE"],
+  url: `/v1/kv/${encodeURIComponent(name)}`,
   ...((name === "." || climbsOutOfPath(name)) && DOT_SEGMENT),
 });
 
 const fieldTarget = (map, field) => ({
   ...SINGLE_VALUE, type: "field", noun: "field", name: field, key: map, address: { kind: "map", key: map, field },
-  url: `/v1/map/${encodeURIComponent(map)}?field=${encodeURIComponent(field)}`, edit: ["map-set", map, field, "TEXT"], put: null,
+  url: `/v1/map/${encodeURIComponent(map)}?field=${encodeURIComponent(field)}`,
 });
 
 const mvTarget = (name) => ({
@@ -195,5 +164,5 @@ const mvTarget = (name) => ({
       return { ...NO_VALUE, context: error.headers.get("Kv-Context") };
     }
   },
-  write(state, value) { return writeIfUnchanged(this.url, state, value); },
+  write(state, value, copies) { return writeIfUnchanged(this.url, state, value, copies); },
 });

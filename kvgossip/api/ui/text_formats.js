@@ -13,7 +13,7 @@ function conflictingCharset(type, text) {
 
 /** Explain why a text area would corrupt this value, or return an empty string if it is safe to edit. */
 function uneditableReason({ text, type }) {
-  if (text == null) return "Binary values cannot be edited in the browser.";
+  if (text == null) return "A binary value cannot be edited as text.";
   if (text.includes("\0")) return "Text with NUL characters cannot be edited in the browser.";
   const charset = conflictingCharset(type, text);
   if (charset) return `Text in the charset ${charset} cannot be edited in the browser.`;
@@ -26,7 +26,9 @@ const editorText = (value) => (value?.text ?? "").replace(/^\ufeff/, "").replace
 
 /** Encode an editor's text with the content type, line endings and byte order mark of the value `original`, if there is one. */
 function encodeLike(original, text) {
-  const type = original?.type ?? "text/plain";
+  // Without a charset, a browser would misread the first character outside ASCII.
+  const needsCharset = original && /^text\/(?!.*charset)/i.test(original.type) && isAscii(original.text) && !isAscii(text);
+  const type = original && !needsCharset ? original.type : `${original?.type ?? "text/plain"}; charset=utf-8`;
   const charset = conflictingCharset(type, text);
   if (charset) throw new Error(`This value has the charset ${charset}, in which the browser can write only ASCII. Remove the other characters, or use the command line.`);
   const lines = original?.text.includes("\r\n") ? text.replaceAll("\n", "\r\n") : text;

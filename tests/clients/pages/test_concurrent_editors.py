@@ -1,8 +1,9 @@
-"""The web UI of one node never reports a save that a write on another node silently replaces."""
+"""In a cluster, the web UI checks every change against a majority, and reports only what it knows."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from itertools import count
 
 import pytest
@@ -20,12 +21,17 @@ pytestmark = pytest.mark.clients
 
 NAMES = count()
 UNCHECKED = "could not check for changes on other nodes"
-REPLACED = "has replaced your change"
+SHORT_WAITS = """
+var isCutOff = false, instrumented = fetch;
+fetch = (url, options) => instrumented(url.replace('max-wait=3', `max-wait=${isCutOff ? 0.1 : 9}`), options);
+"""
 RESPONSE_HELD = """async (send) => {
   const response = await send();
   await new Promise((done) => { release = done; });
   return response;
 }"""
+VERSION_WITH_100 = """[...document.querySelectorAll('.versions tbody tr')]
+  .find((row) => row.cells[4].textContent === '100')?.cells[0].textContent"""
 WITHOUT_COPIES = """async (send, url) => {
   await send(url.replace(/copies=.*/, ''));
   return Response.json({type: '/problems/outcome-unknown', stored: true}, {status: 503});
@@ -58,12 +64,22 @@ class Editors:
         block = json.dumps({"block": peers or ["n2", "n3"]}).encode()
         assert call(self.here, "POST", "/v1/faults", block).status == 200
         if not peers:
-            self.tab.run("COPIES.majority = 'copies=majority&max-wait=0.1'")
+            self.tab.run("isCutOff = true")
 
     def heal(self) -> None:
         call(self.here, "DELETE", "/v1/faults")
         until(lambda: call(self.here, "GET", "/v1/kv/absent?copies=all").status == 404, "all nodes respond")
-        self.tab.run("COPIES.majority = 'copies=majority&max-wait=9'")
+        self.tab.run("isCutOff = false")
+
+    def write(self, method: str, target: str) -> None:
+        """Send a request without a body to ``there``, until a majority has confirmed it."""
+        url = f"{target}{'&' if '?' in target else '?'}copies=majority&max-wait=10"
+        until(lambda: call(self.there, method, url).status < 300, "the write has its copies")
+
+    def warnings(self) -> str:
+        return str(
+            self.tab.run("[...document.querySelectorAll('.notice.bad')].map((e) => e.innerText).join('')")
+        )
 
     def open(self) -> None:
         self.tab.run(f"location.hash = '{key_screen(self.name, self.kind)}'")
@@ -110,7 +126,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Editors]:
 @pytest.fixture
 def key(request: pytest.FixtureRequest, cluster: Editors) -> Iterator[Editors]:
     cluster.kind, cluster.name = getattr(request, "param", "kv"), f"key{next(NAMES)}"
-    cluster.tab.run(INSTRUMENTS)
+    cluster.tab.run(INSTRUMENTS + SHORT_WAITS)
     cluster.heal()
     if cluster.kind != "set":
         cluster.put("first")
@@ -153,18 +169,117 @@ def test_a_save_that_this_node_has_missed_is_a_conflict(key: Editors) -> None:
     assert key.stored() == b"mine"
 
 
-@kinds("kv", "map")
-def test_the_loser_of_two_simultaneous_saves_is_told_and_keeps_the_text(key: Editors) -> None:
-    key.edit("mine")
+def test_changes_to_a_busy_counter_are_not_said_to_be_replaced(key: Editors) -> None:
+    def increment_after(click: Callable[[], None]) -> None:
+        """Increment between the page's write and its response."""
+        key.tab.run(f"release = null; nextWrite = {RESPONSE_HELD}")
+        click()
+        key.tab.until("!!release")
+        key.write("POST", key.url("add=1"))
+        key.tab.run("release()")
+
+    key.put("100")
+    key.edit("0")
+    increment_after(lambda: key.tab.click("Save"))
+    key.tab.until("!document.querySelector('textarea') || document.querySelector('.editor .notice')")
+    assert key.warnings() == ""
+    for label in ("Delete", "Restore"):
+        until(lambda: key.stored() == b"1", "the increment has arrived")
+        if label == "Restore":
+            key.tab.click("History")
+            key.tab.click(key.tab.until(VERSION_WITH_100))
+        else:
+            key.tab.run("var shown = browser.pane.firstChild")
+            key.tab.click("Refresh")
+            key.tab.until("!shown.isConnected")
+        key.tab.run("var shown = browser.pane.firstChild")
+        increment_after(partial(key.confirm, label))
+        key.tab.until("!shown.isConnected")
+        assert key.warnings() == ""
+    until(lambda: key.stored() == b"101", "the increment counts on top of the restored value")
+
+
+def test_a_ttl_that_has_run_out_by_the_response_is_not_said_to_be_replaced(key: Editors) -> None:
+    key.edit("first")
+    key.cut_off("n3")
+    key.tab.type("TTL", "1ms")
+    key.tab.run(f"nextWrite = {RESPONSE_HELD}")
+    key.tab.click("Save")
+    key.tab.until("!!release")
+    until(lambda: call(key.here, "GET", key.url()).status == 404, "the key has expired")
+    key.tab.run("release()")
+    key.tab.shows("This key does not exist.")
+    assert key.warnings() == ""
+
+
+def test_a_ttl_that_another_write_has_cleared_is_reported(key: Editors) -> None:
+    key.edit("first")
+    key.tab.type("TTL", "1h")
     key.tab.run(f"nextWrite = {RESPONSE_HELD}")
     key.tab.click("Save")
     key.tab.until("!!release")
     key.put("theirs", "majority")
     key.tab.run("release()")
-    key.tab.shows(REPLACED)
-    key.tab.shows("theirs")
-    key.save("Overwrite")
-    assert key.stored() == b"mine"
+    key.tab.shows("the key has another one by now: None")
+
+
+def test_delete_all_is_checked_and_removes_exactly_what_it_counted(key: Editors) -> None:
+    folder = f"{key.name}/"
+    listing = f"/v1/kv?prefix={folder}&keys"
+
+    def ask() -> None:
+        key.tab.click("Delete all…")
+        key.tab.shows("to delete 3 keys")
+        key.tab.type(folder, folder)
+
+    for name in "abc":
+        key.write("PUT", f"/v1/kv/{folder}{name}")
+    until(lambda: len(json.loads(call(key.here, "GET", listing).body)["keys"]) == 3, "the keys have arrived")
+    key.tab.run(f"location.hash = '#/keys/all/{key.name}%2F'")
+    key.tab.shows("3 keys")
+    ask()
+    key.cut_off()
+    key.tab.click("Delete all")
+    key.tab.shows(UNCHECKED)
+    key.heal()
+    key.tab.click("Count")  # dismisses the warning
+    ask()
+    key.write("PUT", f"/v1/kv/{folder}d")
+    key.tab.click("Delete all")
+    key.tab.shows("Deleted 3 keys. Kept 1 key")
+    assert json.loads(call(key.here, "GET", listing).body)["keys"] == [f"{folder}d"]
+
+
+@kinds("set", "map")
+def test_the_delete_of_a_collection_is_checked_and_removes_exactly_what_it_counted(key: Editors) -> None:
+    path, noun = f"/v1/{key.kind}/{key.name}", "member" if key.kind == "set" else "field"
+    key.write("PUT", f"{path}?{noun}=f")
+    until(lambda: call(key.here, "GET", f"{path}?{noun}=f&copies=all").status < 300, "it has arrived")
+    key.tab.run(f"location.hash = '{key_screen(key.name, key.kind)}'")
+    key.cut_off()
+    for label in ("Remove", "Delete"):
+        key.confirm(label)
+        key.tab.shows(f"{UNCHECKED}, because")
+        key.tab.shows(f"{label[:-1]}ing it again skips the check")
+    assert call(key.here, "GET", f"{path}?{noun}=f").status < 300
+    for counted, outcome in ((1, CHANGED), (2, f"Deleted 2 {noun}s. Kept 1 {noun}")):
+        key.tab.click("Delete…")
+        key.tab.shows(f"with its {counted} {noun}")
+        assert call(key.here, "PUT", f"{path}?{noun}=after-{counted}").status == 201
+        key.tab.click("Delete")
+        key.tab.shows(outcome)
+    assert list(json.loads(call(key.here, "GET", path).body)[f"{noun}s"]) == ["after-2"]
+
+
+def test_an_increment_is_checked_like_a_save(key: Editors) -> None:
+    key.put("1")
+    key.open()
+    key.cut_off()
+    key.tab.click("Increment")
+    key.tab.shows(UNCHECKED)
+    assert key.stored() == b"1"
+    key.tab.click("Increment")
+    key.tab.until("document.querySelector('pre').textContent === '2'")
 
 
 def test_a_save_that_lacks_its_copies_is_not_reported_as_saved(key: Editors) -> None:
@@ -215,6 +330,8 @@ def test_adding_a_member_wins_over_a_concurrent_removal(key: Editors) -> None:
     assert call(key.there, "DELETE", key.url("member=ada")).status == 204
     key.tab.type("New member", "ada")
     key.tab.click("Add")
+    key.tab.shows(UNCHECKED)
+    key.tab.click("Add anyway")
     key.tab.until("!unsavedFields(document).length")
     key.heal()
     assert until(lambda: {call(key.there, "GET", member).status} - {503}, "all nodes respond") == {204}
@@ -234,10 +351,6 @@ def test_a_restore_is_checked_like_a_save(key: Editors) -> None:
     key.heal()
     key.confirm("Restore")
     key.tab.shows(CHANGED)
-    key.tab.run(f"nextWrite = {RESPONSE_HELD}")
     key.confirm("Restore")
-    key.tab.until("!!release")
-    assert call(key.there, "GET", key.url("copies=all&max-wait=10")).body == b"first"
-    key.put("theirs again", "majority")
-    key.tab.run("release()")
-    key.tab.shows(REPLACED)
+    key.tab.shows("Restored version")
+    assert call(key.there, "GET", key.url("copies=majority&max-wait=10")).body == b"first"

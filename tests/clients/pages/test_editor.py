@@ -5,6 +5,7 @@ from base64 import b64decode
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import count
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -19,10 +20,10 @@ pytestmark = pytest.mark.clients
 FOLDERS = count()
 CHANGED = "has changed since you opened"
 INSTRUMENTS = """
-var questions = 0, agrees = false, nextWrite = null, release = null;
+var questions = 0, question = '', agrees = false, nextWrite = null, release = null;
 var realFetch = realFetch ?? fetch, realNow = realNow ?? Date.now;
 Date.now = realNow;
-confirm = () => { questions += 1; return agrees; };
+confirm = (text) => { questions += 1; question = text; return agrees; };
 fetch = (url, options) => {
   if (!nextWrite || options.method === 'GET' || url.endsWith('/batch')) return realFetch(url, options);
   const fault = nextWrite;
@@ -140,11 +141,50 @@ def test_an_edit_keeps_the_format(key: Subject, before: str, content_type: str, 
 
 
 @pytest.mark.parametrize(("text", "charset"), [("a\r\nb\n", "utf-8"), ("a\0", "utf-8"), ("ä", "latin1")])
-def test_a_value_that_would_be_corrupted_has_no_editor(key: Subject, text: str, charset: str) -> None:
+def test_a_value_that_would_be_corrupted_has_no_text_area(key: Subject, text: str, charset: str) -> None:
     key.put(text, type=f"text/plain; charset={charset}")
-    key.open()
+    key.edit(None)
+    key.tab.shows("or replace it with a file")
     assert key.typed() is None
-    assert "Edit" not in key.tab.text()
+
+
+def test_a_binary_value_takes_a_ttl_and_a_file(key: Subject, tmp_path: Path) -> None:
+    def save() -> Any:
+        key.tab.run("var editor = $('upload')")
+        key.tab.click("Save")
+        key.tab.until("!editor.isConnected")
+        return key.server.get(key.url)
+
+    key.batch("delete")
+    key.server.put(key.url, b"\xff", Content_Type="image/png; a=b")
+    key.edit(None)
+    key.tab.type("TTL", "1d")
+    before = save()
+    assert before.body == b"\xff"
+    key.edit(None)
+    (tmp_path / "logo").write_bytes(b"\xfe\0")
+    key.tab.choose_file("#upload", tmp_path / "logo")
+    after = save()
+    assert (after.body, after.headers["content-type"]) == (b"\xfe\0", "image/png; a=b")
+    shift_ms = int(after.headers["kv-expires"]) - int(before.headers["kv-expires"])
+    assert abs(shift_ms) <= (0 if key.kind == "kv" else 600_000)
+
+
+@only("kv")
+def test_new_text_outside_ascii_is_readable_at_its_url(key: Subject) -> None:
+    key.put("ASCII", type="text/plain")
+    key.edit("Grüße")
+    assert key.save()["type"] == "text/plain; charset=utf-8"
+    key.batch("delete")
+    key.tab.click("Refresh")
+    key.tab.click("Create it")
+    key.type("Grüße")
+    key.save()
+    key.tab.open(f"http://127.0.0.1:{key.server.port}{key.url}")
+    shown = key.tab.text()
+    key.tab.open(page(key.server, "#/keys"))
+    key.tab.shows("No key selected")
+    assert shown == "Grüße"
 
 
 @pytest.mark.parametrize("skew_ms", [-86_400_000, 86_400_000])
@@ -222,7 +262,7 @@ def test_a_colleagues_write_is_shown_before_it_is_replaced(key: Subject, moment:
     if moment != "before":
         key.tab.run(f"nextWrite = {HELD if moment == 'in flight' else UNAPPLIED_503}")
         key.tab.click("Save")
-        key.tab.until("!!release || document.body.innerText.includes('not confirmed')")
+        key.tab.until("!!release || document.body.innerText.includes('may have been applied')")
     key.put("theirs")
     key.tab.run("release?.()")
     key.tab.click("Save")
@@ -268,11 +308,76 @@ def test_a_deleted_value_returns_only_on_request(key: Subject) -> None:
 
 
 @pytest.mark.parametrize("fault", [LOST, APPLIED_502], ids=["lost", "502"])
-def test_an_applied_write_is_recognized_without_its_response(key: Subject, fault: str) -> None:
+def test_a_write_without_a_response_is_reported_and_is_no_conflict_for_its_retry(
+    key: Subject, fault: str
+) -> None:
     key.edit("mine")
     key.tab.run(f"nextWrite = {fault}")
+    key.tab.click("Save")
+    key.tab.shows("may have been applied")
+    key.tab.click("Cancel")
+    assert "already sent" in key.tab.run("question")
     assert key.save()["text"] == "mine"
-    assert key.tab.run("nextWrite") is None
+
+
+@pytest.mark.parametrize("theirs", ["105", "text"])
+def test_a_new_ttl_keeps_a_value_that_has_changed(key: Subject, theirs: str) -> None:
+    key.put("100")
+    key.edit(None)
+    key.tab.type("TTL", "1h")
+    if theirs == "105" and key.kind != "mv":
+        key.batch("add", add=5)
+    else:
+        key.put(theirs)
+    key.tab.click("Save")
+    key.tab.shows("Overwriting changes only the TTL")
+    stored = key.save("Overwrite")
+    assert (stored["text"], "expires_ms" in stored) == (theirs, True)
+
+
+def test_a_ttl_that_is_set_while_a_text_is_on_its_way_is_kept(key: Subject) -> None:
+    key.edit("mine")
+    key.tab.run(f"var editor = document.querySelector('textarea'); nextWrite = {HELD}")
+    key.tab.click("Save")
+    key.tab.until("!!release")
+    if key.kind == "kv":
+        key.batch("touch", ttl=3600)
+    else:
+        key.put("first", ttl=3600)
+    key.tab.run("release()")
+    key.tab.until("!editor.isConnected")
+    assert (key.stored()["text"], "expires_ms" in key.stored()) == ("mine", True)
+
+
+@only("kv")
+def test_a_corrected_ttl_does_not_replace_a_colleagues_ttl_unasked(key: Subject) -> None:
+    key.edit(None)
+    key.tab.type("TTL", "1 hour")
+    key.tab.click("Save")
+    key.tab.until("document.querySelector('.editor .notice.bad')")
+    key.batch("touch", ttl=5 * 86_400)
+    key.tab.type("TTL", "1h")
+    key.tab.click("Save")
+    key.tab.shows("It is now: 5 days")
+
+
+@only("kv")
+def test_a_discarded_save_is_stopped_or_said_to_be_sent(key: Subject) -> None:
+    key.edit("mine")
+    key.tab.run("agrees = true; var passOn = fetch")
+    key.tab.run(f"fetch = (...all) => {{ fetch = passOn; return ({HELD})(() => fetch(...all)); }}")
+    key.tab.click("Save")
+    key.tab.until("!!release")
+    key.tab.click("Cancel")
+    key.tab.run("release(); release = null")
+    key.tab.until("runningChangeCount === 0")
+    assert (key.tab.run("question"), key.stored()["text"]) == ("Discard your unsaved changes?", "first")
+    key.edit("mine")
+    key.tab.run(f"nextWrite = {HELD}")
+    key.tab.click("Save")
+    key.tab.until("!!release")
+    key.tab.click("Cancel")
+    assert "already sent" in key.tab.run("release(); question")
 
 
 def test_a_proxy_that_merges_slashes_cannot_redirect_a_write(key: Subject) -> None:
@@ -433,7 +538,7 @@ def test_a_binary_sibling_is_not_erased_without_a_question(key: Subject) -> None
     assert key.typed() == "mine"
     key.tab.run("agrees = true")
     key.tab.click("Keep only this value")
-    key.tab.shows("To write another value")
+    key.tab.shows("or replace it with a file")
     assert key.server.get(key.url).body == b"\xff"
 
 

@@ -242,8 +242,9 @@ def test_a_value_that_a_text_field_would_corrupt_is_not_editable(
 ) -> None:
     server.put("/v1/kv/bytes", body)
     tab.open(page(server, key_screen("bytes")))
-    tab.shows("Use the command line instead:")
-    assert tab.run("[...document.querySelectorAll('button')].every((one) => one.textContent !== 'Edit')")
+    tab.click("Edit")
+    tab.shows("or replace it with a file")
+    assert tab.run("document.querySelector('textarea')") is None
 
 
 def test_no_request_has_a_name_that_climbs_out_of_its_path(tab: Tab, server: RunningServer) -> None:
@@ -693,6 +694,8 @@ def test_the_ui_reflects_the_permissions_of_the_signed_in_account(
     tab.shows("requires the permission “write app/x”")
     tab.click("Sign out")
     sign_in(tab, "ada", "ada")
+    tab.shows("No key selected")
+    tab.run(f"location.hash = {json.dumps(key_screen('app/x'))}")
     tab.click("Create it")
     tab.type("Value", "hers")
     tab.click("Save")

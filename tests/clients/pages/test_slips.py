@@ -12,7 +12,7 @@ import pytest
 
 from kvgossip.service.history.parsing import matches_dot
 from tests.api.server import RunningServer, memory_node, serving
-from tests.clients.pages.test_editor import HELD, INSTRUMENTS, UNAPPLIED_503
+from tests.clients.pages.test_editor import BLOCKS_UNLOAD, HELD, INSTRUMENTS, UNAPPLIED_503
 from tests.clients.pages.test_history_page import CHANGES
 from tests.clients.pages.test_pages import key_screen, page, sign_in, wait_for_rows
 from tests.clients.tab import Tab, open_tab
@@ -60,19 +60,6 @@ def run_shown_command(tab: Tab, directory: Path) -> None:
 # -- values
 
 
-def test_the_command_for_a_binary_value_keeps_its_type_and_ttl(
-    tab: Tab, server: RunningServer, tmp_path: Path
-) -> None:
-    server.put("/v1/kv/logo?ttl=1d", b"\xff", Content_Type="image/png; a=b")
-    before = server.get("/v1/kv/logo").headers
-    (tmp_path / "FILE").write_bytes(b"\xfe")
-    tab.open(page(server, key_screen("logo")))
-    run_shown_command(tab, tmp_path)
-    after = server.get("/v1/kv/logo")
-    assert (after.body, after.headers["content-type"]) == (b"\xfe", "image/png; a=b")
-    assert int(after.headers["kv-expires"]) == pytest.approx(int(before["kv-expires"]), abs=600_000)
-
-
 def test_a_new_key_or_field_can_be_stored_as_json(tab: Tab, server: RunningServer) -> None:
     tab.open(page(server, key_screen("typed")))
     tab.click("Create it")
@@ -93,12 +80,37 @@ def test_a_new_key_or_field_can_be_stored_as_json(tab: Tab, server: RunningServe
     assert server.get("/v1/map/typed").json()["fields"] == {"json": True, "text": "true"}
 
 
-def test_delete_all_says_how_many_keys_it_deletes(tab: Tab, server: RunningServer) -> None:
+def test_delete_all_asks_again_if_a_counted_key_has_changed(tab: Tab, server: RunningServer) -> None:
     for path in ("kv/old/1", "kv/old/deep/2", "mv/old/3", "set/old/4?member=a", "kv/older"):
         server.put(f"/v1/{path}", b"")
     tab.open(page(server, "#/keys/all/old%2F"))
-    tab.click("Delete all…")
-    tab.shows("to delete 3 keys")
+    for outcome in ("A key has changed since it was counted", "Deleted 3 keys."):
+        tab.click("Delete all…")
+        tab.shows("to delete 3 keys")
+        assert server.put("/v1/kv/old/1", b"edited").status == 204
+        tab.type("old/", "old/")
+        tab.click("Delete all")
+        tab.shows(outcome)
+    assert server.get("/v1/kv?prefix=old&keys").json()["keys"] == ["older"]
+
+
+def test_fast_clicks_on_a_new_counter_all_count_and_delay_a_reload(tab: Tab, server: RunningServer) -> None:
+    tab.open(page(server, "#/keys"))
+    tab.click("New key")
+    tab.type("Name", "a-new-counter-with-a-name-that-is-long")
+    tab.type("Type", "counter")
+    tab.click("Continue")
+    point = tab.locate("Increment")
+    tab.click_at(point)
+    tab.until(f"{VALUE} === '1'")
+    assert tab.locate("Increment") == point
+    tab.run(f"{INSTRUMENTS}; nextWrite = {HELD}")
+    for count in range(2, 11):
+        tab.click_at(point, count=count)
+    assert tab.run(BLOCKS_UNLOAD)
+    tab.run("release()")
+    tab.until(f"{VALUE} === '10'")
+    assert not tab.run(BLOCKS_UNLOAD)
 
 
 def test_every_click_on_increment_counts_but_a_held_key_counts_once(tab: Tab, server: RunningServer) -> None:
@@ -144,6 +156,28 @@ def test_a_filter_hides_no_change_from_the_delete_of_a_set(
         tab.click("Delete")
         for text in outcomes:
             tab.shows(text)
+
+
+def test_the_delete_of_a_large_set_leaves_neither_members_nor_a_ttl(tab: Tab, server: RunningServer) -> None:
+    for part in range(11):
+        add_members(server, "huge", add=[f"{part}-{number}" for number in range(1_000)])
+    server.call("POST", "/v1/set/huge?ttl=1h")
+    tab.open(page(server, key_screen("huge", "set")))
+    tab.click("Delete…")
+    tab.shows("with its 11,000 members?")
+    tab.click("Delete")
+    tab.shows("Deleted 11,000 members.")
+    add_members(server, "huge", add=["new"])
+    listing = server.get("/v1/set/huge")
+    assert (listing.json()["members"], listing.headers.get("kv-expires")) == (["new"], None)
+
+
+@pytest.mark.parametrize("width", [1280, 390])
+def test_a_long_value_leaves_room_for_the_field_names(tab: Tab, server: RunningServer, width: int) -> None:
+    server.call("PATCH", "/v1/map/wordy", json.dumps({"homepage": "x" * 200}).encode())
+    tab.open(page(server, key_screen("wordy", "map")), width=width)
+    assert tab.until("document.querySelector('.elements bdi')?.getClientRects().length") == 1
+    assert tab.run("document.documentElement.scrollWidth") <= width
 
 
 def test_pasted_lines_become_members_after_a_question(tab: Tab, server: RunningServer) -> None:
@@ -200,6 +234,24 @@ def test_a_diff_shows_the_changes_at_both_ends_of_a_long_line(
     removed, added = tab.until(f"{CHANGES}.length && {CHANGES}")
     assert (removed[:5], removed[-3:], added[:5], added[-4:]) == ("- new", "now", "+ old", "past")
     assert ("which may differ" in added) == (length > 900)
+
+
+def test_refresh_keeps_the_selected_version(tab: Tab, server: RunningServer) -> None:
+    selected = "document.querySelector('.versions [aria-current] .value')?.textContent"
+    for text in (b"one", b"two", b"three"):
+        server.put("/v1/kv/kept/selected", text)
+    tab.open(page(server, "#/history/kv/kept%2Fselected"))
+    for count, text in ((4, "two"), (5, "one")):
+        tab.until(f"{selected} === '{text}'")
+        server.put("/v1/kv/kept/selected", b"%d" % count)
+        tab.click("Refresh")
+        tab.shows(f"History: {count} versions")
+        assert tab.run(selected) == text
+        tab.run("document.querySelector('.versions tbody tr:last-child').click()")
+    tab.click("Restore…")
+    tab.click("Restore")
+    tab.shows("Restored version")
+    assert server.get("/v1/kv/kept/selected").body == b"one"
 
 
 def test_a_long_version_name_leaves_the_widest_column_to_the_values(tab: Tab, server: RunningServer) -> None:
