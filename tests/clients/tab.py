@@ -63,6 +63,8 @@ class Tab:
             mobile=False,
         )
         self.call("Page.navigate", url="about:blank")
+        # A navigation that starts before this one has finished may never return.
+        self.until("location.href === 'about:blank'")
         self.errors.clear()
         self.call("Page.navigate", url=url)
         self.until("document.readyState === 'complete' && location.href !== 'about:blank'")

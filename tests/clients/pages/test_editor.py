@@ -352,7 +352,7 @@ def test_a_ttl_that_is_set_while_a_text_is_on_its_way_is_kept(key: Subject) -> N
 @only("kv")
 def test_a_corrected_ttl_does_not_replace_a_colleagues_ttl_unasked(key: Subject) -> None:
     key.edit(None)
-    key.tab.type("TTL", "1 hour")
+    key.tab.type("TTL", "1j")
     key.tab.click("Save")
     key.tab.until("document.querySelector('.editor .notice.bad')")
     key.batch("touch", ttl=5 * 86_400)

@@ -158,6 +158,7 @@ def test_a_filter_hides_no_change_from_the_delete_of_a_set(
             tab.shows(text)
 
 
+@pytest.mark.extended
 def test_the_delete_of_a_large_set_leaves_neither_members_nor_a_ttl(tab: Tab, server: RunningServer) -> None:
     for part in range(11):
         add_members(server, "huge", add=[f"{part}-{number}" for number in range(1_000)])
