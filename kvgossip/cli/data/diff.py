@@ -4,7 +4,7 @@ import argparse
 from pathlib import Path
 
 from kvgossip.cli.flags.arguments import KINDS, Commands, add_format, add_url
-from kvgossip.cli.flags.key_selection import check_prefix
+from kvgossip.cli.flags.key_selection import add_partial_prefix, check_prefix
 from kvgossip.cli.flags.read_options import add_read_options, read_options
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
@@ -25,6 +25,7 @@ def add_command(commands: Commands) -> None:
         "b", metavar="B", nargs="?", help="the other node or file (default: the node at --url)"
     )
     parser.add_argument("--prefix", default="", help="only keys that start with this prefix")
+    add_partial_prefix(parser)
     parser.add_argument(
         "--kind", choices=KINDS, help="only keys of this kind, or only sets or maps (default: all)"
     )
@@ -49,7 +50,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             raise CommandError(f"{text} is a directory: compare it with kvgossip apply --check")
         return text
 
-    check_prefix(arguments.prefix)
+    check_prefix(arguments.prefix, is_partial=arguments.partial_prefix)
     a, b = parse_source(arguments.a), parse_source(arguments.b)
     if isinstance(a, str) and isinstance(b, str):
         arguments.parser.error("one of A and B must be a node: write http://host:port")

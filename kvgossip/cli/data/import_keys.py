@@ -5,7 +5,7 @@ import os
 from importlib.util import find_spec
 
 from kvgossip.cli.flags.arguments import Commands, add_format, add_url
-from kvgossip.cli.flags.key_selection import check_prefix
+from kvgossip.cli.flags.key_selection import add_partial_prefix, check_prefix
 from kvgossip.cli.flags.read_options import add_read_options, read_options
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.extras import install_advice
@@ -39,6 +39,7 @@ def add_command(commands: Commands) -> None:
     parser.add_argument(
         "--prefix", metavar="PREFIX", default="", help="a prefix to add to every imported key, such as app/"
     )
+    add_partial_prefix(parser)
     parser.add_argument(
         "--target-db",
         metavar="N",
@@ -62,7 +63,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
     if arguments.format is not None and not arguments.dry_run:
         arguments.parser.error("-o requires --dry-run")
-    check_prefix(arguments.prefix)
+    check_prefix(arguments.prefix, is_partial=arguments.partial_prefix)
     preview = Listing(arguments.format) if arguments.dry_run else None
     if is_redis_url(arguments.file):
         return _run_for_redis(arguments, preview)

@@ -21,7 +21,7 @@ def add_partial_prefix(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def check_prefix(prefix: str, *, is_partial: bool = False) -> None:
+def check_prefix(prefix: str, *, is_partial: bool) -> None:
     """Raise a usage error unless the prefix ends at a separator, or ``--partial-prefix`` waives that.
 
     An empty prefix passes, because ``parser.py`` has refused it unless the user asked for all keys.

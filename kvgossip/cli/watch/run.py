@@ -10,7 +10,7 @@ from shlex import quote
 from typing import TYPE_CHECKING, NoReturn
 
 from kvgossip.cli.flags.arguments import Commands, Extend, add_url, comma_separated
-from kvgossip.cli.flags.key_selection import check_prefix
+from kvgossip.cli.flags.key_selection import add_partial_prefix, check_prefix
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import escape, print_note
 from kvgossip.formats.text import body_from_json
@@ -40,6 +40,7 @@ def add_command(commands: Commands) -> None:
         help="load the keys that start with PREFIX; may be repeated, and a later prefix overrides an"
         " earlier one",
     )
+    add_partial_prefix(parser)
     parser.add_argument(
         "--upcase", action="store_true", help="convert variable names to upper case, as in DB_HOST"
     )
@@ -80,7 +81,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             " `kvgossip serve`"
         )
     for prefix in prefixes:
-        check_prefix(prefix)
+        check_prefix(prefix, is_partial=arguments.partial_prefix)
     executable = _find_executable(arguments.words[0])
     builder = EnvironmentBuilder(upcase=arguments.upcase, allowed=arguments.allow_env)
     if arguments.once:

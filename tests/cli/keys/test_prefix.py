@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvgossip.cli.main import main
+from kvgossip.cli.main import build_parser, main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client import listings
 from tests.api.server import RunningServer
@@ -96,7 +96,10 @@ def test_a_prefix_must_end_at_a_separator(
     run: Run, server: RunningServer, capfd: Captured, command: str, prefix: str
 ) -> None:
     assert run(*command.split(), "--prefix", prefix) == ExitCode.USAGE
-    assert capfd.readouterr().err.startswith("kvgossip: the prefix ")
+    error = capfd.readouterr().err
+    assert error.startswith("kvgossip: the prefix ")
+    assert ("--partial-prefix" in error) == prefix[-1].isalnum()
+    assert build_parser().parse_args([*command.split(), "--prefix=p", "--partial-prefix"]).partial_prefix
     assert remaining_keys(server) == list(VALUES)
 
 
