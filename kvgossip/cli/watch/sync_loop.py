@@ -12,10 +12,10 @@ import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from tempfile import TemporaryFile
 from typing import IO
 
 from kvgossip.cli.cluster.seed_warning import warn_about_unreached_seeds
+from kvgossip.cli.files.temporary import temporary_copy
 from kvgossip.cli.flags.setting import CHANGED_VARIABLE
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import print_note
@@ -194,9 +194,7 @@ class ExecAction:
         with ExitStack() as stack:
             stdin: int | IO[bytes] = subprocess.DEVNULL
             if make_stdin is not None:
-                stdin = stack.enter_context(TemporaryFile())
-                stdin.write(make_stdin())
-                stdin.seek(0)
+                stdin = stack.enter_context(temporary_copy([make_stdin()]))
             self._supervisor.start(self._argv, environment, stdin=stdin)
 
 

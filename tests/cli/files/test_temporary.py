@@ -1,6 +1,8 @@
 """A command that cannot write a temporary file names ``TMPDIR``, and does not blame its input."""
 
 import os
+import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,6 +13,7 @@ from kvgossip.cli.local_cluster import LocalCluster
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from tests.api.server import RunningServer, url_of
+from tests.waiting import DEADLINE_S
 
 Captured = pytest.CaptureFixture[str]
 
@@ -36,6 +39,7 @@ def no_temporary_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> I
         "diff a.env",
         "apply - --prefix a/",
         "restore - --rollback --yes",
+        "edit a",
     ],
 )
 def test_a_missing_directory_is_named(server: RunningServer, capsys: Captured, line: str) -> None:
@@ -47,6 +51,19 @@ def test_a_missing_directory_is_named(server: RunningServer, capsys: Captured, l
 def test_a_local_cluster_names_it_too() -> None:
     with pytest.raises(CommandError, match="set TMPDIR"):
         LocalCluster(1)
+
+
+@pytest.mark.long
+def test_watch_names_it_for_the_input_of_its_command(server: RunningServer, tmp_path: Path) -> None:
+    server.put("/v1/kv/watched/a", b"1")
+    program = (
+        f"import sys, tempfile; tempfile.tempdir = {str(tmp_path / 'missing')!r};"
+        " from kvgossip.cli.main import main; sys.exit(main())"
+    )
+    argv = [sys.executable, "-c", program, "watch", "watched/", "--exec", "true", "--url", url_of(server)]
+    done = subprocess.run(argv, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+    assert (done.returncode, "Traceback" in done.stderr) == (ExitCode.FAILURE, False)
+    assert "set TMPDIR" in done.stderr
 
 
 @pytest.mark.linux
