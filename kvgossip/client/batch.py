@@ -185,7 +185,7 @@ def batch_call[T](
 
 def line_lacks_copies(item: dict[str, Any]) -> bool:
     """``HttpResponse.lacks_copies`` for a result line."""
-    return item["status"] == 202 or item.get("problem", {}).get("stored") is True
+    return item.get("problem", {}).get("stored") is True
 
 
 def _parse_result(
