@@ -119,17 +119,29 @@ def test_an_empty_member_or_field_is_stored_without_a_warning(client):
     members.remove("")
 
 
-def test_all_keys_are_reverted_without_a_warning():
+def test_history_changes_all_keys_only_on_request():
     async def revert(url, to):
         async with kvgossip.AsyncClient(url) as kv:
-            await kv.history.revert_prefix("", to)
+            await kv.history.revert_prefix("", to, all_keys=True)
 
     with serving(memory_node()) as server, kvgossip.Client(url := f"http://127.0.0.1:{server.port}") as kv:
-        kv.history.enable("", keep="1h")
+        kv.history.enable("", keep="1h", all_keys=True)
         kv.set("color", "red")
         before = datetime.now(UTC) + timedelta(milliseconds=5)
         until(lambda: datetime.now(UTC) > before + timedelta(milliseconds=5), "the clock has advanced")
-        for revert_all in (kv.history.revert_prefix, lambda _, to: asyncio.run(revert(url, to))):
+        kv.set("color", "blue")
+        for slip in (
+            lambda: kv.history.revert_prefix("", before),
+            lambda: kv.history.enable("", keep="1h", versions=1),
+            lambda: kv.history.disable(""),
+        ):
+            with pytest.raises(ValueError, match="all_keys=True"):
+                slip()
+        assert len(kv.history.versions("color")) == 2
+        for revert_all in (
+            lambda: kv.history.revert_prefix("", before, all_keys=True),
+            lambda: asyncio.run(revert(url, before)),
+        ):
             kv.set("color", "blue")
-            revert_all("", before)
+            revert_all()
             assert kv.get("color") == "red"

@@ -11,7 +11,7 @@ from kvgossip.client.handles import Execute
 from kvgossip.client.history import calls
 from kvgossip.client.history.calls import Moment
 from kvgossip.client.history.results import HistoryPolicy, Reverted, Version
-from kvgossip.client.http.urls import check_prefix, prefix_text
+from kvgossip.client.http.urls import check_prefix
 
 
 class History:
@@ -28,24 +28,29 @@ class History:
         self._execute = do
         self._kind = kind
 
-    def enable(self, prefix: str, *, keep: Duration | str, versions: int | None = None) -> None:
+    def enable(
+        self, prefix: str, *, keep: Duration | str, versions: int | None = None, all_keys: bool = False
+    ) -> None:
         """Switch history on for the keys that start with ``prefix``, in the whole cluster.
 
         Args:
             keep: How long to keep a version after it was replaced.
             versions: The maximum number of versions per key. If omitted, it is unchanged for a prefix that
                 already has history. A new prefix gets 100, or the current limit of its keys if that is more.
+            all_keys: Accept an empty prefix, which stands for all keys.
 
         This needs the permission ``operate``.
         """
+        prefix = calls.check_selection(prefix, all_keys=all_keys)
         self._execute(calls.set_policy(self._kind, prefix, keep, versions))
 
-    def disable(self, prefix: str) -> None:
+    def disable(self, prefix: str, *, all_keys: bool = False) -> None:
         """Switch history off for a prefix. Existing versions expire as scheduled.
 
         Disabling ``app/`` does not affect history that was enabled for a longer prefix, such as ``app/db/``.
-        This needs the permission ``operate``.
+        An empty prefix needs ``all_keys``. This needs the permission ``operate``.
         """
+        prefix = calls.check_selection(prefix, all_keys=all_keys)
         self._execute(calls.set_policy(self._kind, prefix, "off", None))
 
     def policies(self) -> list[HistoryPolicy]:
@@ -102,15 +107,21 @@ class History:
         return result
 
     def revert_prefix(
-        self, prefix: str, to: Moment, *, dry_run: bool = False, partial_prefix: bool = False
+        self,
+        prefix: str,
+        to: Moment,
+        *,
+        dry_run: bool = False,
+        partial_prefix: bool = False,
+        all_keys: bool = False,
     ) -> Reverted:
         """Revert the keys that start with ``prefix`` to their state at a time, deleting those created since.
 
-        This is not atomic, but it is safe to repeat with the same absolute time. An empty prefix stands for
-        all keys. Any other must end with a separator, unless ``partial_prefix`` is set. Raises ``Conflict``
-        if history was switched on after that time.
+        This is not atomic, but it is safe to repeat with the same absolute time. An empty prefix needs
+        ``all_keys``. Any other must end with a separator, unless ``partial_prefix`` is set. Raises
+        ``Conflict`` if history was switched on after that time.
         """
-        prefix = check_prefix(prefix_text(prefix), is_partial=partial_prefix)
+        prefix = check_prefix(calls.check_selection(prefix, all_keys=all_keys), is_partial=partial_prefix)
         pages = calls.revert_pages(self._kind, prefix, to, dry_run=dry_run)
         return calls.join([self._execute(call) for call in pages])
 
