@@ -6,6 +6,7 @@ from kvgossip.model.health import (
     ADDRESS_CONFLICT_REMEDY,
     DESCRIPTIONS,
     NO_MAJORITY_SYMPTOM,
+    REACTIONS,
     ClockStep,
     Finding,
     HealthProblem,
@@ -104,6 +105,8 @@ def _find_peer_problems(node: Node) -> Iterator[Finding]:
     if (cause := replica.catch_up_cause) is not None:
         keeps_clients = replica.clock_step in (ClockStep.UNANSWERED, ClockStep.HARMLESS)
         yield Finding(cause, DESCRIPTIONS[cause], _STEERING if keeps_clients else Reaction.WARNS)
+    elif (cause := replica.overdue_catch_up_cause) is not None:
+        yield Finding(cause, DESCRIPTIONS[cause], waived=REACTIONS[cause])
     if replica.is_merge_refused(node.now()):
         yield _finding(HealthProblem.MERGE_REFUSED)
     if replica.is_unjoined_copy:

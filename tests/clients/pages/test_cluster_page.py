@@ -60,10 +60,21 @@ def test_a_restarted_member_is_shown_as_catching_up_until_it_has_caught_up(
         poll_until_shown(tab, "All 2 nodes are healthy")
 
     monkeypatch.setattr(Replica, "catch_up_cause", property(catch_up_cause))
-    with serving(second_node()):
+    with serving(second_node()) as second:
         poll_until_shown(tab, "1 of 2 nodes is catching up")
         tab.shows("n2 has restarted, and is catching up with the writes that it has missed.")
         tab.until("document.querySelector('.nodes .tag').textContent === 'Catching up'")
+        monkeypatch.undo()
+
+        # After ``catch_up_ms_max``, the node is ready, but still lacks the data.
+        monkeypatch.setattr(Replica, "overdue_catch_up_cause", property(catch_up_cause))
+        until(lambda: second.get("/readyz").status == 200, "the node is ready")
+        for viewer, headline in (
+            (second, "This node is catching up"),
+            (server, "1 of 2 nodes is catching up"),
+        ):
+            tab.open(page(viewer))
+            poll_until_shown(tab, headline)
         monkeypatch.undo()
         poll_until_shown(tab, "All 2 nodes are healthy")
         assert tab.errors == []
