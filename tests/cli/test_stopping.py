@@ -51,6 +51,7 @@ def test_every_command_gets_the_rules_without_code_of_its_own(
     parser, client = build_parser(), Client(url)
     monkeypatch.setattr("kvgossip.cli.main.build_parser", lambda only: parser)
     monkeypatch.setattr("kvgossip.cli.main.configure", lambda *_: {})
+    monkeypatch.setattr("kvgossip.cli.main.configure_account", lambda *_: {})
     monkeypatch.setattr(sys, "stdin", None)
 
     def run(path: tuple[str, ...], body: Callable[[object], object]) -> tuple[int, str]:
