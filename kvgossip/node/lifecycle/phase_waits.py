@@ -5,7 +5,6 @@ standalone node has a wait of its own, in any phase.
 """
 
 from collections.abc import Callable, Sequence
-from shlex import quote
 
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.node.interface.effects import EffectQueue
@@ -15,7 +14,7 @@ from kvgossip.node.lifecycle.bootstrap_peers import (
     BootstrapPeers,
     reports_complete,
 )
-from kvgossip.node.membership.cluster_check import ClusterCheck
+from kvgossip.node.membership.cluster_check import ClusterCheck, standalone_remedy
 from kvgossip.node.membership.local_cluster import LocalCluster
 from kvgossip.node.membership.seed_discovery import SeedDiscovery
 from kvgossip.protocol.anti_entropy.scheduler import ExchangeScheduler
@@ -364,11 +363,7 @@ class StandaloneWait:
     def remedy(self) -> str | None:
         if (seed := self._cluster_check.seed_with_other_data) is None:
             return None
-        return (
-            "to join without this node's data, stop it, move its data directory away and start it again; to"
-            " merge the data, which can replace or delete that cluster's keys, run"
-            f" `kvgossip join {quote(seed)}`"
-        )
+        return standalone_remedy(seed)
 
     def start(self, now_ms: int) -> None:
         check = self._cluster_check

@@ -4,6 +4,7 @@ from itertools import count, permutations
 
 import pytest
 
+from kvgossip.node.lifecycle.bootstrap import META_BOOTSTRAP
 from kvgossip.node.lifecycle.bootstrap_peers import DISCOVERY_MS
 from kvgossip.node.membership.seed_discovery import SILENT_SEED_MS
 from tests.node.manual_replica import WALL_MS, ManualReplica, kv, roots, run
@@ -136,6 +137,8 @@ def test_leftovers_stay_out_after_they_have_gained_a_member_and_restarted() -> N
     nodes[0] = restart(nodes[0], "p1", "new", wall_ms=WALL_MS + SILENT_SEED_MS // 2)
     run([*cluster, *nodes], 20_000)
     assert colors(cluster) == ["production"] * 2
+    [advice] = [event.fields["reason"] for event in nodes[0].events if event.name == "cluster-differs"]
+    assert "move its data directory away" in advice
 
 
 def test_leftovers_at_the_address_of_a_member_are_not_taken_for_a_replaced_disk() -> None:
@@ -161,3 +164,17 @@ def test_seeds_of_a_run_before_the_trial_do_not_admit_its_keys() -> None:
     cluster = production()
     run([*cluster, restart(trial, "p1")], 5_000)
     assert colors(cluster) == ["production"] * 2
+
+
+def test_nor_do_those_that_an_earlier_release_has_recorded() -> None:
+    trial = stored_alone()
+    trial.store._meta[META_BOOTSTRAP] = b"\x00"
+    cluster, trial = production(), restart(trial, "p1")
+    run([*cluster, trial], 5_000)
+    assert colors(cluster) == ["production"] * 2
+    assert not is_ready(trial)
+
+    trial.replica.join(cluster[0].address, trial.now)
+    run([*cluster, trial], 6_000)
+    assert len(roots([*cluster, trial])) == 1
+    assert is_ready(trial)
