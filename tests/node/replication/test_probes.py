@@ -74,6 +74,7 @@ def test_a_probe_for_members_that_do_not_exist_fails_at_once(goal: AckGoal) -> N
         (HealthProblem.DISK_FULL, False),
         (HealthProblem.DISK_FAILED, False),
         (HealthProblem.DISK_STALLED, False),
+        (HealthProblem.READ_ONLY, False),
         (HealthProblem.DISK_SLOW, True),
         (HealthProblem.DATA_INCOMPLETE, True),
     ],
