@@ -1,19 +1,22 @@
 """Recognizes the files that protect a cluster, so that no command stores them as keys by accident.
 
 Whoever can read such a key could take over the cluster. A data directory may have any name, and the other
-files may have been renamed, edited or converted, so each is recognized by what it holds. A user's own secrets
-are ordinary data: the password in a configuration file, or the TLS key in a mounted Kubernetes Secret.
+files may have been renamed, edited or converted, so each is recognized by what it holds. Only a single
+cluster secret, which is just random bytes, also needs its usual name. A user's own secrets are ordinary data:
+the password in a configuration file, or the TLS key in a mounted Kubernetes Secret.
 """
 
 import gzip
 import os
 import re
+import tomllib
 import zlib
 from base64 import b64decode
 from contextlib import suppress
 from pathlib import Path
 
 from kvgossip.cli.terminal.exit_code import CommandError
+from kvgossip.client.nodes.credentials_file import CredentialsFile
 from kvgossip.client.nodes.setting_files import FILE_BYTES_MAX
 from kvgossip.decoding import GZIP_MAGIC, decode_text
 from kvgossip.store.backup_format import SIGNATURE
@@ -29,15 +32,18 @@ _DATA_DIRECTORY_MARKS = (
 """A directory is a node's if it has all the files of one row."""
 _TOKEN = r"kvg_[\w-]{43}(?![\w-])"
 _COMMENTS = r"(?:\s++|#.*+)*+"
+_TOKEN_SETTING = re.compile(
+    rf"""(?:(?![ \t]*+\[).*+\n)*?[ \t#]*+["']?token["']?[ \t]*+=\s*+["']*+\s*+{_TOKEN}"""
+)
+"""In a section, a token is one of an application's settings."""
 _FORMATS = {
-    "a credentials file": re.compile(
-        rf"""(?:(?![ \t]*+\[).*+\n)*?[ \t#]*+["']?token["']?[ \t]*+=\s*+["']*+\s*+{_TOKEN}"""
-    ),  # in a section, a token is one of an application's settings
     "a token": re.compile(rf"{_COMMENTS}{_TOKEN}"),
     "an invitation": re.compile(r"\s*+(?:kvgossip serve .*--invitation '?)?[0-9a-f]{40}@\S++\s*+\Z"),
     "an accounts file": re.compile(rf"{_COMMENTS}account[ \t](?s:.*)\s(?:password\s+scrypt|token\s+sha256):"),
     "a cluster secret": re.compile(r"\s*+kvgossip-secrets\s"),
 }
+LIKELY_CLUSTER_SECRET = "probably a cluster secret"
+"""The one description that may be wrong, because other programs have such files too."""
 _GENERATED_SECRET = re.compile(r"[A-Za-z0-9+/]{43}=\s*")
 _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----([^-]*+)")
 _OWN_AUTHORITY = b"kvgossip authority "
@@ -80,11 +86,21 @@ def _describe_entry(path: Path) -> str | None:
     if content.startswith(SIGNATURE):
         return "a backup"
     text = decode_text(content, "replace")
-    if path.name == files.SECRET and _GENERATED_SECRET.fullmatch(text):
-        return "a cluster secret"
+    if _GENERATED_SECRET.fullmatch(text) and text.strip() in _read_text(path.parent / files.SECRET):
+        return LIKELY_CLUSTER_SECRET  # that file, or a copy from a rotation
+    if _TOKEN_SETTING.match(text) and not _has_application_settings(text):
+        return "a credentials file"
     if "PRIVATE KEY-----" in text and _has_own_certificate(path, text):
         return "the private key of a node or its CA"
     return next((name for name, pattern in _FORMATS.items() if pattern.match(text)), None)
+
+
+def _has_application_settings(text: str) -> bool:
+    """Return True for TOML that lacks the account of a credentials file, and has settings of its own."""
+    with suppress(tomllib.TOMLDecodeError, RecursionError):
+        names = tomllib.loads(text).keys()
+        return "account" not in names and not names <= set(CredentialsFile._fields)
+    return False
 
 
 def _is_data_directory(path: Path) -> bool:
@@ -93,10 +109,14 @@ def _is_data_directory(path: Path) -> bool:
 
 def _has_own_certificate(key: Path, text: str) -> bool:
     """Return True if a CA of kvgossip has issued a certificate in the key's file, or in its ``.pem`` file."""
-    text += decode_text(_read_start(key.parent / f"{key.name.rpartition('.key')[0]}.pem"), "replace")
+    text += _read_text(key.parent / f"{key.name.rpartition('.key')[0]}.pem")
     with suppress(ValueError):
         return any(_OWN_AUTHORITY in b64decode(body) for body in _CERTIFICATE.findall(text))
     return False
+
+
+def _read_text(path: Path) -> str:
+    return decode_text(_read_start(path), "replace")
 
 
 def _read_start(path: Path) -> bytes:

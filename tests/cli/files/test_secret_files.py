@@ -83,7 +83,6 @@ def test_the_secrets_that_other_commands_write_are_skipped(run: Run, server: Run
     Path("token").write_text(run("account add ci --token --accounts accounts").stdout)
     Path("invitation").write_text(f"kvgossip serve --invitation {'a' * 40}@n1:7701\n")
     Path("secrets").write_text(f"kvgossip-secrets\n{'a' * 32}\n")
-    shutil.copy("../node/secret", "secret")
     run("certs tls n1")
     run("backup saved")
     Path("saved.gz").write_bytes(gzip.compress(Path("saved").read_bytes()))
@@ -135,3 +134,19 @@ def test_a_user_s_own_files_are_stored(run: Run, server: RunningServer) -> None:
     assert stored(server) == {f"app/{name}" for name in files}
     assert run("export app/ --to ../node/keys.jsonl").returncode == ExitCode.OK
     assert run("import ../node/keys.jsonl").returncode == ExitCode.OK
+
+
+def test_an_application_s_settings_with_its_token_are_applied(run: Run, server: RunningServer) -> None:
+    Path("web.toml").write_text(f'workers = 4\ntoken = "{make_token()}"\n')
+    assert run("apply . --prefix app/").returncode == ExitCode.OK
+    assert stored(server) == {"app/web/workers", "app/web/token"}
+
+
+def test_load_fails_for_what_may_be_a_cluster_secret_and_its_copies(run: Run, server: RunningServer) -> None:
+    for name in ("secret", "new"):
+        shutil.copy("../node/secret", name)
+    Path("api_key").write_text("A" * 43 + "=\n")
+    result = run("load . app/")
+    assert (result.returncode, result.stderr.count("`kvgossip put`")) == (ExitCode.FAILURE, 2)
+    assert run("apply . --all-files --prefix app/").returncode == ExitCode.OK
+    assert stored(server) == {"app/api_key"}
