@@ -13,7 +13,7 @@ from kvgossip.cli.flags.configuration import configure, settings_of_node
 from kvgossip.cli.flags.setting import ResolvedSetting, Setting
 from kvgossip.cli.terminal.exit_code import usage_error
 from kvgossip.client.nodes.credentials_file import CREDENTIALS_VARIABLE
-from kvgossip.store.directory.files import ACCOUNTS, DEFAULT_PARENT
+from kvgossip.store.directory.files import ACCOUNTS, DEFAULT_PARENT, SECRET
 
 _CLUSTER_SETTINGS = ("url", "timeout", "token_file", "ca_file", "credentials_file", "allow_plaintext")
 
@@ -52,10 +52,14 @@ def _unused_settings(flags: set[str], *, is_cluster_wide: bool) -> tuple[str, ..
     return ("accounts",) if is_cluster_wide else _CLUSTER_SETTINGS
 
 
+def _is_from_init(accounts: str) -> bool:
+    return os.path.lexists(accounts.removesuffix(str(ACCOUNTS)) + SECRET)
+
+
 def _check_default_file_has_a_use(arguments: argparse.Namespace) -> None:
     named = settings_of_node(arguments, os.environ, ("accounts",)).values()  # through its data directory
     nearby = (glob(f"{parent}{ACCOUNTS}") for parent in ("", "*/", f"{DEFAULT_PARENT}/*/"))
-    found = [*named, *(file for files in nearby for file in sorted(files))]
+    found = [*named, *(file for files in nearby for file in sorted(files) if _is_from_init(file))]
     remedy = "To use an accounts file, name it with --accounts"
     if found:
         raise usage_error(
