@@ -111,7 +111,8 @@ def _check_same_as_env(members: list[Member], text: str, options: ReadOptions) -
         name: value for name, value, _ in members
     }:
         raise ImportFormatError(
-            "has other values as INI than as .env: rename it to .ini or .env, or use --input-format"
+            "gives different values when read as INI and as .env: rename it to .ini or .env, or use"
+            " --input-format"
         )
 
 
