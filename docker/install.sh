@@ -32,8 +32,8 @@ PYTHON
         find /opt/kvgossip -path '*/lupa/*.so' ! -name 'lua51.*' -delete
         # Only an import from Redis loads redis-py, and it can afford to compile it.
         find /opt/kvgossip -path '*/site-packages/redis/*.pyc' -delete
-        # A node never loads these packages, whose commands run far longer than it takes to compile them.
-        for package in sim embedded cli/simulator cli/bench cli/demo cli/mirror cli/data/redis_import; do
+        # A node and its health check never load these packages, and their commands can afford to compile them.
+        for package in sim embedded cli/simulator cli/bench cli/demo cli/mirror cli/data cli/sync cli/history; do
             find /opt/kvgossip -path "*/site-packages/kvgossip/$package/*.pyc" -delete
         done
         # rich has a table of character widths for each version of Unicode, and loads at most one. YAML is read only from files.
