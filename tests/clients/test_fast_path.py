@@ -237,5 +237,5 @@ def test_the_command_line_avoids_the_router(kind, key, url, routed, capfd):
     assert main(["set", key, "milk", *flags]) == 0
     assert main(["get", key, *flags]) == 0
     assert "milk" in capfd.readouterr().out
-    assert main(["delete", key, *flags]) == 0
+    assert main(["delete", key, "--types", kind, *flags]) == 0
     check_none_routed(routed)
