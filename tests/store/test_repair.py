@@ -132,20 +132,56 @@ def test_a_truncated_file_keeps_the_rows_that_remain(tmp_path: Path) -> None:
     assert loss is not None
 
 
-@pytest.mark.parametrize("damage", ["record", "meta", "header"])
-def test_unreadable_node_metadata_sets_all_files_aside(tmp_path: Path, damage: str) -> None:
-    fill(tmp_path)
+@pytest.mark.parametrize("damage", ["record", "meta", "header", "header and hashes"])
+def test_unreadable_metadata_loses_no_row_and_no_commit(tmp_path: Path, damage: str) -> None:
+    fill(tmp_path / "live")
+    with closing(open_directory(tmp_path / "live", SEED)) as store:
+        commit(store, Batch([removal(store, "k0001")], meta={"name": b"the name"}))
+        store.fold()
+        put(store, new=value(b"the last commit"))
+        path = copytree(store.path, tmp_path / "killed")
     if damage == "record":
-        flip_bit_in(tmp_path / DATABASE, b"the clock")
-    else:
-        erase_page(tmp_path, 0 if damage == "header" else root_pages(tmp_path)[damage])
-    damaged = (tmp_path / DATABASE).read_bytes()
+        flip_bit_in(path / DATABASE, b"the name")
+    pages = {"header": 0, **root_pages(path)} if damage != "record" else {}
+    for name in pages.keys() & damage.split():
+        erase_page(path, pages[name])
     with pytest.raises(StoreError, match="kvgossip repair --data-dir"):
-        open_directory(tmp_path, SEED)
-    assert "node's own metadata" in str(repair_directory(tmp_path, SEED).discard_reason)
-    assert (tmp_path / DAMAGED / DATABASE).read_bytes() == damaged
+        open_directory(path, SEED)
+    assert repair_directory(path, SEED, lambda records: {"clock": b"the clock", **records}).may_lack_records
+    rows, loss = read_repaired(path)
+    assert rows == {k: data for k, data in ROWS.items() if k != KEYS[1]} | {
+        key("new"): value(b"the last commit")
+    }
+    assert loss is not None
+    with closing(open_directory(path, SEED)) as store:
+        assert store.get_meta("name") == (b"the name" if "header" in damage else None)
+
+
+def test_a_leaf_without_its_first_sector_keeps_its_other_rows(tmp_path: Path) -> None:
+    fill(tmp_path)
+    data = bytearray((tmp_path / DATABASE).read_bytes())
+    start = data.rindex(ROWS[KEYS[300]]) // PAGE_BYTES * PAGE_BYTES
+    data[start : start + 512] = bytes(512)
+    (tmp_path / DATABASE).write_bytes(data)
+    assert repair_directory(tmp_path, SEED).lost_count <= 4
+    assert read_repaired(tmp_path)[0].items() <= ROWS.items()
+
+
+@pytest.mark.parametrize("content", [b"", b"damaged" * 10_000], ids=["emptied", "overwritten"])
+def test_a_repair_that_would_keep_nothing_fails_and_changes_nothing(tmp_path: Path, content: bytes) -> None:
+    fill(tmp_path)
+    (tmp_path / DATABASE).write_bytes(content)
+    before = read_files(tmp_path)
+    with pytest.raises(StoreError, match="is readable, so nothing was changed"):
+        repair_directory(tmp_path, SEED)
+    assert read_files(tmp_path) == before
+
+
+def test_a_store_that_never_had_rows_is_repaired(tmp_path: Path) -> None:
     with closing(open_directory(tmp_path, SEED)) as store:
-        assert (store.get_meta("clock"), store.tree.root.row_count) == (None, 0)
+        commit(store, Batch(meta={"clock": b"the clock"}))
+    erase_page(tmp_path, root_pages(tmp_path)["hashes"])
+    assert repair_directory(tmp_path, SEED).kept_count == 0
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
@@ -210,13 +246,12 @@ def test_no_flipped_bit_makes_a_repair_fail_invent_a_row_or_lose_one_silently(tm
         data[offset] ^= 1 << rng.randrange(8)
         (path / DATABASE).write_bytes(data)
         repaired = repair_directory(path, SEED)
-        if repaired.discard_reason is None:
-            rows, loss = read_repaired(path)
-            assert rows.items() <= ROWS.items(), offset
-            assert repaired.lost_count == len(ROWS) - len(rows) < 100, offset
-            assert set(repaired.lost) <= ROWS.keys() - rows.keys(), offset
-            assert loss is not None or rows == ROWS, offset
-            loss_count += loss is not None
+        rows, loss = read_repaired(path)
+        assert rows.items() <= ROWS.items(), offset
+        assert repaired.lost_count == len(ROWS) - len(rows) <= 1, offset
+        assert set(repaired.lost) <= ROWS.keys() - rows.keys(), offset
+        assert loss is not None or rows == ROWS, offset
+        loss_count += loss is not None
     assert loss_count > 30
 
 

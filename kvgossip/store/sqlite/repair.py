@@ -6,20 +6,19 @@ simply lacks the lost rows, and its first anti-entropy exchange restores them.
 Rows are read from their table in order of rowid, which needs no index. Each *gap*, an unreadable range, is
 skipped by exponential and binary search. The table *hashes* lists every key again, and so reveals what a gap
 contained. A key that it lists and the copy lacks is retried with a point read, and is lost if that fails too.
-Rows below a damaged interior page are taken directly from the file, if *hashes* confirms their digests.
 
-If the schema or the node's metadata (replica ID, node clock) is unreadable, all files are set aside. The node
-then starts as a new replica and bootstraps from its peers.
+What SQLite cannot reach is taken directly from the pages (``page_scan``): metadata records, and each row with
+a valid checksum, unless *hashes* shows that it is outdated. That works even without the file's header.
 """
 
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
+from itertools import chain
 from pathlib import Path
 from shutil import rmtree
-from typing import Any, BinaryIO
-from zlib import crc32
+from typing import Any
 
 import msgpack
 
@@ -37,20 +36,17 @@ from kvgossip.store.sqlite.checksums import SUMS, PageChecksums
 from kvgossip.store.sqlite.journal import FILES, Journal
 from kvgossip.store.sqlite.live_files import LockedDirectory
 from kvgossip.store.sqlite.migration import is_old, migrate
-from kvgossip.store.sqlite.tables import APPLICATION_ID, FORMAT, PAGE_BYTES, SIGN, State, summary_crc
+from kvgossip.store.sqlite.page_scan import find_rows
+from kvgossip.store.sqlite.tables import APPLICATION_ID, FORMAT, SIGN, State, summary_crc
 from kvgossip.store.sqlite.view import KEY_END, checked
+
+MendRecords = Callable[[dict[str, bytes]], dict[str, bytes]]
+"""Makes the metadata safe to start from, if some of its records may be lost."""
 
 LOST_KEYS_LISTED_MAX = 1_000
 _UNREADABLE = (sqlite3.DatabaseError, MemoryError, UnicodeDecodeError)
 """Damage can make a value seem huge, and put any bytes in an error message."""
 _INTEGER_MIN, _INTEGER_END = -(1 << 63), 1 << 63
-
-_TABLE_LEAF = 13
-_LOCAL_BYTES_MAX = PAGE_BYTES - 35
-_LOCAL_BYTES_MIN = (PAGE_BYTES - 12) * 32 // 255 - 23
-_RECORD_BYTES_MAX = 64 << 20
-_INTEGER_BYTES = {1: 1, 2: 2, 3: 3, 4: 4, 5: 6, 8: 0, 9: 0}
-"""By serial type. The types 8 and 9 stand for the values 0 and 1."""
 
 
 @dataclass(slots=True)
@@ -64,15 +60,15 @@ class RepairResult:
     """The number of unreadable ranges, in the rows, their indexes and the journal."""
     is_count_exact: bool = True
     """False if ``lost_count`` may be too low."""
-    discard_reason: str | None = None
-    """If set, the reason why nothing was kept. The directory then no longer contains a database."""
+    may_lack_records: bool = False
+    """True if the node's own metadata could be read only in part, or only from the pages."""
 
 
-def repair_directory(path: Path, digest_seed: DigestSeed = 0) -> RepairResult:
+def repair_directory(path: Path, digest_seed: DigestSeed = 0, mend: MendRecords = dict) -> RepairResult:
     """Rebuild the database in ``path`` from its readable rows. No node may be using it.
 
     Raises ``StoreError`` and leaves the directory unchanged if it has no database of this release, is in use,
-    or is not writable.
+    is not writable, or has lost all its rows.
     """
     try:
         with keeping_owner(path), ExitStack() as stack:
@@ -85,7 +81,7 @@ def repair_directory(path: Path, digest_seed: DigestSeed = 0) -> RepairResult:
             _check_repairable(path)
             try:
                 with keeping_owner(path):  # so that the node's user can finish a swap that root began
-                    result = _copy(path, digest_seed)
+                    result = _copy(path, digest_seed, mend)
             except BaseException:
                 rmtree(path / REPAIRED, ignore_errors=True)
                 raise
@@ -94,23 +90,6 @@ def repair_directory(path: Path, digest_seed: DigestSeed = 0) -> RepairResult:
     except OSError as error:
         raise open_error(path, error) from None
     return result
-
-
-def find_entries(path: Path) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the keys and entries in the pages of a file, without following its B-trees. Raises ``OSError``.
-
-    One damaged interior page hides all leaves below it from SQLite. An entry that is found here has a valid
-    checksum, but may be outdated.
-
-    Source: "Database File Format", sections 1.6 and 2.1, sqlite.org.
-    """
-    with path.open("rb") as file:
-        for number in range(2, path.stat().st_size // PAGE_BYTES + 1):
-            page = _read_page(file, number)
-            cell_count = min(int.from_bytes(page[3:5]), PAGE_BYTES // 4) if page[0] == _TABLE_LEAF else 0
-            for at in range(8, 8 + 2 * cell_count, 2):
-                with suppress(LookupError, ValueError):
-                    yield _decode_entry(_read_record(file, page, int.from_bytes(page[at : at + 2])))
 
 
 def _check_repairable(path: Path) -> None:
@@ -125,7 +104,7 @@ def _check_repairable(path: Path) -> None:
         file.open("rb").close()  # a lack of permission is no damage
 
 
-def _copy(path: Path, digest_seed: DigestSeed) -> RepairResult:
+def _copy(path: Path, digest_seed: DigestSeed, mend: MendRecords) -> RepairResult:
     sums = (path / SUMS).read_bytes() if (path / SUMS).exists() else b""
     has_damaged_pages = PageChecksums(sums).find_damage(path) is not None
     target = begin_copy(path)
@@ -134,13 +113,18 @@ def _copy(path: Path, digest_seed: DigestSeed) -> RepairResult:
         try:
             if not has_damaged_pages or not sums:
                 _check_format(path, connection)
-            damaged = _DamagedDatabase(path, connection)
-        except (*_UNREADABLE, CorruptRowError) as error:
+        except _UNREADABLE as error:
             _raise_unless_damage(path, error)
-            return RepairResult(discard_reason=f"the node's own metadata cannot be read: {error}")
-        with loading(target, damaged.records, digest_seed) as copy:
+        damaged = _DamagedDatabase(path, connection, _changed_pages(path, sums) if has_damaged_pages else [])
+        result, header = damaged.result, damaged.header
+        records = mend(damaged.records) if result.may_lack_records else damaged.records
+        with loading(target, records, digest_seed) as copy:
             damaged.salvage(copy)
-    result, header = damaged.result, damaged.header
+    if not result.kept_count and (result.lost_count or (header.row_count if header else result.gap_count)):
+        raise StoreError(
+            f"no row of {path / DATABASE} is readable, so nothing was changed: restore a backup or, to copy"
+            f" the data from the peers, move {DATABASE}* and journal.* out of {path} and start the node"
+        )
     # A damaged page may have hidden the journal's commits, and then the rest agrees with the old tree.
     is_whole = not has_damaged_pages and header is not None and header.row_count == result.kept_count
     if header is not None:  # it also counts the rows whose keys are unknown
@@ -151,9 +135,17 @@ def _copy(path: Path, digest_seed: DigestSeed) -> RepairResult:
     result.is_count_exact = not damaged.has_lost_commits and (header is not None or not result.gap_count)
     if result.lost_count:
         _mark_loss(target, f"a repair lost {result.lost_count} {'row' if result.lost_count == 1 else 'rows'}")
-    elif damaged.has_lost_commits or (path / LOST_LOG).exists() or not is_whole:
+    elif damaged.has_lost_commits or result.may_lack_records or (path / LOST_LOG).exists() or not is_whole:
         _mark_loss(target, "files were damaged, and recent commits may be missing")
     return result
+
+
+def _changed_pages(path: Path, sums: bytes) -> list[int]:
+    """Return the numbers of the pages that differ from the checksums that ``sums`` has for them."""
+    with (path / DATABASE).open("rb") as file:
+        actual = PageChecksums.compute(file.fileno()).sums
+    offsets = range(len(PageChecksums(b"").sums), min(len(sums), len(actual)), 4)
+    return [number for number, at in enumerate(offsets, 1) if sums[at : at + 4] != actual[at : at + 4]]
 
 
 def _check_format(path: Path, connection: sqlite3.Connection) -> None:
@@ -181,14 +173,20 @@ def _raise_unless_damage(path: Path, error: BaseException) -> None:
 
 
 class _DamagedDatabase:
-    def __init__(self, path: Path, connection: sqlite3.Connection) -> None:
-        """Read the metadata and the journal. Raises ``CorruptRowError`` or one of ``_UNREADABLE``."""
-        self._connection, self._file = connection, path / DATABASE
+    def __init__(self, path: Path, connection: sqlite3.Connection, damaged_pages: list[int]) -> None:
+        """Read the metadata and the journal."""
+        self._connection, self._file, self._damaged_pages = connection, path / DATABASE, damaged_pages
         self.result = RepairResult()
         connection.text_factory = bytes
-        # With a writable schema, SQLite accepts a file that is shorter than its header says.
-        connection.executescript("PRAGMA writable_schema = ON; PRAGMA cell_size_check = ON; BEGIN")
-        self.records = self._read_records()
+        try:
+            # With a writable schema, SQLite accepts a file that is shorter than its header says.
+            connection.executescript("PRAGMA writable_schema = ON; PRAGMA cell_size_check = ON; BEGIN")
+            self.records = self._read_records()
+        except (*_UNREADABLE, CorruptRowError) as error:
+            _raise_unless_damage(path, error)
+            self.records = dict(reversed([*self._find_intact(str)]))
+            self.result.may_lack_records = True
+            self.result.gap_count += 1
         page = self._read_one("SELECT page FROM tree WHERE number = ?", HEADER_RECORD)
         self.header = TreeHeader.decode(page[0]) if page and type(page[0]) is bytes else None
         self._recent: dict[bytes, bytes | None] = {}
@@ -209,9 +207,10 @@ class _DamagedDatabase:
                 continue
             if key not in self._recent and key not in copy:
                 self._keep(copy, key, data)
-        if self.result.gap_count:
-            for key, data in find_entries(self._file):
-                if key not in self._recent and key not in copy and self._is_current(copy, Key(key), data):
+        if self.result.gap_count or self._damaged_pages:
+            for key, data in self._find_intact(bytes):
+                is_new = key != KEY_END and key not in self._recent and key not in copy
+                if is_new and not self._is_outdated(copy, Key(key), data):
                     self._keep(copy, key, data)
         lost: dict[Key, None] = {}
         for key in self._listed_keys():
@@ -223,14 +222,23 @@ class _DamagedDatabase:
                     lost[Key(key)] = None
         self.result.lost = sorted(lost)
 
-    def _is_current(self, copy: BulkLoader, key: Key, data: bytes) -> bool:
-        """Return True if *hashes* lists exactly this version."""
+    def _find_intact[T: (str, bytes)](self, kind: type[T]) -> Iterator[tuple[T, bytes]]:
+        """Yield the intact metadata records (``str``) or entries (``bytes``) in the pages."""
+        row: list[Any]
+        for row in find_rows(self._file, self._damaged_pages):
+            if [*map(type, row)] == [kind, int, bytes]:
+                name, crc, data = row
+                with suppress(CorruptRowError):
+                    yield name, checked(name.encode() if kind is str else name, crc, data)
+
+    def _is_outdated(self, copy: BulkLoader, key: Key, data: bytes) -> bool:
+        """Return True if *hashes* is readable, and does not list exactly this version."""
         seed = copy.store.digest_seed
-        query = "SELECT summary FROM hashes WHERE hash = ? AND key = ?"
+        if self.header is None or self.header.seed_check != seed_check(seed):
+            return False
+        query = "SELECT substr(summary, 1, 16) FROM hashes WHERE hash = ? AND key = ?"
         row = self._read_one(query, key_hash(seed, key) - SIGN, key)
-        return bool(
-            row and type(row[0]) is bytes and row[0][:16] == entry_digest(seed, key, data).to_bytes(16)
-        )
+        return row not in (None, (entry_digest(seed, key, data).to_bytes(16),))
 
     def _listed_keys(self) -> Iterator[bytes]:
         for hash_, key, summary, deadline, crc in self._read_past_gaps(
@@ -266,8 +274,13 @@ class _DamagedDatabase:
 
     def _replay_journal(self, path: Path) -> bool:
         """Return False if it lacks commits."""
-        row = self._read_one("SELECT * FROM state LIMIT ?", 1) or ()
-        if len(row) != len(State._fields) or not all(type(n) is int and n >= 0 for n in row):
+        rows = chain(
+            [self._read_one("SELECT * FROM state") or ()], find_rows(self._file, self._damaged_pages)
+        )
+        for row in rows:
+            if len(row) == len(State._fields) and all(type(n) is int and n >= 0 for n in row):
+                break
+        else:
             return False
         state = State(*row)
         is_missing = not state.is_closed and not all((path / name).exists() for name in FILES)
@@ -326,42 +339,3 @@ class _DamagedDatabase:
             middle = (bad + good) // 2
             bad, good = (bad, middle) if is_readable(middle) else (middle, good)
         return good
-
-
-def _read_page(file: BinaryIO, number: int) -> bytes:
-    file.seek((number - 1) * PAGE_BYTES)
-    return file.read(PAGE_BYTES)
-
-
-def _read_record(file: BinaryIO, page: bytes, at: int) -> bytes:
-    size, at = _read_varint(page, at)
-    _rowid, at = _read_varint(page, at)
-    if size <= _LOCAL_BYTES_MAX:
-        return page[at : at + size]
-    local = _LOCAL_BYTES_MIN + (size - _LOCAL_BYTES_MIN) % (PAGE_BYTES - 4)
-    local = local if local <= _LOCAL_BYTES_MAX else _LOCAL_BYTES_MIN
-    record, following = bytearray(page[at : at + local]), page[at + local : at + local + 4]
-    while len(record) < min(size, _RECORD_BYTES_MAX) and any(following):
-        overflow = _read_page(file, int.from_bytes(following))
-        following = overflow[:4]
-        record += overflow[4:]
-    return bytes(record[:size])
-
-
-def _decode_entry(record: bytes) -> tuple[bytes, bytes]:
-    start, at = _read_varint(record, 0)
-    key_type, at = _read_varint(record, at)
-    crc_type = record[at]
-    key_end = start + (key_type - 12) // 2
-    crc_end = key_end + _INTEGER_BYTES[crc_type]
-    key, data = record[start:key_end], record[crc_end:]
-    if crc32(data, crc32(key)) != (int.from_bytes(record[key_end:crc_end]) or int(crc_type == 9)):
-        raise ValueError("no intact entry")
-    return key, data
-
-
-def _read_varint(data: bytes, at: int) -> tuple[int, int]:
-    number = 0
-    while data[at] & 128:
-        number, at = number << 7 | data[at] & 127, at + 1
-    return number << 7 | data[at], at + 1

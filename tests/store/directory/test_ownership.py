@@ -45,7 +45,8 @@ def owners(*files: Path) -> set[tuple[int, int]]:
 
 def repair_unreadable(path: Path) -> None:
     (path / DATABASE).write_bytes(b"damaged" * 100)
-    assert repair_directory(path).discard_reason is not None
+    with pytest.raises(StoreError, match="no row"):
+        repair_directory(path)
 
 
 def repair_in_use(path: Path) -> None:
