@@ -50,6 +50,8 @@ class PageChecksums:
         """The content of the file, with its header."""
         self.may_have_invalid_frames = True
         """After a crash or a failed commit, a frame that looks like a commit may be none."""
+        self.frames: dict[int, int] = {}
+        """The offsets in the WAL of the recorded pages, by number. A complete checkpoint clears it."""
         self._dirty_blocks: set[int] = set()
         self._salt = b""
         self._wal_offset = 0
@@ -61,6 +63,11 @@ class PageChecksums:
         for part in _read_sums(database, os.fstat(database).st_size // PAGE_BYTES):
             sums += part
         return cls(bytes(sums))
+
+    def up_to(self, size: int) -> bytes:
+        """Return the file of checksums for the first ``size`` bytes of the database, without a WAL."""
+        end = _sum_offset(size // PAGE_BYTES + 1)
+        return (bytes(_HEADER.size) + self.sums[_HEADER.size : end]).ljust(end, b"\0")
 
     def find_damage(self, path: Path) -> str | None:
         """Verify the database in the directory ``path``, which SQLite has not opened yet."""
@@ -115,8 +122,8 @@ class PageChecksums:
         if _wal_checksum(words, header[:-8], [0, 0]) != stored:
             return
         if salt != self._salt:
-            self._salt, self._wal_offset = salt, _WAL_HEADER.size
-        offset, pages = self._wal_offset, {}
+            self._salt, self._wal_offset, self.frames = salt, _WAL_HEADER.size, {}
+        offset, pages, frames = self._wal_offset, {}, {}
         if offset > _WAL_HEADER.size:
             stored = [*_FRAME_HEADER.unpack(os.pread(wal, _FRAME_HEADER.size, offset - _FRAME_BYTES))[3:]]
         while len(data := memoryview(os.pread(wal, _READ_PAGES * _FRAME_BYTES, offset))) >= _FRAME_BYTES:
@@ -130,11 +137,12 @@ class PageChecksums:
                     covered = b"".join((data[start : start + 8], page))
                     if _wal_checksum(words, covered, previous) != stored:
                         return
-                pages[number] = _page_sum(page)
+                pages[number], frames[number] = _page_sum(page), offset + _FRAME_HEADER.size
                 offset += _FRAME_BYTES
                 if page_count:
                     yield pages, page_count
-                    self._wal_offset, pages = offset, {}
+                    self.frames |= frames
+                    self._wal_offset, pages, frames = offset, {}, {}
 
 
 def _sum_offset(number: int) -> int:

@@ -28,8 +28,10 @@ from kvgossip.errors import (
     StoreFullError,
 )
 from kvgossip.store.directory.files import DATABASE, is_engine_file, sync_directory
+from kvgossip.store.directory.limits import VALUES_BYTES_MIN, free_bytes
 from kvgossip.store.sqlite import tables
 from kvgossip.store.sqlite.checksums import SUMS, WAL, PageChecksums
+from kvgossip.store.sqlite.images import WAL_BYTES_FREE, Image
 from kvgossip.store.sqlite.view import View
 
 NEW = f"{DATABASE}-new"
@@ -55,7 +57,7 @@ class Database:
         self.closed_reason: str | None = None
         self.is_view_pinned = False
         """True while the view must not see the latest transaction."""
-        self.snapshots: dict[View, bool] = {}
+        self.snapshots: dict[Image, bool] = {}
         """The open snapshots, and whether the disk had space when each was taken."""
         self.abort_reason = ""
         """Why the store last closed snapshots that were in use."""
@@ -88,33 +90,38 @@ class Database:
                 kind = ReadFailedError if is_transient else CorruptRowError
                 raise kind(f"{self.path / DATABASE} cannot be read: {error}") from None
 
-    def open_snapshot(self, had_free_space: bool) -> View:
-        """Return a copy of the view. The caller holds ``lock``. Until it is closed, the WAL only grows."""
+    def open_snapshot(self, sequence: int | None, had_free_space: bool) -> Image:
+        """The caller holds ``lock``. Without a ``sequence``, the image's view is a copy of the current one.
+
+        Its overlay hides whatever the running fold changes, so the next checkpoint is early enough to pin it.
+        """
         # One connection is opened in advance, so that a backup can still be taken of removed files.
         if self._spare is None and not self.is_in_place(DATABASE):
             raise StoreError(f"{self.path / DATABASE} is lost, so only one backup can run at a time")
         connection = self._spare or tables.connect(
             self.path / DATABASE, _SNAPSHOT_CACHE_BYTES, is_read_only=True
         )
-        snapshot, self._spare = View(connection), None
-        self.snapshots[snapshot] = had_free_space
-        try:
-            snapshot.renew()
-        except sqlite3.Error:
-            self.close_snapshots([snapshot])
-            raise
-        snapshot.active, snapshot.frozen = self.view.active.copy(), self.view.frozen.copy()
-        return snapshot
+        image, self._spare = Image(connection, sequence), None
+        self.snapshots[image] = had_free_space
+        if sequence is None:
+            try:
+                image.view.renew()
+            except sqlite3.Error:
+                self.close_snapshots([image])
+                raise
+            image.view.active, image.view.frozen = self.view.active.copy(), self.view.frozen.copy()
+        return image
 
-    def close_snapshots(self, snapshots: Iterable[View]) -> None:
+    def close_snapshots(self, snapshots: Iterable[Image]) -> None:
         """The caller holds ``lock``."""
-        for snapshot in [snapshot for snapshot in snapshots if snapshot in self.snapshots]:
-            del self.snapshots[snapshot]
-            if self._spare is None:
-                snapshot.connection.rollback()
-                self._spare = snapshot.connection
-            else:
-                snapshot.connection.close()
+        for image in [image for image in snapshots if image in self.snapshots]:
+            del self.snapshots[image]
+            if (connection := image.close()) is not None:
+                self._release(connection)
+
+    @property
+    def is_wal_pinned(self) -> bool:
+        return not all(image.is_copied for image in [*self.snapshots])
 
     def renew_view(self) -> None:
         with self.lock:
@@ -150,7 +157,7 @@ class Database:
     @contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
         with self.writing() as connection:
-            if self._wal_bytes():
+            if self._wal_bytes() or self.snapshots:
                 self.checkpoint()
             connection.execute("BEGIN IMMEDIATE")
             yield connection
@@ -175,29 +182,34 @@ class Database:
         """Copy the WAL into the database and empty it, as far as the snapshots allow."""
         with self.writing() as connection:
             self.renew_view()
-            if not self.snapshots:
+            self._copy_images()
+            if not self.is_wal_pinned:
                 self.postponed_bytes = 0  # so that the growth is not counted twice
             self._checksums.record(wal=self.descriptors[WAL], file=self.descriptors[SUMS])
             [(free_pages,)] = connection.execute("PRAGMA freelist_count")
             [(page_count,)] = connection.execute("PRAGMA page_count")
             self.total_page_bytes = page_count * tables.PAGE_BYTES
             self.free_page_bytes = free_pages * tables.PAGE_BYTES
-            self.slack_bytes = tables.read_state(connection).slack_bytes
+            state = tables.read_state(connection)
+            self.slack_bytes = state.slack_bytes
             if self.file_bytes() < self.size_min:
                 raise sqlite3.DatabaseError("the file was truncated")
             self.size_min = 0
             connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
             self.size_min = self.file_bytes()
             self.renew_view()  # only a reader that began after the checkpoint does without the WAL
-            [(is_busy, _, _)] = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            [(is_busy, frame_count, copied_count)] = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             self.size_min = self.file_bytes()
             self._checksums.may_have_invalid_frames &= bool(is_busy)
             self.postponed_bytes = max(self.total_page_bytes - self.size_min, 0)
+            if frame_count == copied_count:
+                self._checksums.frames.clear()
+            self._pin_images(state)
 
     def release_wal(self) -> None:
         """Empty the WAL if a snapshot or an error has kept the last step from it."""
         with self.writing():
-            if self._wal_bytes() and not self.snapshots:
+            if self._wal_bytes() and not self.is_wal_pinned:
                 self.checkpoint()
 
     def fail(self, reason: str) -> OutcomeUnknownError:
@@ -241,11 +253,46 @@ class Database:
         self.lock, self.write_lock = Lock(), RLock()
         self.fatal_reason = self.closed_reason = f"{self.path} belongs to the process that opened it"
         # Python would close the connections, and SQLite would take the last one for the last user.
-        for connection in (self._writer, self.view.connection, *(view.connection for view in self.snapshots)):
+        readers = [connection for image in self.snapshots for connection in image.connections]
+        for connection in (self._writer, self.view.connection, *readers):
             ctypes.pythonapi.Py_IncRef(ctypes.py_object(connection))
         self.snapshots = {}
 
     # -- private
+
+    def _pin_images(self, state: tables.State) -> None:
+        files, checksums = self.descriptors, self._checksums
+        with self.lock:
+            for image in self.snapshots:
+                if not image.sums and (
+                    image.sequence is None or image.sequence <= state.sequence == state.begun
+                ):
+                    size, frames = self.total_page_bytes, checksums.frames.copy()
+                    image.pin(
+                        size, checksums.up_to(size), database=files[DATABASE], wal=files[WAL], frames=frames
+                    )
+
+    def _copy_images(self) -> None:
+        """A copy that does not fit is not made, so the WAL fills the disk before it has the copy's size."""
+        for image in [image for image in [*self.snapshots] if image.sums and not image.is_copied]:
+            try:
+                spare_bytes = free_bytes(self.path) - self.postponed_bytes - VALUES_BYTES_MIN // self.divisor
+                if (end := image.due_bytes(WAL_BYTES_FREE // self.divisor, spare_bytes)) > image.copied_bytes:
+                    image.copy_up_to(end, self.path / NEW, self.lock)
+                with self.lock:
+                    if image.copied_bytes == image.size and image.copy is not None and not image.is_closed:
+                        self._release(image.switch_to_copy())
+            except (OSError, sqlite3.Error) as error:
+                with self.lock:
+                    self.abort_reason = f"the snapshot could not be copied within {self.path}: {error}"
+                    self.close_snapshots([image])
+
+    def _release(self, connection: sqlite3.Connection) -> None:
+        if self._spare is None:
+            connection.rollback()
+            self._spare = connection
+        else:
+            connection.close()
 
     def _connect(self) -> sqlite3.Connection:
         """Open the files and connections, and return the view's."""
