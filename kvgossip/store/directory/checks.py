@@ -2,6 +2,8 @@
 
 import errno
 import os
+import stat
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,6 +19,7 @@ from kvgossip.store.directory.files import (
 )
 from kvgossip.store.directory.swap import finish_swap
 
+_ROLLBACK = f"{DATABASE}-journal"
 _NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP, errno.EINVAL)
 
 
@@ -44,6 +47,22 @@ def check_not_restoring(path: Path) -> None:
     """Raise ``StoreError`` if a restore into ``path`` is running or was killed."""
     if os.path.exists(path / RESTORING):
         raise StoreError(f"{path} is from an unfinished restore: delete it, and restore again")
+
+
+def check_engine_files(path: Path, names: Collection[str]) -> None:
+    """Refuse files that could change after they were verified. Raises ``StoreError`` or ``OSError``.
+
+    A linked file can be written under its other name, and SQLite would look for its WAL beside the target.
+    """
+    for file in sorted(path / name for name in os.listdir(path) if name in names or name == _ROLLBACK):
+        status = file.lstat()
+        if stat.S_ISLNK(status.st_mode) or (stat.S_ISREG(status.st_mode) and status.st_nlink > 1):
+            raise StoreError(
+                f"{file} is a {'symbolic' if file.is_symlink() else 'hard'} link, but a node cannot share"
+                " its files: replace each link with a copy. To keep the data elsewhere, link the directory"
+            )
+        if file.name == _ROLLBACK and status.st_size:  # SQLite would roll it back
+            raise StoreError(f"{file} is from another program: end that program, and remove the file")
 
 
 def has_database(path: Path) -> bool:

@@ -27,17 +27,20 @@ from kvgossip.errors import (
     StoreError,
     StoreFullError,
 )
+from kvgossip.store.directory.checks import check_engine_files
 from kvgossip.store.directory.files import DATABASE, is_engine_file, sync_directory
 from kvgossip.store.directory.limits import VALUES_BYTES_MIN, free_bytes
 from kvgossip.store.sqlite import tables
 from kvgossip.store.sqlite.checksums import SUMS, WAL, PageChecksums
 from kvgossip.store.sqlite.images import WAL_BYTES_FREE, Image
+from kvgossip.store.sqlite.journal import FILES, SYNCED
 from kvgossip.store.sqlite.view import View
 
 NEW = f"{DATABASE}-new"
 STEP_BYTES = 4 << 20
 """A step ends after the statement with which it has written this much to the WAL."""
 NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
+_WAL_MODE = 2
 _WRITER_CACHE_BYTES = 2 << 20
 _SNAPSHOT_CACHE_BYTES = 1 << 20
 _REPEATABLE = (sqlite3.SQLITE_IOERR_WRITE, sqlite3.SQLITE_NOMEM, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_BUSY)
@@ -71,6 +74,7 @@ class Database:
         self._cache_bytes = cache_bytes
         self._connections = ExitStack()
         self._spare: sqlite3.Connection | None = None
+        check_engine_files(path, (DATABASE, WAL, SUMS, NEW, *FILES, SYNCED))
         if not (path / DATABASE).exists():
             _create(path)
         self._checksums = _verify(path)
@@ -150,12 +154,23 @@ class Database:
     def step(self) -> Iterator[sqlite3.Connection]:
         """Run a transaction and a checkpoint. If that fails, the transaction may have committed."""
         with self.write_lock:
-            with self.transaction() as connection:
+            with self._transaction() as connection:
                 yield connection
             self.checkpoint()
 
     @contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
+        """Run a transaction that the journal lacks, so that a start must not discard it as surplus."""
+        with self.write_lock:
+            with self._transaction() as connection:
+                yield connection
+            try:
+                self._checksums.record(wal=self.descriptors[WAL], file=self.descriptors[SUMS])
+            except OSError as error:
+                raise self.fail(f"{self.path / SUMS} cannot be written: {error.strerror}") from None
+
+    @contextmanager
+    def _transaction(self) -> Iterator[sqlite3.Connection]:
         with self.writing() as connection:
             if self._wal_bytes() or self.snapshots:
                 self.checkpoint()
@@ -359,13 +374,22 @@ def _verify(path: Path) -> PageChecksums:
             )
         if not is_ours or version != tables.FORMAT:
             raise DamagedError(str(path), f"{DATABASE} lacks the header of a kvgossip database")
+        if int.from_bytes(header[16:18]) != tables.PAGE_BYTES or not any(header[52:56]):
+            raise DamagedError(str(path), f"the page size or the auto_vacuum mode of {DATABASE} was changed")
         if (path / SUMS).exists():
             checksums = PageChecksums((path / SUMS).read_bytes())
             if (damage := checksums.find_damage(path)) is not None:
                 raise DamagedError(str(path), damage)
+            if checksums.has_surplus_wal:
+                with (path / WAL).open("wb") as wal:
+                    sync_durably(wal.fileno())
             return checksums
+        if (path / WAL).exists() and (path / WAL).stat().st_size:
+            raise DamagedError(str(path), f"without {SUMS}, nothing shows that {WAL} belongs to {DATABASE}")
         with closing(tables.connect(path / DATABASE, _WRITER_CACHE_BYTES)) as connection:
             [(verdict,)] = connection.execute("PRAGMA integrity_check(1)")
+            if verdict == "ok" and header[18] != _WAL_MODE:  # as in a copy that VACUUM INTO has made
+                connection.executescript("PRAGMA journal_mode = OFF; PRAGMA journal_mode = WAL")
         if verdict != "ok":
             raise DamagedError(str(path), " ".join(verdict.split()))
         checksums = PageChecksums.compute(file.fileno())
