@@ -75,6 +75,19 @@ class PageChecksums:
         end = _sum_offset(size // PAGE_BYTES + 1)
         return (bytes(_HEADER.size) + self.sums[_HEADER.size : end]).ljust(end, b"\0")
 
+    @staticmethod
+    def database_bytes(total_bytes: int) -> int:
+        """Return the size of the database that has ``total_bytes`` together with its checksums."""
+        return (total_bytes - _HEADER.size) // (PAGE_BYTES + _SUM.size) * PAGE_BYTES
+
+    def matches(self, first: int, pages: bytearray) -> bool:
+        """Verify consecutive pages, of which the first has the number ``first``."""
+        return not pages or self.sums.startswith(_sums_of(memoryview(pages)), _sum_offset(first))
+
+    def update(self, number: int, page: memoryview) -> None:
+        """Replace the checksum of a page, in memory only."""
+        _SUM.pack_into(self.sums, _sum_offset(number), _page_sum(page))
+
     def find_damage(self, path: Path) -> str | None:
         """Verify the database in the directory ``path``, which SQLite has not opened yet."""
         logged: dict[int, int] = {}
@@ -184,10 +197,12 @@ def _page_sum(page: memoryview) -> int:
 def _read_sums(database: int, page_count: int) -> Iterator[bytes]:
     for first in range(0, page_count, _READ_PAGES):
         size = min(_READ_PAGES, page_count - first) * PAGE_BYTES
-        data = memoryview(os.pread(database, size, first * PAGE_BYTES).ljust(size, b"\0"))
-        yield b"".join(
-            [_SUM.pack(_page_sum(data[at : at + PAGE_BYTES])) for at in range(0, size, PAGE_BYTES)]
-        )
+        yield _sums_of(memoryview(os.pread(database, size, first * PAGE_BYTES).ljust(size, b"\0")))
+
+
+def _sums_of(pages: memoryview) -> bytes:
+    starts = range(0, len(pages), PAGE_BYTES)
+    return b"".join([_SUM.pack(_page_sum(pages[at : at + PAGE_BYTES])) for at in starts])
 
 
 def _count_valid_frames(frames: memoryview, previous: list[int], is_big_endian: bool) -> int:

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from threading import Lock, RLock
+from time import monotonic
 
 from kvgossip.durable_sync import sync_durably
 from kvgossip.errors import (
@@ -71,6 +72,8 @@ class Database:
         self.postponed_bytes = 0
         """By how much the database file will grow once the snapshots allow a checkpoint."""
         self.total_page_bytes = self.free_page_bytes = self.slack_bytes = 0
+        self.progressed_s = 0.0
+        """When a part of a step was last completed."""
         self._cache_bytes = cache_bytes
         self._connections = ExitStack()
         self._spare: sqlite3.Connection | None = None
@@ -128,6 +131,7 @@ class Database:
         return not all(image.is_copied for image in [*self.snapshots])
 
     def renew_view(self) -> None:
+        self.progressed_s = monotonic()  # a commit or a checkpoint has ended
         with self.lock:
             if not self.is_view_pinned:
                 self.view.renew()
@@ -201,6 +205,7 @@ class Database:
             if not self.is_wal_pinned:
                 self.postponed_bytes = 0  # so that the growth is not counted twice
             self._checksums.record(wal=self.descriptors[WAL], file=self.descriptors[SUMS])
+            self.progressed_s = monotonic()
             [(free_pages,)] = connection.execute("PRAGMA freelist_count")
             [(page_count,)] = connection.execute("PRAGMA page_count")
             self.total_page_bytes = page_count * tables.PAGE_BYTES
@@ -256,6 +261,31 @@ class Database:
                     self.view.connection = self._connect()
                 except (OSError, sqlite3.Error) as error:
                     self.closed_reason = f"{self.path / DATABASE} could not be opened again: {error}"
+                    raise self.fail(self.closed_reason) from None
+
+    def replace_files(self, source: Path) -> None:
+        """Switch to the durable database in the directory ``source``. Raises ``StoreError``.
+
+        A crash leaves either database, perhaps without checksums, but never with the other's files.
+        """
+        with self.write_lock:
+            with self.lock:
+                self.abort_reason = "the database was replaced"
+                self.close_snapshots(self.snapshots)
+            self.checkpoint()
+            with self.lock:
+                self._disconnect()
+                try:
+                    for name in (WAL, SUMS):
+                        (self.path / name).unlink(missing_ok=True)
+                    for name in (DATABASE, SUMS):
+                        sync_directory(self.path)
+                        (source / name).replace(self.path / name)
+                    self._checksums = PageChecksums((self.path / SUMS).read_bytes())
+                    self.view.connection, self.size_min = self._connect(), 0
+                    sync_directory(self.path)
+                except (OSError, sqlite3.Error) as error:
+                    self.closed_reason = f"{self.path / DATABASE} could not be replaced: {error}"
                     raise self.fail(self.closed_reason) from None
 
     def close(self) -> None:
