@@ -301,8 +301,6 @@ class CommitLog:
             layer.leaves[HEADER_RECORD] = b""
         if self.journal.has_lost_records or layer.sequence < state.begun:
             self._mark_loss(f"the journal in {self._path} ends before its last synced record")
-        elif self.journal.is_mismatched and not state.is_closed:
-            self._mark_loss(f"the journal in {self._path} is older than the database, or belongs to another")
 
     def _mark_loss(self, reason: str) -> None:
         """Record a loss before its evidence is discarded. On a full disk, an empty file has to do."""
