@@ -124,7 +124,7 @@ def build_registry(node: Components) -> ComponentRegistry:
             next_deadline_ms=node.snapshot_source.next_deadline_ms,
             handle_timer=_with_monotonic_ms(node.snapshot_source.handle_timer),
             has_work=node.snapshot_source.has_work,
-            react=lambda _: node.snapshot_source.send_blocks(),
+            react=_with_monotonic_ms(node.snapshot_source.send_blocks),
         ),
         ComponentHooks(
             scheduler,

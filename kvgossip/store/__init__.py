@@ -15,8 +15,7 @@ rows.
 
 In reading order: ``interface`` has the ``Store`` protocol and its commit, ``merkle_tree`` and
 ``merkle_leaves`` the tree and its layout, and ``memory`` and ``sqlite`` the two implementations.
-``element_index`` caches the live elements of large sets and maps, ``backup_format`` is the backup stream,
-and ``snapshot_stream`` copies a whole store into an empty one.
+``element_index`` caches the live elements of large sets and maps, and ``backup_format`` is the backup stream.
 
 This layer neither merges entries nor handles messages. ``node/write_path`` builds the batches, and
 ``protocol/anti_entropy`` compares the trees.

@@ -22,7 +22,6 @@ from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT
 from kvgossip.model.ids import Key
 from kvgossip.store.merkle_tree import Fingerprint, LeafCorrection, MerkleTree
-from kvgossip.store.snapshot_stream import SnapshotExport, SnapshotImport
 
 HASH_MAX = (1 << 64) - 1
 
@@ -114,6 +113,38 @@ class Snapshot(Protocol):
 
     def close(self) -> None:
         """Release the snapshot. Idempotent."""
+        ...
+
+
+class SnapshotExport(Protocol):
+    """The bytes of a whole store, for an empty one with the same layout. Methods raise ``StoreError``."""
+
+    def poll_size(self) -> int | None:
+        """Return the number of bytes, or None while the store is still preparing them."""
+        ...
+
+    def read(self, offset: int, bytes_max: int) -> bytes: ...
+
+    def close(self) -> None: ...
+
+
+class SnapshotImport(Protocol):
+    """Verifies and stages an export. The store is unchanged until its ``ingest_snapshot``.
+
+    Methods raise ``EncodingError`` if the snapshot is corrupt or does not suit this store, and
+    ``CommitRefusedError`` if it cannot be staged. The caller must then ``discard`` it.
+    """
+
+    def begin(self, size: int) -> None: ...
+
+    def feed(self, data: bytes) -> None: ...
+
+    def finish(self) -> dict[str, bytes]:
+        """Complete the verification after the last byte, and return the source's metadata records."""
+        ...
+
+    def discard(self) -> None:
+        """Release what is staged. Idempotent."""
         ...
 
 
@@ -218,28 +249,27 @@ class Store(Protocol):
         """
         ...
 
-    def export_snapshot(self, metadata: Mapping[str, bytes]) -> SnapshotExport:
-        """Return the rows and their indexes as a stream, with ``metadata`` in its header.
+    @property
+    def snapshot_layout(self) -> str:
+        """The name of the format in which this store exports and imports snapshots."""
+        ...
 
-        No commit may be in progress. Raises ``StoreError``.
-        """
+    def export_snapshot(self) -> SnapshotExport:
+        """Return a durable state that includes all published batches. No commit may be in progress."""
         ...
 
     def import_snapshot(self) -> SnapshotImport:
-        """Return the place in which to stage another store's stream. There can be one at a time.
+        """Return the place in which to stage another store's export. There can be one at a time.
 
         Raises ``StoreError`` if the disk does not suit a snapshot transfer.
         """
         ...
 
-    def ingest_snapshot(
-        self, staged: SnapshotImport, *, before: Mapping[str, bytes | None], after: Mapping[str, bytes | None]
-    ) -> None:
-        """Make a complete snapshot the content of this empty store. No commit may be in progress. Blocks.
+    def ingest_snapshot(self, staged: SnapshotImport, meta: Mapping[str, bytes | None]) -> None:
+        """Atomically give this empty store the rows of a finished import, and apply ``meta`` to its records.
 
-        The metadata ``before`` is durable before any row, and ``after`` only after all rows. A crash leaves
-        all rows or none. Raises ``CommitRefusedError`` if nothing has changed, or all was rolled back. After
-        any other ``StoreError``, the store accepts no more writes.
+        No commit may be in progress. Blocks. Raises ``CommitRefusedError`` if nothing has changed. After any
+        other ``StoreError``, the store accepts no more writes.
         """
         ...
 

@@ -9,9 +9,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import islice
 
+import msgpack
 from sortedcontainers import SortedDict, SortedSet
 
-from kvgossip.errors import EncodingError, StoreError
+from kvgossip.errors import StoreError
 from kvgossip.model.digest import DIGEST_MASK, entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry, peek_stamp
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT, gc_deadline_of
@@ -21,21 +22,12 @@ from kvgossip.store.interface import (
     HashRow,
     RowChange,
     RowSummary,
+    SnapshotImport,
     StoredRow,
     TreePosition,
     count_new_tombstones,
 )
 from kvgossip.store.merkle_tree import EMPTY, Fingerprint, MerkleTree
-from kvgossip.store.snapshot_stream import (
-    ROWS,
-    Record,
-    SnapshotExport,
-    SnapshotHeader,
-    SnapshotImport,
-    encode_snapshot,
-)
-
-_SNAPSHOT_LAYOUT = "rows"
 
 INDEXED_ROWS_MAX = 4_096
 
@@ -101,30 +93,43 @@ class MemorySnapshot:
             self._replaced.setdefault(key, data)
 
 
-class MemoryImport(SnapshotImport):
-    """A snapshot of another ``MemoryStore``, which has rows only. Only the simulator transfers these."""
+class MemoryExport:
+    """The metadata records, followed by each row. Only the simulator transfers these."""
 
-    def __init__(self, digest_seed: int) -> None:
-        super().__init__(_SNAPSHOT_LAYOUT, digest_seed)
-        self.rows: list[Record] = []
+    def __init__(self, meta: Mapping[str, bytes], rows: Iterable[tuple[Key, bytes]]) -> None:
+        self._data = b"".join(map(msgpack.packb, (meta, *rows)))
+
+    def poll_size(self) -> int | None:
+        return len(self._data)
+
+    def read(self, offset: int, bytes_max: int) -> bytes:
+        return self._data[offset : offset + bytes_max]
+
+    def close(self) -> None:
+        self._data = b""
+
+
+class MemoryImport:
+    def __init__(self) -> None:
+        self.items = msgpack.Unpacker()
+
+    def begin(self, size: int) -> None:
+        self.items = msgpack.Unpacker(max_buffer_size=size)
+
+    def feed(self, data: bytes) -> None:
+        self.items.feed(data)
+
+    def finish(self) -> dict[str, bytes]:
+        return dict(next(self.items, ()))
 
     def discard(self) -> None:
-        self.rows = []
-
-    def _begin(self, header: SnapshotHeader) -> None:
-        pass
-
-    def _stage(self, section: str, records: Sequence[Record]) -> None:
-        if section != ROWS:
-            raise EncodingError(f"the snapshot has the unknown section {section!r}")
-        self.rows += records
-
-    def _finish(self, header: SnapshotHeader) -> None:
-        pass
+        self.items = msgpack.Unpacker()
 
 
 class MemoryStore:
     """A ``Store`` that lives as long as its process. Its writes cannot fail."""
+
+    snapshot_layout = "rows"
 
     def __init__(self, digest_seed: int) -> None:
         self.digest_seed = digest_seed
@@ -232,20 +237,17 @@ class MemoryStore:
 
     # -- snapshot transfer
 
-    def export_snapshot(self, metadata: Mapping[str, bytes]) -> SnapshotExport:
+    def export_snapshot(self) -> MemoryExport:
         assert self._written is None, "not while a batch is written"
-        header = SnapshotHeader.describe(_SNAPSHOT_LAYOUT, self.digest_seed, self._tree.root, metadata)
-        return SnapshotExport(encode_snapshot(header, {ROWS: list(self._rows.items())}))
+        return MemoryExport(self._meta, self._rows.items())
 
     def import_snapshot(self) -> MemoryImport:
-        return MemoryImport(self.digest_seed)
+        return MemoryImport()
 
-    def ingest_snapshot(
-        self, staged: SnapshotImport, *, before: Mapping[str, bytes | None], after: Mapping[str, bytes | None]
-    ) -> None:
+    def ingest_snapshot(self, staged: SnapshotImport, meta: Mapping[str, bytes | None]) -> None:
         assert isinstance(staged, MemoryImport)
         assert not self._rows, "only an empty store ingests a snapshot"
-        batch = Batch([self._insertion(Key(key), data) for key, data in staged.rows], {**before, **after})
+        batch = Batch([self._insertion(Key(key), data) for key, data in staged.items], dict(meta))
         self.prepare(batch)
         self.on_ingest(batch)
         self.write(batch)

@@ -29,7 +29,7 @@ DAMAGED = "DAMAGED"
 EARLIER_DAMAGED = f"{DAMAGED}.[0-9]*"
 """Matches the directories that hold the old files of earlier repairs."""
 INCOMING = "INCOMING"
-"""Only in an old directory: what an interrupted snapshot transfer has left."""
+"""Holds the database that a joining node is receiving. A start removes it."""
 CONVERTING = "converting"
 """Holds the new database while an old directory is converted."""
 SUBDIRECTORIES = (REPAIRED, DAMAGED, INCOMING, CONVERTING)

@@ -728,8 +728,8 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "snapshot-ingested-before-its-end",
         "node/snapshots/receiver.py",
-        "        if transfer is None or not transfer.staged.is_complete:\n",
-        "        if transfer is None or transfer.staged.header is None:\n",
+        "        if transfer is None or not transfer.is_complete:\n",
+        "        if transfer is None or not transfer.received_bytes:\n",
         "NodeClockIsHonest",
         experiment="snapshot_transfer",
     ),

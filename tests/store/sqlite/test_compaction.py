@@ -5,7 +5,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from random import Random
 
-import msgpack
 import pytest
 
 from kvgossip.model.ids import Key
@@ -66,10 +65,6 @@ def test_churn_does_not_count_more_garbage_than_the_file_holds(pair: Pair) -> No
     assert 200_000 <= store.garbage_bytes <= store._database.file_bytes()
     put(store, **{name * 2: bytes(1_000) for name in names})
     store.fold()
-    with closing(store.export_snapshot({})) as export:
-        unpacker = msgpack.Unpacker()
-        unpacker.feed(export.read(MANY))
-    assert next(unpacker)[5] >= 190_000  # the header's ``disk_bytes``
     store.compact()
     assert store.garbage_bytes < 20_000
 

@@ -1,45 +1,216 @@
-"""A snapshot fills an empty store completely or not at all."""
+"""A copy of the database file fills an empty store completely or not at all."""
 
+import os
+import sqlite3
+import subprocess
+import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
-from threading import Event, current_thread
 from unittest.mock import patch
 
-import msgpack
 import pytest
 
-from kvgossip.errors import EncodingError, StoreError, StoreFullError
+from kvgossip.errors import CommitRefusedError, EncodingError, OutcomeUnknownError, StoreError, StoreFullError
+from kvgossip.store.directory.files import DATABASE, INCOMING
 from kvgossip.store.interface import Batch
-from kvgossip.store.sqlite import space, tables, transfer
+from kvgossip.store.sqlite import database, space, tables, transfer
 from kvgossip.store.sqlite.store import SqliteStore
+from kvgossip.store.sqlite.tables import PAGE_BYTES
+from kvgossip.store.sqlite.transfer import SqliteImport
 from tests.store.images import take_image
-from tests.store.rows import commit, put
-from tests.store.sqlite.model import MANY, Pair, everything, opened
+from tests.store.rows import SEED, commit, put, removal
+from tests.store.sqlite.model import Pair, everything, opened, read_files
+from tests.waiting import until
+
+OWN = {"replica": b"the receiver"}
+SECRET = b"must not be copied"
+
+
+def export(store: SqliteStore) -> bytes:
+    with closing(store.export_snapshot()) as exported:
+        until(exported.poll_size, "the source has folded")
+        put(store, later=b"x")
+        store.fold()
+        data = bytearray()
+        while len(data) < exported.poll_size():
+            data += exported.read(len(data), 50_000)
+    assert not store._database.snapshots
+    return bytes(data)
+
+
+def stage(target: SqliteStore, stream: bytes) -> SqliteImport:
+    staged = target.import_snapshot()
+    staged.begin(len(stream))
+    for start in range(0, len(stream), 9_000):
+        staged.feed(stream[start : start + 9_000])
+    staged.finish()
+    return staged
+
+
+def ingest(target: SqliteStore, stream: bytes) -> None:
+    target.ingest_snapshot(stage(target, stream), {})
 
 
 @pytest.fixture
 def stream(pair: Pair) -> bytes:
-    """Comes from the tables and the overlay, and lacks the commit after its start."""
+    """Has the tables and the overlay, but no later commit. The model gets the receiver's records."""
     pair.commit(20)
     pair.store.fold()
     pair.commit(5)
-    commit(pair.model, Batch(meta=dict.fromkeys("0123")))
-    export = pair.store.export_snapshot({})
-    put(pair.store, later=b"x")
-    pair.store.fold()
-    data = export.read(MANY)
-    export.close()
-    assert not pair.store._database.snapshots
-    return data
+    commit(pair.model, Batch(meta=dict.fromkeys("0123") | OWN))
+    return export(pair.store)
 
 
 @pytest.fixture
 def target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[SqliteStore]:
-    monkeypatch.setattr(transfer, "PART_BYTES", 10_000)
+    monkeypatch.setattr(transfer, "SYNC_BYTES", 30_000)
     monkeypatch.setattr(transfer, "SLOW_SYNC_S", 1e9)
-    monkeypatch.setattr(transfer, "CLEANUP_WAIT_S", None)
     with opened(tmp_path / "target") as store:
+        commit(store, Batch(meta=dict(OWN)))
         yield store
+
+
+def test_the_copy_equals_its_source_and_takes_commits(pair: Pair, stream: bytes, target: SqliteStore) -> None:
+    ingest(target, stream)
+    assert not (target.path / INCOMING).exists()
+    pair.store.close()
+    pair.store = target
+    pair.check()
+    pair.commit(3)
+    pair.check()  # from the journal
+    target.fold()
+    target.check_files()
+    assert target.file_problem is None
+    pair.check()
+
+
+def test_the_copy_is_locked_against_other_programs(stream: bytes, target: SqliteStore) -> None:
+    ingest(target, stream)
+    script = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=0).execute('SELECT * FROM state')"
+    result = subprocess.run([sys.executable, "-c", script, target.path / DATABASE], capture_output=True)
+    assert b"locked" in result.stderr
+
+
+def test_neither_local_records_nor_deleted_values_are_copied(pair: Pair, target: SqliteStore) -> None:
+    """The free pages need two trunks, and two pages of the pointer map."""
+    source = pair.store
+    source._database.writer.execute("PRAGMA secure_delete = OFF")
+    put(source, large=SECRET * 30_000, **{f"large {n}": SECRET * 40_000 for n in range(6)}, kept=b"value")
+    commit(source, Batch(meta={"replica": b"the source", "members": b"the source" * 1_000}))
+    source.fold()
+    source._database.writer.execute("PRAGMA secure_delete = OFF")
+    commit(source, Batch([removal(source, name) for name in ("large", *(f"large {n}" for n in range(6)))]))
+    source.fold()
+    with source._database.step() as connection:  # a new cell is at the start of the page's content
+        connection.execute("INSERT INTO tree VALUES (-1, ?)", (SECRET,))
+        connection.execute("DELETE FROM tree WHERE number = -1")
+    stream = export(source)
+    assert stream.count(SECRET) > 200_000
+    staged = stage(target, stream)
+    assert staged.finish()["replica"] == b"the source"
+    assert SECRET not in (staged.path / DATABASE).read_bytes()
+    target.ingest_snapshot(staged, {"taken": b"1"})
+    assert dict(target.scan_meta("")) == OWN | {"taken": b"1"}
+    assert target._database.writer.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+    salts = {tables.read_state(store._database.writer).salt for store in (source, target)}
+    assert len(salts) == 2
+    assert not any(b"the source" in data for data in read_files(target.path).values())
+    assert target.compact().freed_bytes > 1_100 * PAGE_BYTES
+    target.check_invariants()
+
+
+def test_a_kill_at_any_step_leaves_no_rows_or_all(
+    pair: Pair, stream: bytes, target: SqliteStore, tmp_path: Path
+) -> None:
+    images: list[Path] = []
+
+    def take(_: object = None) -> None:
+        images.append(take_image(target.path, tmp_path / f"killed-{len(images)}"))
+
+    staged = stage(target, stream)
+    take()
+    with patch.object(database, "sync_directory", take):
+        target.ingest_snapshot(staged, {"taken": b"1"})
+    outcomes = []
+    for image in images:
+        with opened(image) as store:
+            assert store.data_loss_reason is None
+            assert not (image / INCOMING).exists()
+            outcomes.append(store.get_meta("taken") is not None)
+            if not outcomes[-1]:
+                assert (store.tree.root.row_count, dict(store.scan_meta(""))) == (0, OWN)
+                ingest(store, stream)
+            commit(store, Batch(meta={"taken": None}))
+            assert everything(store) == everything(pair.model)
+    assert outcomes == [False, False, True, True]
+
+
+@pytest.mark.parametrize("offset", [20, 2 * PAGE_BYTES, -1])
+def test_a_damaged_page_or_checksum_is_refused(
+    pair: Pair, stream: bytes, target: SqliteStore, offset: int
+) -> None:
+    damaged = bytearray(stream)
+    damaged[offset] ^= 1
+    with pytest.raises(EncodingError, match="checksum"):
+        stage(target, bytes(damaged))
+    ingest(target, stream)
+    assert everything(target) == everything(pair.model)
+
+
+def test_damage_on_the_disk_of_the_source_is_not_copied(pair: Pair, target: SqliteStore) -> None:
+    pair.commit(20)
+    put(pair.store, rotten=SECRET * 1_000)
+    pair.store.fold()
+    descriptor = pair.store._database.descriptors[DATABASE]
+    os.pwrite(descriptor, b"?", os.pread(descriptor, 1 << 24, 0).rindex(SECRET))
+    with pytest.raises(EncodingError, match="checksum"):
+        stage(target, export(pair.store))
+
+
+def test_a_file_with_another_seed_is_refused(stream: bytes, target: SqliteStore) -> None:
+    target.reseed(SEED + 1)
+    with pytest.raises(EncodingError, match="Merkle tree"):
+        stage(target, stream)
+
+
+def test_a_full_disk_leaves_the_store_empty(stream: bytes, target: SqliteStore) -> None:
+    with patch.object(space, "free_bytes", return_value=0), pytest.raises(StoreFullError):
+        ingest(target, stream)
+    failing = patch.object(transfer, "sync_durably", side_effect=OSError(28, "full"))
+    with failing, pytest.raises(CommitRefusedError, match="full"):
+        stage(target, stream)
+    staged = stage(target, stream)
+    target.fold()
+    failing = patch.object(tables, "write_meta", side_effect=OSError(28, "full"))
+    with failing, pytest.raises(CommitRefusedError, match="full"):
+        target.ingest_snapshot(staged, {"a": b"1"})
+    assert not (target.path / INCOMING).exists()
+    put(target, only=b"x")
+    target.fold()
+    assert (target.tree.root.row_count, target.get_meta("a")) == (1, None)
+    target.check_invariants()
+
+
+def test_a_failed_swap_stops_the_store_but_leaves_a_directory_that_opens(
+    stream: bytes, target: SqliteStore
+) -> None:
+    staged = stage(target, stream)
+    with patch.object(Path, "replace", side_effect=OSError(5, "failed")), pytest.raises(OutcomeUnknownError):
+        target.ingest_snapshot(staged, {})
+    with pytest.raises(StoreError):
+        put(target, only=b"x")
+    target.close()
+    with opened(target.path) as store:
+        assert (store.data_loss_reason, dict(store.scan_meta(""))) == (None, OWN)
+
+
+def test_a_start_drops_the_tables_that_an_earlier_release_has_staged(target: SqliteStore) -> None:
+    with target._database.step() as connection:
+        connection.execute("CREATE TABLE staged_entries (key BLOB UNIQUE)")
+    target.close()
+    with opened(target.path) as store, pytest.raises(sqlite3.OperationalError, match="no such table"):
+        store._database.writer.execute("SELECT * FROM staged_entries")
 
 
 def test_a_snapshot_is_declined_only_if_all_recent_syncs_were_slow(
@@ -50,123 +221,11 @@ def test_a_snapshot_is_declined_only_if_all_recent_syncs_were_slow(
     with pytest.raises(StoreError, match="a sync takes 120 ms"):
         target.import_snapshot()
     target._log.sync_durations_s.append(0.001)
-    assert not target.import_snapshot().is_discarded
-
-
-def ingest(target: SqliteStore, stream: bytes) -> None:
-    staged = target.import_snapshot()
-    staged.feed(stream)
-    target.ingest_snapshot(staged, before={}, after={})
-
-
-def unpack(stream: bytes) -> list[list]:
-    unpacker = msgpack.Unpacker()
-    unpacker.feed(stream)
-    return [*unpacker]
-
-
-def test_the_copy_equals_its_source_and_takes_commits(pair: Pair, stream: bytes, target: SqliteStore) -> None:
-    ingest(target, stream)
-    pair.store.close()
-    pair.store = target
-    pair.check()
-    pair.commit(3)
-    target.fold()
-    pair.check()
-
-
-def test_the_stream_has_the_layout_of_earlier_releases(stream: bytes) -> None:
-    header, *groups = unpack(stream)
-    assert (header[0], header[4]) == ("rocksdb-1", b"7")
-    assert [*dict(groups)] == ["rows", "hashes", "deadlines", "tree", "end"]
-
-
-def test_a_kill_before_the_ingestion_leaves_no_rows(
-    pair: Pair, stream: bytes, target: SqliteStore, tmp_path: Path
-) -> None:
-    staged, counts = target.import_snapshot(), []
-    for start in range(0, len(stream), 5_000):
-        staged.feed(stream[start : start + 5_000])
-        counts.append(staged.progress_count)
-    assert counts == sorted(counts)
-    assert counts[-2] < counts[-1] == pair.model.tree.root.row_count
-    with opened(take_image(target.path, tmp_path / "killed")) as store:
-        assert (store.tree.root.row_count, everything(store)[0]) == (0, [])
-        assert store.compact().disk_bytes < 60_000
-        ingest(store, stream)
-        assert everything(store) == everything(pair.model)
-
-
-@pytest.mark.parametrize("section", ["rows", "hashes", "deadlines", "tree"])
-@pytest.mark.parametrize("damage", ["dropped", "repeated", "changed"])
-def test_a_damaged_stream_is_refused(
-    pair: Pair, stream: bytes, target: SqliteStore, section: str, damage: str
-) -> None:
-    items = unpack(stream)
-    records = next(item[1] for item in items if item[0] == section)
-    if damage == "changed":
-        records[-1] = [records[-1][0] + b"x", b""] if section == "deadlines" else [records[-1][0], b"x" * 24]
-    else:
-        records[-1:] = records[-1:] * (0 if damage == "dropped" else 2)
-    staged = target.import_snapshot()
-    with pytest.raises(EncodingError):
-        staged.feed(b"".join(map(msgpack.packb, items)))
-    staged.discard()
-    ingest(target, stream)
-    assert everything(target) == everything(pair.model)
-
-
-def test_a_full_disk_leaves_the_store_empty(stream: bytes, target: SqliteStore) -> None:
-    with patch.object(space, "free_bytes", return_value=0), pytest.raises(StoreFullError):
-        ingest(target, stream)
-    staged = target.import_snapshot()
-    staged.feed(stream)
-    with patch.object(tables, "write_meta", side_effect=OSError(28, "full")), pytest.raises(StoreFullError):
-        target.ingest_snapshot(staged, before={"a": b"1"}, after={})
-    put(target, only=b"x")
-    target.fold()
-    assert (target.tree.root.row_count, target.get_meta("a")) == (1, None)
-    target.check_invariants()
-
-
-def test_a_disk_is_rejected_only_if_all_its_recent_syncs_were_slow(target: SqliteStore) -> None:
-    target._log.sync_durations_s.append(2e9)
-    with pytest.raises(StoreError, match="is slow"):
-        target.import_snapshot()
-    put(target)
     target.import_snapshot()
 
 
 def test_closing_the_source_ends_its_export(pair: Pair) -> None:
-    export = pair.store.export_snapshot({})
+    exported = pair.store.export_snapshot()
     pair.store.close()
     with pytest.raises(StoreError, match="closed"):
-        export.read(1)
-
-
-def test_a_running_cleanup_blocks_neither_writes_nor_the_next_import(
-    stream: bytes, target: SqliteStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    staged = target.import_snapshot()
-    staged.feed(stream)
-    is_paused, may_resume, step = Event(), Event(), target._database.step
-
-    def paused_step() -> object:
-        if current_thread().name == "store-discard":
-            is_paused.set()
-            may_resume.wait()
-        return step()
-
-    monkeypatch.setattr(target._database, "step", paused_step)
-    staged.discard()
-    try:
-        is_paused.wait()
-        assert target._database.write_lock.acquire(blocking=False)
-        target._database.write_lock.release()
-        with patch.object(transfer, "CLEANUP_WAIT_S", 0), pytest.raises(StoreError, match="still removing"):
-            target.import_snapshot()
-        transfer.remove_staged(target._database)  # as a compaction may, before the cleanup continues
-    finally:
-        may_resume.set()
-    ingest(target, stream)
-    target.check_invariants()
+        exported.poll_size()
