@@ -56,7 +56,7 @@ class CommitLog:
         self._check_at_s = self._retry_at_s = 0.0
         self._reported_checks_left = 0
         self._is_ready = self._is_restorable = False
-        state = tables.read_state(database.view.connection)
+        state = database.read(tables.read_state, database.view.connection)
         self._salt = state.salt
         self.folder = Folder(database, state.sequence)
         directory.on_fork = self._abandon
@@ -301,6 +301,8 @@ class CommitLog:
             layer.leaves[HEADER_RECORD] = b""
         if self.journal.has_lost_records or layer.sequence < state.begun:
             self._mark_loss(f"the journal in {self._path} ends before its last synced record")
+        elif self.journal.is_mismatched and not state.is_closed:
+            self._mark_loss(f"the journal in {self._path} is older than the database, or belongs to another")
 
     def _mark_loss(self, reason: str) -> None:
         """Record a loss before its evidence is discarded. On a full disk, an empty file has to do."""

@@ -2,7 +2,9 @@
 
 import os
 import sqlite3
+from collections import Counter
 from contextlib import closing
+from itertools import product
 from pathlib import Path
 from shutil import copyfile, copytree, rmtree
 
@@ -15,7 +17,7 @@ from kvgossip.store.sqlite.journal import FILES, SYNCED
 from kvgossip.store.sqlite.repair import repair_directory
 from kvgossip.store.sqlite.store import SqliteStore
 from tests.store.rows import SEED, key, put
-from tests.store.sqlite.model import Pair, everything, opened
+from tests.store.sqlite.model import Pair, everything, opened, read_files
 
 JOURNAL = (*FILES, SYNCED)
 
@@ -34,6 +36,40 @@ def fold_beside_a_backup(pair: Pair) -> Path:
         image = pair.image()
     assert (image / WAL).stat().st_size
     return image
+
+
+def test_files_of_different_moments_and_nodes_are_never_misread(pair: Pair, tmp_path: Path) -> None:
+    states, sources = [], []
+    for _ in range(2):
+        pair.commit(5)
+        pair.store.fold()
+        sources.append(fold_beside_a_backup(pair))
+        states.append(everything(pair.model))
+    other = Pair(tmp_path / "other" / "live")
+    with closing(other.store):
+        sources.append(fold_beside_a_backup(other))
+        states.append(everything(other.model))
+    outcomes, trial = Counter[str](), tmp_path / "trial"
+    groups = ((DATABASE,), (SUMS,), (WAL,), JOURNAL)
+    for choice in product((0, 1), *[(0, 1, 2, None)] * 3):
+        trial.mkdir()
+        for names, source in zip(groups, choice, strict=True):
+            for name in names if source is not None else ():
+                copyfile(sources[source] / name, trial / name)
+        before = read_files(trial)
+        try:
+            store = SqliteStore(trial, SEED)
+        except DamagedError:
+            outcomes["refused"] += 1
+            assert read_files(trial) == before
+        else:
+            with closing(store):
+                outcomes["right" if store.data_loss_reason is None else "reported"] += 1
+                # The database may be one fold behind its checksums and its journal.
+                assert store.data_loss_reason or everything(store) == states[choice[3]] != states[2], choice
+                store.check_invariants()
+        rmtree(trial)
+    assert len(outcomes) == 3
 
 
 def test_a_later_wal_beside_a_restored_copy_is_discarded(pair: Pair) -> None:
