@@ -35,8 +35,10 @@ FOLD_ROWS = 50_000
 """A fold starts when the journal's current file or the active layer has this size.
 
 Commits wait for the previous fold at twice that size, which bounds the memory, or at once if space is low.
-Between the two sizes, they keep pace with that fold, because one long wait would look like a hung disk.
+Between the two sizes, they keep pace with that fold, so that no single one waits for all of it.
 """
+SLOW_SYNC_S = 0.05
+"""If the last two commits took longer, folds use longer steps where space allows, as each has five syncs."""
 REPORTED_CHECKS = 2
 """A loss of files that was repaired is reported until this many calls of ``check_files`` have followed."""
 RETRY_S = 1.0
@@ -54,6 +56,7 @@ class CommitLog:
         self.sync_durations_s: deque[float] = deque(maxlen=8)
         self._directory, self._database, self._path = directory, database, database.path
         self._check_at_s = self._retry_at_s = 0.0
+        self._append_started_s: float | None = None
         self._reported_checks_left = 0
         self._is_ready = self._is_restorable = False
         state = database.read(tables.read_state, database.view.connection)
@@ -86,6 +89,11 @@ class CommitLog:
 
     # -- commits
 
+    @property
+    def progressed_s(self) -> float:
+        """A commit waits for the database until it writes its record. From then on, no fold can excuse it."""
+        return self._append_started_s or self._database.progressed_s
+
     def append(self, payload: bytes) -> None:
         """Make a commit durable. The caller holds ``lock``. Raises as ``Store.write`` does."""
         journal, space, started_s = self.journal, self.space, time.monotonic()
@@ -98,10 +106,13 @@ class CommitLog:
         ):
             self._make_room()
             started_s = time.monotonic()
+        self._append_started_s = started_s
         try:
             appended = journal.append(payload)
         except OSError as error:
             raise self._handle_append_error(error) from None
+        finally:
+            self._append_started_s = None
         self.sync_durations_s.append(time.monotonic() - started_s)
         if not self._directory.is_unchanged() and (loss := self._find_loss()) is not None:
             self._retract(loss)
@@ -152,7 +163,8 @@ class CommitLog:
         """Move all published commits into the tables, while others continue. Raises ``StoreError``."""
         self.folder.finish()
         with self.lock:
-            self._freeze()
+            if not self.folder.is_pending:  # or else a commit has just frozen them
+                self._freeze()
         self.folder.finish()
 
     def erase_journal(self) -> None:
@@ -166,6 +178,8 @@ class CommitLog:
         self.folder.finish()
         if self._is_ready:  # until then, the last record may have to be written again
             self.journal.switch_if_folded(self.folder.folded)
+        is_slow = min([0.0, *self.sync_durations_s][-2:]) > SLOW_SYNC_S
+        self.folder.step_statements_min = 16 if is_slow and self.space.unchecked_bytes > FOLD_BYTES else 1
         self.folder.freeze()
 
     def _make_room(self) -> None:

@@ -3,15 +3,18 @@
 A fold needs no atomicity. Its rows replace whatever is stored, so a start can replay the journal over any
 part of it. Only its last step advances the state's ``sequence``, together with the metadata.
 
+SQLite overwrites the pages that it frees, so a small commit can delete more than a fold could write in
+minutes. A fold therefore erases only ``ERASED_BYTES_MAX``, and leaves further free pages to a compaction.
+
 A fold runs beside the event loop, so it sorts, encodes and frees rows in small portions, and releases the GIL
 after each.
 """
 
 import time
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
-from itertools import islice
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import nullcontext, suppress
+from itertools import batched, islice
 from math import inf
 from operator import itemgetter
 from threading import Event, Lock, Thread
@@ -28,13 +31,17 @@ from kvgossip.store.sqlite.tables import PAGE_BYTES, STATEMENT_ROWS, Row
 from kvgossip.store.sqlite.view import Layer, View
 
 PART_BYTES = 1 << 20
-"""A statement writes and frees entries of at most this size in total, or else a single one."""
+"""A statement writes and erases entries of at most this size in total, or else a single one."""
+ERASED_BYTES_MAX = 16 << 20
 _PORTION_ROWS = 2_048
 _SAMPLE_STEP = 64
 _REBUILT_ROWS = 16_384
 _POLL_S = 0.002
-_SHARE_WAIT_S = 0.1
-"""Limits each wait for a share, so that commits can still use their headroom while a fold is stalled."""
+_STALLED_S = 2.0
+"""Commits do not wait for a fold that has completed nothing for this long, but use their headroom."""
+
+type _Change = tuple[Row, int, int]
+"""A row, and the sizes of its old and its new entry."""
 
 
 class Folder:
@@ -47,6 +54,8 @@ class Folder:
         """Why the last attempt failed."""
         self.deadline_s = inf
         """Set by a close. A fold that has steps left at this time is abandoned, and none follows it."""
+        self.step_statements_min = 1
+        """Longer steps need fewer syncs, but more space for the WAL."""
         self._is_abandoned = False
         self._done_share = 0.0
         self._database = database
@@ -72,9 +81,10 @@ class Folder:
             Thread(target=run, name="store-fold").start()
 
     def wait_for_share(self, share: float) -> None:
-        """Wait briefly until the running fold, if there is one, has written this share of its rows."""
-        end_s = time.monotonic() + _SHARE_WAIT_S
-        while self._done_share < share and self._running.locked() and time.monotonic() < end_s:
+        """Wait until the running fold, if there is one, has done this share of its work, or has stalled."""
+        while self._done_share < share and self._running.locked():
+            if time.monotonic() >= self._database.progressed_s + _STALLED_S:
+                return
             pause(_POLL_S)
 
     def finish(self) -> None:
@@ -87,7 +97,10 @@ class Folder:
             try:
                 if self._is_abandoned:
                     self._check_deadline()
-                database.run_in_steps(self._write(layer), self._check_deadline)
+                count = self.step_statements_min
+                database.run_in_steps(
+                    islice(self._write(layer), count - 1, None, count), self._check_deadline
+                )
             except StoreError as error:
                 self.error = error
                 raise
@@ -106,18 +119,16 @@ class Folder:
 
     def _write(self, layer: Layer) -> Iterator[None]:
         database = self._database
-        size = max(STATEMENT_ROWS // database.divisor, 1)
-        self._done_share, write_count = 0.0, 2 * len(layer.rows)  # each row has an entry and a hash
+        # A row counts as a page of the entries and one of the hashes, plus the size of its entry.
+        work_bytes = 2 * PAGE_BYTES * len(layer.rows) + 1
+        for rows in batched(layer.rows.values(), _PORTION_ROWS, strict=False):
+            work_bytes += sum([len(row[4] or b"") for row in rows])
+            pause()
+        self._done_share = 0.0
         database.writer.execute("UPDATE state SET begun = max(begun, ?)", (layer.sequence,))
-        for rows in _sorted_parts(layer.rows.values(), itemgetter(0), size):
-            yield from self._write_entries(rows, tables.read_sizes(database.writer, rows))
-            self._done_share += len(rows) / write_count
-        for rows in _sorted_parts(layer.rows.values(), itemgetter(1), size):
-            tables.write_hashes(database.writer, rows)
-            self._done_share += len(rows) / write_count
-            yield
-        for leaves in _sorted_parts(layer.leaves.items(), itemgetter(0), size):
-            tables.write_leaves(database.writer, leaves)
+        for done_bytes in self._write_rows(layer):
+            self._done_share += done_bytes / work_bytes
+            database.progressed_s = time.monotonic()
             yield
         tables.write_meta(database.writer, layer.meta)
         database.writer.execute(
@@ -125,23 +136,48 @@ class Folder:
             (layer.sequence, layer.sequence, layer.tombstone_count),
         )
 
-    def _write_entries(self, rows: Sequence[Row], old_sizes: dict[Key, int]) -> Iterator[None]:
-        """The old sizes count too, because SQLite overwrites the pages that it frees."""
+    def _write_rows(self, layer: Layer) -> Iterator[int]:
+        """Yield the work that each statement has done.
+
+        The pages that are not erased are freed last. Within the same transaction, SQLite would reuse them
+        with their content, and their unused parts would keep it where a compaction does not look.
+        """
         database = self._database
-        sizes = [(old_sizes[row[0]], len(row[4] or b"")) for row in rows if row[0] in old_sizes]
-        total_bytes = sum([len(row[4] or b"") for row in rows]) + sum([old for old, _ in sizes])
-        if len(rows) > 1 and total_bytes > PART_BYTES // database.divisor:
-            yield from self._write_entries(rows[: len(rows) // 2], old_sizes)
-            yield from self._write_entries(rows[len(rows) // 2 :], old_sizes)
+        size = max(STATEMENT_ROWS // database.divisor, 1)
+        part_bytes, erasable_bytes = PART_BYTES // database.divisor, ERASED_BYTES_MAX // database.divisor
+        unerased: list[_Change] = []
+        for rows in _sorted_parts(layer.rows.values(), itemgetter(0), size):
+            old_sizes, changes = tables.read_sizes(database.writer, rows), list[_Change]()
+            for row in rows:
+                change = (row, old := old_sizes.get(row[0], 0), new := len(row[4] or b""))
+                is_erased = old - new < PAGE_BYTES or (erasable_bytes := erasable_bytes - old + new) >= 0
+                (changes if is_erased else unerased).append(change)
+            yield from self._write_entries(changes, part_bytes)
+        for rows in _sorted_parts(layer.rows.values(), itemgetter(1), size):
+            tables.write_hashes(database.writer, rows)
+            yield PAGE_BYTES * len(rows)
+        for leaves in _sorted_parts(layer.leaves.items(), itemgetter(0), size):
+            tables.write_leaves(database.writer, leaves)
+            yield 0
+        for start in range(0, len(unerased), size):
+            yield from self._write_entries(unerased[start : start + size], part_bytes, erases=False)
+
+    def _write_entries(self, changes: list[_Change], bytes_max: int, *, erases: bool = True) -> Iterator[int]:
+        connection = self._database.writer
+        old_bytes, new_bytes = (sum(map(itemgetter(index), changes)) for index in (1, 2))
+        if len(changes) > 1 and new_bytes + old_bytes // (1 if erases else 64) > bytes_max:
+            yield from self._write_entries(changes[: len(changes) // 2], bytes_max, erases=erases)
+            yield from self._write_entries(changes[len(changes) // 2 :], bytes_max, erases=erases)
             return
-        tables.write_entries(database.writer, rows)
+        with nullcontext() if erases else tables.without_erasing(connection):
+            tables.write_entries(connection, [change[0] for change in changes])
         # Whole pages go to the free list, which SQLite counts.
-        if slack := sum([old % PAGE_BYTES - new % PAGE_BYTES for old, new in sizes]):
+        if slack := sum([old % PAGE_BYTES - new % PAGE_BYTES for _, old, new in changes if old]):
             # Deleted rows count even if their space is reused, so the sum needs a limit.
-            [(page_count,)] = database.writer.execute("PRAGMA page_count")
+            [(page_count,)] = connection.execute("PRAGMA page_count")
             update = "UPDATE state SET slack_bytes = min(max(slack_bytes + ?, 0), ?)"
-            database.writer.execute(update, (slack, page_count * PAGE_BYTES))
-        yield
+            connection.execute(update, (slack, page_count * PAGE_BYTES))
+        yield PAGE_BYTES * len(changes) + new_bytes
 
 
 def rebuild_indexes(database: Database, seed: int, report: ReportStep) -> tuple[MerkleTree, int]:

@@ -10,14 +10,17 @@ all its deletes to be rejected. The store therefore exposes ``full_reason``, and
 before they enter a batch.
 """
 
+import sqlite3
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import accumulate
+from secrets import token_bytes
 from typing import NamedTuple
 
 from kvgossip.errors import CommitRefusedError, StoreError, StoreFullError
 from kvgossip.store.directory.limits import RESERVE_BYTES, VALUES_BYTES_MIN, free_bytes
+from kvgossip.store.sqlite import tables
 from kvgossip.store.sqlite.database import STEP_BYTES, Database
 from kvgossip.store.sqlite.folds import PART_BYTES
 from kvgossip.store.sqlite.tables import PAGE_BYTES, STATEMENT_ROWS
@@ -39,6 +42,10 @@ LOW_SPACE_DIVISOR = 4
 """Space counts as low if the garbage exceeds the space that is left for values divided by this."""
 QUIET_GROWTH_DIVISOR = 64
 """A quiet period lasts until the garbage has grown by more than 1/64."""
+FREE_LIST_BYTES = 16 << 20
+"""A compaction cuts off free pages only while there are about this many or fewer."""
+_FILL = "REPLACE INTO entries VALUES (?, NULL, zeroblob(?))"
+"""Adds a filler row. Its key starts with ``KEY_END``, where reads end."""
 
 
 class DiskSpace:
@@ -166,24 +173,78 @@ def compact(database: Database, between_steps: Callable[[], None]) -> None:
     off the free ones. Unlike ``VACUUM``, this runs in steps, needs no second copy of the database, and lets
     folds continue.
     """
+    for _ in _compact(database):
+        between_steps()
+
+
+def _compact(database: Database) -> Iterator[None]:
+    yield from _shrink(database)  # free pages may hold old values, which would show through the moved rows
     slack_bytes = database.slack_bytes
-    for _ in _move_entries(database):
-        between_steps()
+    yield from _move_entries(database)
+    yield from _rewrite_long_keys(database)
     with database.step() as connection:
-        connection.execute("UPDATE state SET slack_bytes = max(slack_bytes - ?, 0)", (slack_bytes,))
-    page_count = STEP_BYTES // database.divisor // PAGE_BYTES // 2
-    for _ in range(-(-database.free_page_bytes // (page_count * PAGE_BYTES))):
-        between_steps()
+        meta = connection.execute("SELECT * FROM meta").fetchall()
+        connection.execute("DELETE FROM meta")
+        connection.executemany("INSERT INTO meta VALUES (?, ?, ?)", meta)
+        _add_slack(connection, -slack_bytes)
+    yield from _shrink(database)
+
+
+def _shrink(database: Database) -> Iterator[None]:
+    """Cut off all free pages.
+
+    For each one, SQLite searches its list of free pages, which takes quadratic time. A long list is therefore
+    first used up by filler rows, which are then deleted a few at a time. ``auto_vacuum = FULL`` needs no
+    search, but moves up to half of the database in a single transaction.
+    """
+    list_bytes, step_bytes = FREE_LIST_BYTES // database.divisor, STEP_BYTES // database.divisor
+    filler_bytes = PART_BYTES // database.divisor
+    with database.step():  # this updates ``free_page_bytes``
+        pass
+    for _ in range((database.free_page_bytes - list_bytes) // step_bytes):
+        yield
         with database.step() as connection:
-            connection.executescript(f"PRAGMA incremental_vacuum({page_count})")
+            for _ in range(min(step_bytes, database.free_page_bytes) // filler_bytes):
+                connection.execute(_FILL, (KEY_END + token_bytes(8), filler_bytes))
+                _add_slack(connection, filler_bytes)
+    query = "SELECT rowid, length(data) FROM entries WHERE key >= ? ORDER BY key LIMIT ?"
+    is_done = False
+    while not is_done:
+        yield
+        with database.step() as connection:
+            is_done = database.free_page_bytes <= step_bytes // 2
+            count = max(list_bytes - database.free_page_bytes, 0) // filler_bytes
+            for rowid, size in connection.execute(query, (KEY_END, count)).fetchall():
+                with tables.without_erasing(connection):
+                    connection.execute("DELETE FROM entries WHERE rowid = ?", (rowid,))
+                _add_slack(connection, -size)
+                is_done = False
+            connection.executescript(f"PRAGMA incremental_vacuum({step_bytes // 2 // PAGE_BYTES})")
+
+
+def _add_slack(connection: sqlite3.Connection, size: int) -> None:
+    connection.execute("UPDATE state SET slack_bytes = max(slack_bytes + ?, 0)", (size,))
+
+
+def _rewrite_long_keys(database: Database) -> Iterator[None]:
+    """Such a key ends in a page of its own, whose remainder may have been a part of a deleted value."""
+    query = "SELECT max(hash) FROM (SELECT hash FROM hashes WHERE hash >= ? ORDER BY hash LIMIT ?)"
+    rewrite = "REPLACE INTO hashes SELECT * FROM hashes WHERE hash BETWEEN ? AND ? AND length(key) > 900"
+    first = -tables.SIGN
+    while first < tables.SIGN:
+        yield
+        with database.step() as connection:
+            [(last,)] = connection.execute(query, (first, STATEMENT_ROWS // database.divisor))
+            if last is None:
+                return
+            connection.execute(rewrite, (first, last))
+        first = last + 1
 
 
 def _move_entries(database: Database) -> Iterator[None]:
     # A row that fills a page separates the old rows from the moved ones, so that no old page receives any.
-    # Reads end before its key.
     with database.step() as connection:
-        filler = "REPLACE INTO entries VALUES (?, NULL, zeroblob(?))"
-        end = connection.execute(filler, (KEY_END, PAGE_BYTES - 48)).lastrowid
+        end = connection.execute(_FILL, (KEY_END, PAGE_BYTES - 48)).lastrowid
     query = "SELECT rowid, length(data) FROM entries WHERE rowid < ? ORDER BY rowid LIMIT ?"
     while True:
         yield

@@ -3,6 +3,7 @@
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from itertools import pairwise
 from random import Random
 
 import pytest
@@ -10,12 +11,13 @@ import pytest
 from kvgossip.model.ids import Key
 from kvgossip.store.directory.files import used_bytes
 from kvgossip.store.interface import Batch
-from kvgossip.store.sqlite import commits, space
+from kvgossip.store.sqlite import commits, folds, space
 from kvgossip.store.sqlite.space import GARBAGE_BYTES_MIN, URGENT_BYTES, CompactionPolicy
 from tests.store.rows import commit, put, removal
-from tests.store.sqlite.model import MANY, Pair, everything, read_files
+from tests.store.sqlite.model import MANY, Pair, everything, opened, read_files
 
 PLENTY = 1 << 40
+SECRET = b"password"
 
 
 def test_overwritten_values_are_gone_from_every_file(pair: Pair) -> None:
@@ -117,3 +119,65 @@ def test_low_space_needs_only_a_pause() -> None:
     policy.handle_compacted(started_s=0, now_s=2)
     assert [is_due(policy, now_s, GARBAGE_BYTES_MIN, spare=-1) for now_s in (3, 4)] == [False, True]
     assert [is_due(policy, now_s, URGENT_BYTES, spare=-1) for now_s in (21, 22)] == [False, True]
+
+
+def traces(pair: Pair) -> int:
+    return sum(data.count(SECRET) for data in read_files(pair.store.path).values())
+
+
+def delete_without_erasing(pair: Pair, monkeypatch: pytest.MonkeyPatch, count: int) -> None:
+    """Leave free pages that hold ``SECRET``, between values that stay."""
+    monkeypatch.setattr(folds, "ERASED_BYTES_MAX", 0)
+    put(pair.store, **{f"{name}": (SECRET if name % 8 else b"retained") * 2_500 for name in range(count)})
+    pair.store.fold()
+    put(pair.store, **{f"{name}": b"tombstone" for name in range(count) if name % 8})
+    pair.store.fold()
+
+
+@pytest.mark.parametrize("is_key", [True, False])
+def test_values_that_no_fold_erased_are_gone_from_reused_pages_too(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, is_key: bool
+) -> None:
+    store = pair.store
+    delete_without_erasing(pair, monkeypatch, 2)
+    for name in range(12):  # the last page of a long key or record has room for a part of an old value
+        if is_key:
+            put(store, **{f"{name}".ljust(980, "k"): b"x"})
+        else:
+            commit(store, Batch([], {f"{name}": bytes(4_070)}))
+        store.fold()
+    delete_without_erasing(pair, monkeypatch, 40)
+    rows, meta = everything(store)[0], store._view.read_meta()
+    assert traces(pair)
+    store.compact()
+    assert not traces(pair)
+    assert (everything(store)[0], store._view.read_meta()) == (rows, meta)
+    store.check_invariants()
+
+
+def test_pages_are_cut_off_from_a_short_list_even_after_a_kill(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """SQLite searches its list of free pages for each one, so a long list takes quadratic time."""
+    for name, size in (("FREE_LIST_BYTES", 200_000), ("STEP_BYTES", 200_000), ("PART_BYTES", 50_000)):
+        monkeypatch.setattr(space, name, size)
+    delete_without_erasing(pair, monkeypatch, 120)
+    database, rows = pair.store._database, everything(pair.store)[0]
+    steps, images = [(database.total_page_bytes, database.free_page_bytes)], []
+
+    def record() -> None:
+        steps.append((database.total_page_bytes, database.free_page_bytes))
+        if len(steps) in (8, 20):
+            images.append(pair.image())
+
+    space.compact(database, record)
+    assert steps[0][1] > 1_500_000
+    assert max(free for (size, free), (later, _) in pairwise(steps) if later < size) < 500_000
+    assert max(size for size, _ in steps) < steps[0][0] + 20_000
+    assert database.file_bytes() < 400_000
+    for image in images:
+        with opened(image) as store:
+            assert everything(store)[0] == rows
+            assert store.garbage_bytes > 500_000
+            assert store.compact().disk_bytes < 400_000
+            store.check_invariants()

@@ -84,22 +84,57 @@ def test_loss_of_a_partly_folded_journal_leaves_consistent_indexes(
         store.check_invariants()
 
 
-def test_the_wal_stays_bounded_when_large_values_come_and_go(
-    pair: Pair, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    store, sizes, record = pair.store, [], PageChecksums.record
-    monkeypatch.setattr(
-        PageChecksums,
-        "record",
-        lambda self, **files: (sizes.append((store.path / WAL).stat().st_size), record(self, **files)),
-    )
-    put(store, **{f"{name}": bytes(200_000) for name in range(100)})
+def test_the_wal_stays_bounded_when_large_values_come_and_go(pair: Pair, wal_sizes: list[int]) -> None:
+    store, sizes = pair.store, wal_sizes
+    put(store, **{f"{name}": bytes(250_000) for name in range(100)})
     store.fold()
     commit(store, Batch([removal(store, f"{name}") for name in range(100)]))
     store.compact()
     assert sum(sizes) > 40_000_000
     assert max(sizes) < 2 * database.STEP_BYTES
     assert not (store.path / WAL).stat().st_size
+
+
+@pytest.fixture
+def wal_sizes(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """The size of the WAL at the end of each step."""
+    sizes, record = [], PageChecksums.record
+    monkeypatch.setattr(
+        PageChecksums,
+        "record",
+        lambda self, **files: (sizes.append((pair.store.path / WAL).stat().st_size), record(self, **files)),
+    )
+    return sizes
+
+
+def test_a_fold_erases_only_a_bounded_part_of_what_it_frees(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, wal_sizes: list[int]
+) -> None:
+    monkeypatch.setattr(folds, "ERASED_BYTES_MAX", 500_000)
+    store = pair.store
+    put(store, **{f"{name}": b"<%02d>" % name * 25_000 for name in range(40)})
+    store.fold()
+    wal_sizes.clear()
+    put(store, **{f"{name}": b"tombstone" for name in range(20)})
+    commit(store, Batch([removal(store, f"{name}") for name in range(20, 40)]))
+    store.fold()
+    assert sum(wal_sizes) < 800_000
+    assert store.garbage_bytes > 3_900_000
+    assert b"<00>" not in (store.path / DATABASE).read_bytes()
+    assert store.get_many([key("19"), key("20")]) == [b"tombstone", None]
+    store.check_invariants()
+
+
+@pytest.mark.usefixtures("small_steps")
+@pytest.mark.parametrize(("is_slow", "has_space"), [(True, True), (True, False), (False, True)])
+def test_a_slow_disk_gets_fewer_syncs_if_it_has_space(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, wal_sizes: list[int], is_slow: bool, has_space: bool
+) -> None:
+    monkeypatch.setattr(commits, "SLOW_SYNC_S", -1.0 if is_slow else 1e9)
+    put(pair.store, **{f"{name}": b"x" for name in range(300)})
+    pair.store._log.space.unchecked_bytes = has_space << 40
+    pair.store.fold()
+    assert (len(wal_sizes) < 5) == (is_slow and has_space)
 
 
 def test_statements_fit_an_old_library(pair: Pair) -> None:
