@@ -6,11 +6,13 @@ Whenever a call has to wait, the caller pings the node's loop, and gives up if t
 """
 
 import asyncio
+import os
 import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from concurrent.futures import Future, wait
 from contextlib import aclosing, suppress
 from typing import Any
+from weakref import WeakSet
 
 from kvgossip.client.errors import UnreachableError
 from kvgossip.client.settings import TIMEOUT_S
@@ -18,10 +20,14 @@ from kvgossip.client.settings import TIMEOUT_S
 PING_INTERVAL_S = 0.05
 START_TIMEOUT_S = 1.0
 """How long a call waits for a loop that is not running, because its thread may be about to start it."""
+_INHERITED = (
+    "this node runs in the process that this one was forked from; start another here, or use a Client"
+)
+_loops: WeakSet[NodeLoop] = WeakSet()
 
 
 class LoopStalledError(UnreachableError, RuntimeError):
-    """The node's loop is paused, blocked or closed. To a follower or keep-alive, this is an outage."""
+    """The node's loop is paused, blocked, closed or in another process. To a follower, this is an outage."""
 
 
 class NodeLoop:
@@ -30,14 +36,21 @@ class NodeLoop:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._thread = threading.current_thread()
+        self.is_inherited = False
+        """True in a forked child, where the node's sockets and files still belong to the parent."""
+        _loops.add(self)
 
     @property
     def is_current(self) -> bool:
+        """Raises ``LoopStalledError`` in a forked child."""
+        if self.is_inherited:
+            raise LoopStalledError(_INHERITED)
         return asyncio.get_running_loop() is self._loop
 
     def runs_here(self) -> bool:
         """A faster ``is_current`` for plain reads, a sixth of whose time would go to its ``getpid`` call."""
-        return getattr(self._loop, "_thread_id", None) == threading.get_ident() or self.is_current
+        is_loop_thread = getattr(self._loop, "_thread_id", None) == threading.get_ident()
+        return (is_loop_thread and not self.is_inherited) or self.is_current
 
     async def run[T](self, call: Callable[[], Coroutine[Any, Any, T]], *, is_write: bool = False) -> T:
         """Run ``call`` on the node's loop. Raises ``LoopStalledError``."""
@@ -52,6 +65,8 @@ class NodeLoop:
 
     def run_blocking[T](self, call: Callable[[], T]) -> T:
         """Like ``run``, for properties and methods that cannot be awaited."""
+        if self.is_inherited:
+            raise LoopStalledError(_INHERITED)
         if self._is_owner:
             return call()
 
@@ -69,7 +84,8 @@ class NodeLoop:
 
     def run_soon(self, call: Callable[[], None]) -> None:
         """Run ``call`` on the node's loop, without waiting for it."""
-        _call_unless_closed(self._loop, call)
+        if not self.is_inherited:
+            _call_unless_closed(self._loop, call)
 
     async def supervise_each[T](self, items: AsyncGenerator[T]) -> AsyncGenerator[T]:
         """Yield ``items``, none of which is None, in any loop. Raises ``LoopStalledError``."""
@@ -121,3 +137,11 @@ class NodeLoop:
 def _call_unless_closed(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
     with suppress(RuntimeError):
         loop.call_soon_threadsafe(callback)
+
+
+def _after_fork() -> None:
+    for loop in _loops:
+        loop.is_inherited = True
+
+
+os.register_at_fork(after_in_child=_after_fork)

@@ -31,7 +31,7 @@ from kvgossip.errors import (
 from kvgossip.store.directory.checks import check_engine_files
 from kvgossip.store.directory.files import DATABASE, is_engine_file, sync_directory
 from kvgossip.store.directory.limits import VALUES_BYTES_MIN, free_bytes
-from kvgossip.store.sqlite import tables
+from kvgossip.store.sqlite import forks, tables
 from kvgossip.store.sqlite.checksums import SUMS, WAL, PageChecksums
 from kvgossip.store.sqlite.images import WAL_BYTES_FREE, Image
 from kvgossip.store.sqlite.journal import FILES, SYNCED
@@ -56,6 +56,8 @@ class Database:
         self.lock = Lock()
         """Guards the view and the snapshots. It is never held while a file is synced."""
         self.write_lock = RLock()
+        self.statement_lock = RLock()
+        """Like ``write_lock``, but a long step releases it between statements, so that a fork can pass."""
         self.fatal_reason: str | None = None
         """Why nothing more is written."""
         self.closed_reason: str | None = None
@@ -81,7 +83,9 @@ class Database:
         if not (path / DATABASE).exists():
             _create(path)
         self._checksums = _verify(path)
-        self.view = View(self._connect())
+        with forks.no_fork:
+            self.view = View(self._connect())
+            forks.databases.add(self)
 
     # -- reads
 
@@ -141,7 +145,7 @@ class Database:
     @contextmanager
     def writing(self) -> Iterator[sqlite3.Connection]:
         """Lend the connection that writes. Raises ``CommitRefusedError`` or ``OutcomeUnknownError``."""
-        with self.write_lock:
+        with self.write_lock, self.statement_lock:
             if self.fatal_reason is not None:
                 raise CommitRefusedError(self.fatal_reason)
             try:
@@ -188,7 +192,13 @@ class Database:
         while not is_done:
             with self.step():
                 end_bytes = self._wal_bytes() + STEP_BYTES // self.divisor
-                is_done = all(self._wal_bytes() < end_bytes for _ in work)
+                for _ in work:
+                    self.statement_lock.release()
+                    self.statement_lock.acquire()
+                    if self._wal_bytes() >= end_bytes:
+                        break
+                else:
+                    is_done = True
             if not is_done:
                 between_steps()
 
@@ -293,13 +303,18 @@ class Database:
             self.fatal_reason = self.closed_reason = f"the database in {self.path} is closed"
             self._disconnect()
 
+    def progress(self) -> object:
+        with suppress(sqlite3.ProgrammingError):  # it is closed
+            return self.progressed_s, self._writer.total_changes
+        return None
+
     def abandon(self) -> None:
         """In a forked child, make sure that nothing touches the parent's files, not even at the exit."""
-        self.lock, self.write_lock = Lock(), RLock()
+        self.lock, self.write_lock, self.statement_lock = Lock(), RLock(), RLock()
         self.fatal_reason = self.closed_reason = f"{self.path} belongs to the process that opened it"
         # Python would close the connections, and SQLite would take the last one for the last user.
         readers = [connection for image in self.snapshots for connection in image.connections]
-        for connection in (self._writer, self.view.connection, *readers):
+        for connection in (self._writer, self.view.connection, self._spare, *readers):
             ctypes.pythonapi.Py_IncRef(ctypes.py_object(connection))
         self.snapshots = {}
 
@@ -322,8 +337,10 @@ class Database:
         for image in [image for image in [*self.snapshots] if image.sums and not image.is_copied]:
             try:
                 spare_bytes = free_bytes(self.path) - self.postponed_bytes - VALUES_BYTES_MIN // self.divisor
-                if (end := image.due_bytes(WAL_BYTES_FREE // self.divisor, spare_bytes)) > image.copied_bytes:
-                    image.copy_up_to(end, self.path / NEW, self.lock)
+                due_bytes = image.due_bytes(WAL_BYTES_FREE // self.divisor, spare_bytes)
+                while image.copied_bytes < due_bytes and not image.is_closed:
+                    image.copy_part(self.path / NEW, self.lock)
+                    self.progressed_s = monotonic()
                 with self.lock:
                     if image.copied_bytes == image.size and image.copy is not None and not image.is_closed:
                         self._release(image.switch_to_copy())
@@ -384,7 +401,7 @@ def _create(path: Path) -> None:
         )
     (path / NEW).unlink(missing_ok=True)
     (path / NEW).touch(0o600)
-    with closing(tables.connect(path / NEW, _WRITER_CACHE_BYTES)) as connection:
+    with forks.no_fork, closing(tables.connect(path / NEW, _WRITER_CACHE_BYTES)) as connection:
         tables.create(connection)
     _install(path, DATABASE, [(path / NEW).read_bytes()])
 
@@ -416,7 +433,7 @@ def _verify(path: Path) -> PageChecksums:
             return checksums
         if (path / WAL).exists() and (path / WAL).stat().st_size:
             raise DamagedError(str(path), f"without {SUMS}, nothing shows that {WAL} belongs to {DATABASE}")
-        with closing(tables.connect(path / DATABASE, _WRITER_CACHE_BYTES)) as connection:
+        with forks.no_fork, closing(tables.connect(path / DATABASE, _WRITER_CACHE_BYTES)) as connection:
             [(verdict,)] = connection.execute("PRAGMA integrity_check(1)")
             if verdict == "ok" and header[18] != _WAL_MODE:  # as in a copy that VACUUM INTO has made
                 connection.executescript("PRAGMA journal_mode = OFF; PRAGMA journal_mode = WAL")

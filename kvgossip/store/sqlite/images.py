@@ -72,7 +72,7 @@ class Image:
             return 0
         return self.size if wal_bytes >= end else self.size * (wal_bytes - start) // max(end - start, 1)
 
-    def copy_up_to(self, end: int, path: Path, lock: Lock) -> None:
+    def copy_part(self, path: Path, lock: Lock) -> None:
         """Extend the copy, for which ``path`` is a free name. The caller holds ``write_lock`` only."""
         with lock:
             if self.is_closed:
@@ -90,10 +90,7 @@ class Image:
                     path.unlink()
             copy = os.dup(self.copy)  # the reader may close the image meanwhile
         try:
-            while self.copied_bytes < end and not self.is_closed:
-                self.copied_bytes += os.pwrite(
-                    copy, self.read(self.copied_bytes, _PART_BYTES), self.copied_bytes
-                )
+            self.copied_bytes += os.pwrite(copy, self.read(self.copied_bytes, _PART_BYTES), self.copied_bytes)
         finally:
             os.close(copy)
 

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from kvgossip.errors import StoreError
 from kvgossip.store.directory.checks import in_use_error, lock_error
+from kvgossip.store.sqlite.forks import no_fork
 
 CHECK_INTERVAL_S = 0.02
 _TIMESTAMP_STEP_NS = 2_000_000_000
@@ -32,24 +33,8 @@ class LockedDirectory:
         self._path = path
         self._name = os.fspath(path)
         self._checked: tuple[int, int] | None = None
-        self._descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            status = os.fstat(self._descriptor)
-            self._identity = (status.st_dev, status.st_ino)
-            if (holder := _held.get(self._identity)) is not None:
-                if holder.is_inherited:  # SQLite would reuse what it knew of the files at the fork
-                    raise StoreError(
-                        f"{path} was open when this process was forked: open it in a new process"
-                    )
-                raise in_use_error(path, is_this_process=True)
-            try:
-                fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except OSError as error:
-                raise lock_error(path, error) from None
-        except BaseException:
-            os.close(self._descriptor)
-            raise
-        _held[self._identity] = self
+        with no_fork:  # a child must know of the descriptor, or it would keep the lock
+            self._lock(path)
 
     def is_unchanged(self) -> bool:
         """Return True if no name has changed since ``find_lost`` last found nothing."""
@@ -83,6 +68,26 @@ class LockedDirectory:
             with suppress(OSError):  # a child that was forked without Python's hooks still shares the lock
                 fcntl.flock(self._descriptor, fcntl.LOCK_UN)
             os.close(self._descriptor)
+
+    def _lock(self, path: Path) -> None:
+        self._descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            status = os.fstat(self._descriptor)
+            self._identity = (status.st_dev, status.st_ino)
+            if (holder := _held.get(self._identity)) is not None:
+                if holder.is_inherited:  # SQLite would reuse what it knew of the files at the fork
+                    raise StoreError(
+                        f"{path} was open when this process was forked: open it in a new process"
+                    )
+                raise in_use_error(path, is_this_process=True)
+            try:
+                fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except OSError as error:
+                raise lock_error(path, error) from None
+        except BaseException:
+            os.close(self._descriptor)
+            raise
+        _held[self._identity] = self
 
     def _leave_to_parent(self) -> None:
         if not self.is_inherited:
