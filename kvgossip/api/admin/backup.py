@@ -1,8 +1,7 @@
 """``/v1/backup``: streams a point-in-time snapshot of the node (``store/backup_format.py``).
 
 The node keeps serving: each part takes about a millisecond to produce, and the handler then yields to other
-requests. The client sets the pace. An open snapshot pins disk space, so a client that stops reading or reads
-too slowly is disconnected.
+requests. The client sets the pace. As with any response, it is disconnected only if it stops reading.
 
 A backup can fail after the response has started. Its last part then gives the reason, and the connection is
 closed without the final HTTP chunk, so the failure is visible both to the client and in the file.
@@ -11,7 +10,6 @@ closed without the final HTTP chunk, so the failure is visible both to the clien
 import asyncio
 from collections.abc import Iterator
 
-from kvgossip.api.http.body import BODY_BYTES_PER_S_MIN
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
@@ -25,9 +23,7 @@ from kvgossip.service.access import Permit
 from kvgossip.service.caller import check_disk_responds, check_ready
 
 BACKUPS_MAX = 2
-"""Limit on concurrent backups, each of which can pin as much disk space as the data itself."""
-GRACE_S = 60.0
-"""Time allowed in addition to the transfer time at the minimum rate."""
+"""Limit on concurrent backups, each of which can occupy as much disk space as the data itself."""
 WRITE_BYTES = 64 << 10
 """Maximum size of one write.
 
@@ -87,15 +83,10 @@ async def _send_parts(
     is_partial: bool,
 ) -> None:
     part: bytes | None = first_part
-    loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + GRACE_S
-    sent_bytes = 0
     try:
         while part is not None:
             for chunk in _split_into_chunks(part):
-                sent_bytes += len(chunk)
-                async with asyncio.timeout_at(deadline_s + sent_bytes / BODY_BYTES_PER_S_MIN):
-                    await stream.write(chunk)
+                await stream.write(chunk)
             await asyncio.sleep(0)
             if node.why_incomplete is not None and not is_partial:
                 await stream.write(backup.fail(f"the node {node.why_incomplete}"))
@@ -105,8 +96,6 @@ async def _send_parts(
                 await stream.write(backup.fail("the account's permission to take backups was revoked"))
             # After ``fail``, there are no more parts, which ends the loop.
             part = backup.next_chunk()
-    except TimeoutError:
-        backup.fail(f"the client read fewer than {BODY_BYTES_PER_S_MIN} bytes per second")
     except StoreError as error:
         await stream.write(backup.fail(str(error)))
 

@@ -99,17 +99,6 @@ def test_a_client_that_stops_reading_loses_the_connection(monkeypatch: pytest.Mo
 
 
 @pytest.mark.long
-def test_client_below_minimum_rate_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(backup, "GRACE_S", 0.2)
-    monkeypatch.setattr(backup, "BODY_BYTES_PER_S_MIN", 1 << 40)
-    with serving(memory_node()) as server:
-        fill(server)
-        sock = stalled_backup_client(server)
-        until(lambda: server.node.backups.open_count == 0)
-        sock.close()
-
-
-@pytest.mark.long
 def test_concurrent_backups_are_limited() -> None:
     with serving(memory_node()) as server:
         fill(server)
