@@ -1,7 +1,7 @@
 """``/v1/backup``: streams a point-in-time snapshot of the node (``store/backup_format.py``).
 
 The node keeps serving: each part takes about a millisecond to produce, and the handler then yields to other
-requests. The client sets the pace. As with any response, it is disconnected only if it stops reading.
+requests. The client sets the pace. It is disconnected only if it stops reading.
 
 A backup can fail after the response has started. Its last part then gives the reason, and the connection is
 closed without the final HTTP chunk, so the failure is visible both to the client and in the file.
@@ -58,6 +58,7 @@ async def get(node: Node, request: Request, query: Query) -> Response:
         async with node.backups.take(partial_because=partial_reason) as backup:
             first_part = backup.next_chunk()  # a failure here can still be sent as an error response
             assert first_part is not None
+            request.connection.allow_slow_reads()
             await stream.prepare()
             await _send_parts(
                 node, request.permit, backup, stream, first_part, is_partial=bool(partial_reason)
