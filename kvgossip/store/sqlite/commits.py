@@ -37,6 +37,8 @@ FOLD_ROWS = 50_000
 Commits wait for the previous fold at twice that size, which bounds the memory, or at once if space is low.
 Between the two sizes, they keep pace with that fold, so that no single one waits for all of it.
 """
+CACHE_DIVISOR = 6
+"""The size of the page cache follows the memory limit. Beside a small one, folds are smaller too."""
 SLOW_SYNC_S = 0.05
 """If the last two commits took longer, folds use longer steps where space allows, as each has five syncs."""
 REPORTED_CHECKS = 2
@@ -47,7 +49,14 @@ CLOSE_FOLD_S = 1.0
 
 
 class CommitLog:
-    def __init__(self, directory: LockedDirectory, database: Database, *, keeps_loss_marker: bool) -> None:
+    def __init__(
+        self,
+        directory: LockedDirectory,
+        database: Database,
+        *,
+        keeps_loss_marker: bool,
+        cache_bytes: int = 1 << 30,
+    ) -> None:
         """Replay the journal into the overlay. Raises ``StoreError``, ``OSError`` or ``sqlite3.Error``."""
         self.lock = RLock()
         """Held while a batch is written, and whenever the journal changes."""
@@ -56,6 +65,7 @@ class CommitLog:
         self.sync_durations_s: deque[float] = deque(maxlen=8)
         self._directory, self._database, self._path = directory, database, database.path
         self._check_at_s = self._retry_at_s = 0.0
+        self._fold_bytes_max = max(cache_bytes // CACHE_DIVISOR, 1 << 20)
         self._append_started_s: float | None = None
         self._reported_checks_left = 0
         self._is_ready = self._is_restorable = False
@@ -101,7 +111,7 @@ class CommitLog:
         if space.unchecked_bytes < 0 or started_s >= self._check_at_s or self._database.fatal_reason:
             self.check_writable(len(payload))
             started_s = time.monotonic()
-        if journal.offset >= FOLD_BYTES // self._database.divisor or (
+        if journal.offset >= self._fold_bytes or (
             len(self._database.view.active.rows) >= FOLD_ROWS // self._database.divisor
         ):
             self._make_room()
@@ -174,6 +184,10 @@ class CommitLog:
             with self.lock, self._database.writing():
                 self.journal.erase_folded(self.folder.folded)
 
+    @property
+    def _fold_bytes(self) -> int:
+        return min(FOLD_BYTES // self._database.divisor, self._fold_bytes_max)
+
     def _freeze(self) -> None:
         self.folder.finish()
         if self._is_ready:  # until then, the last record may have to be written again
@@ -183,9 +197,8 @@ class CommitLog:
         self.folder.freeze()
 
     def _make_room(self) -> None:
-        divisor = self._database.divisor
-        row_count = len(self._database.view.active.rows)
-        headroom_share = max(self.journal.offset / FOLD_BYTES, row_count / FOLD_ROWS) * divisor - 1
+        rows_share = len(self._database.view.active.rows) * self._database.divisor / FOLD_ROWS
+        headroom_share = max(self.journal.offset / self._fold_bytes, rows_share) - 1
         if self.folder.is_pending and headroom_share < 1 and self.space.unchecked_bytes > 0:
             self.folder.wait_for_share(headroom_share)
             return
