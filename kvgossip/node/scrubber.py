@@ -140,7 +140,7 @@ class TreeCheck:
     def _leaf_at(self, key_hash: int) -> _Leaf:
         prefix, bits = self._store.tree.leaf_at(key_hash)
         first_hash, last_hash = hash_range(prefix, bits)
-        stored = self._store.fingerprint(prefix, bits)
+        stored = self._store.tree.fingerprint(prefix, bits)
         return _Leaf(first_hash, last_hash, stored.row_count, stored.sum)
 
     def _verify_leaves(self, leaves: Sequence[_Leaf]) -> None:

@@ -21,7 +21,7 @@ from typing import NamedTuple, Protocol
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT
 from kvgossip.model.ids import Key
-from kvgossip.store.merkle_tree import Fingerprint, LeafCorrection, MerkleTree
+from kvgossip.store.merkle_tree import LeafCorrection, MerkleTree
 
 HASH_MAX = (1 << 64) - 1
 
@@ -123,7 +123,7 @@ class SnapshotExport(Protocol):
         """Return the number of bytes, or None while the store is still preparing them."""
         ...
 
-    def read(self, offset: int, bytes_max: int) -> bytes: ...
+    def read_block(self, offset: int, bytes_max: int) -> bytes: ...
 
     def close(self) -> None: ...
 
@@ -192,16 +192,6 @@ class Store(Protocol):
 
         Returns at least one row if there is any. Stops at ``rows_max`` rows, or when their data has reached
         ``bytes_max`` bytes.
-        """
-        ...
-
-    def scan_uncached(
-        self, start: Key, *, rows_max: int, bytes_max: int
-    ) -> tuple[list[tuple[Key, bytes]], Key | None]:
-        """Like ``scan``, but faster and without evicting other data from a cache, for a pass over all rows.
-
-        Also returns the last key that it has read, or None at the end. It may omit the rows of a batch in
-        flight, and takes an unreadable row for the end.
         """
         ...
 
@@ -286,18 +276,6 @@ class Store(Protocol):
         ...
 
     def publish(self, batch: Batch) -> None: ...
-
-    def fingerprint(self, prefix: int, bits: int) -> Fingerprint:
-        """The fingerprint of all published rows whose hash starts with the ``bits`` bits of ``prefix``."""
-        ...
-
-    def children(self, prefix: int, bits: int, child_bits: int) -> list[Fingerprint]:
-        """Return the fingerprints of the ``2 ** (child_bits - bits)`` subranges of (``prefix``, ``bits``).
-
-        This works at any depth, and reads rows below the leaf level. The cost is linear in the number of
-        children, and of leaves or rows in the range, so callers should keep both small.
-        """
-        ...
 
     def check_invariants(self) -> None:
         """Assert that the tree matches one recomputed from all rows. Slow: for tests and the simulator."""

@@ -102,7 +102,7 @@ class MemoryExport:
     def poll_size(self) -> int | None:
         return len(self._data)
 
-    def read(self, offset: int, bytes_max: int) -> bytes:
+    def read_block(self, offset: int, bytes_max: int) -> bytes:
         return self._data[offset : offset + bytes_max]
 
     def close(self) -> None:
@@ -184,12 +184,6 @@ class MemoryStore:
             bytes_read += len(data)
         return results
 
-    def scan_uncached(
-        self, start: Key, *, rows_max: int, bytes_max: int
-    ) -> tuple[list[tuple[Key, bytes]], Key | None]:
-        rows = self.scan(start, None, rows_max=rows_max, bytes_max=bytes_max)
-        return [*rows], rows[-1].key if rows else None
-
     def scan_hashes(self, first: int, last: int, *, rows_max: int, after: Key | None = None) -> list[HashRow]:
         results: list[HashRow] = []
         for position in self.scan_positions(first, last, rows_max=rows_max, after=after):
@@ -222,12 +216,6 @@ class MemoryStore:
 
     def scan_meta(self, prefix: str) -> Iterator[tuple[str, bytes]]:
         return iter([(name, self._meta[name]) for name in sorted(self._meta) if name.startswith(prefix)])
-
-    def fingerprint(self, prefix: int, bits: int) -> Fingerprint:
-        return self._tree.fingerprint(prefix, bits)
-
-    def children(self, prefix: int, bits: int, child_bits: int) -> list[Fingerprint]:
-        return self._tree.children(prefix, bits, child_bits)
 
     def take_snapshot(self) -> MemorySnapshot:
         assert self._written is None, "not while a batch is written"

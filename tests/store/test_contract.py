@@ -254,7 +254,7 @@ def test_nothing_is_seen_before_it_is_published(store: Store) -> None:
         assert names(store) == [b"a"]
         assert len(all_hash_rows(store)) == 1
         assert store.get_meta("clock") is None
-        assert store.tree.root == root == store.fingerprint(0, 0)
+        assert store.tree.root == root == store.tree.fingerprint(0, 0)
         store.check_invariants()
 
     store.prepare(batch)

@@ -60,7 +60,10 @@ def test_fingerprints_equal_a_naive_sum_at_all_depths(store: Store) -> None:
     for bits in range(65):
         prefixes = {0, (1 << bits) - 1, *(row.hash >> 64 - bits for row in rng.sample(rows, 10))}
         for prefix in prefixes:
-            assert store.fingerprint(prefix, bits) == naive_fingerprint(rows, prefix, bits), (prefix, bits)
+            assert store.tree.fingerprint(prefix, bits) == naive_fingerprint(rows, prefix, bits), (
+                prefix,
+                bits,
+            )
 
 
 @pytest.mark.long
@@ -92,7 +95,7 @@ def test_children_of_several_ranges_may_be_requested_in_any_order(store: Store) 
     fill(store, rng, row_count=700)
     levels = [(8, 10), (9, 13), (10, 14), (14, 18)] * 10
     parents = [(rng.getrandbits(bits), bits, child_bits) for bits, child_bits in levels] * 2
-    assert store.tree.children_of_each(parents) == [store.children(*parent) for parent in parents]
+    assert store.tree.children_of_each(parents) == [store.tree.children(*parent) for parent in parents]
 
 
 @pytest.mark.long
@@ -109,7 +112,7 @@ def test_children_are_the_fingerprints_of_the_ranges_below(store: Store) -> None
                 continue
             prefix = rng.choice(rows).hash >> 64 - bits
             first = prefix << child_bits - bits
-            assert store.children(prefix, bits, child_bits) == [
+            assert store.tree.children(prefix, bits, child_bits) == [
                 naive_fingerprint(rows, first + i, child_bits) for i in range(1 << child_bits - bits)
             ], (prefix, bits, child_bits)
 
@@ -121,7 +124,7 @@ def test_trees_of_different_depth_compare(monkeypatch: pytest.MonkeyPatch) -> No
     fill(deep, Random(5), row_count=600)
     assert shallow.tree.leaf_count == 256 < deep.tree.leaf_count
     for child_bits in range(13):
-        assert shallow.children(0, 0, child_bits) == deep.children(0, 0, child_bits)
+        assert shallow.tree.children(0, 0, child_bits) == deep.tree.children(0, 0, child_bits)
 
 
 @pytest.mark.usefixtures("small_leaves")
@@ -136,7 +139,7 @@ def test_the_order_of_commits_does_not_matter(store: Store) -> None:
     for start in range(0, 900, 100):
         commit(store, Batch(changes[start : start + 100]))
     assert store.tree.root == other.tree.root
-    assert store.children(0, 0, 12) == other.children(0, 0, 12)
+    assert store.tree.children(0, 0, 12) == other.tree.children(0, 0, 12)
 
 
 def test_rows_of_one_hash_fill_one_leaf(store: Store) -> None:
@@ -144,7 +147,7 @@ def test_rows_of_one_hash_fill_one_leaf(store: Store) -> None:
         commit(
             store, Batch([RowChange(key(f"{i}"), 5, i + 1, b"", None) for i in range(start, start + 1_000)])
         )
-    assert store.fingerprint(5, 64) == store.tree.root == (sum(range(9_001)), 9_000)
+    assert store.tree.fingerprint(5, 64) == store.tree.root == (sum(range(9_001)), 9_000)
     store.tree.check_invariants()
 
 
@@ -168,7 +171,7 @@ def test_a_start_reads_the_tree_and_no_row(disk: Disk, monkeypatch: pytest.Monke
     monkeypatch.setattr(MerkleTree, "load", load_watched)
     after = disk.crash(store)
     assert (after.tree.root, after.tree.leaf_count) == (store.tree.root, store.tree.leaf_count)
-    assert after.children(0, 0, 9) == store.children(0, 0, 9)
+    assert after.tree.children(0, 0, 9) == store.tree.children(0, 0, 9)
     assert reads == []
     after.check_invariants()
 
@@ -307,5 +310,5 @@ def test_halves_of_leaves_are_found_by_reading_half_of_the_rows(
         return fingerprints
 
     monkeypatch.setattr(store.tree, "_read", watched)
-    assert store.children(0, 0, 9) == expected
+    assert store.tree.children(0, 0, 9) == expected
     assert 0 < sum(fingerprint.row_count for fingerprint in found) < 0.6 * store.tree.root.row_count

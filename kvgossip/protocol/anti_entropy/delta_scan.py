@@ -9,6 +9,7 @@ session opened, which gossip delivers, and everything after an unreadable row.
 """
 
 from bisect import bisect_left
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from kvgossip.config import Tuning
@@ -83,10 +84,12 @@ class DeltaScan:
         """Scan the next rows, and return at most a message of entries. The last may cross ``bytes_max``."""
         if self.is_done:
             return FINAL_STEP
-        rows, last_key = self._store.scan_uncached(
-            Key(self._after + b"\0"), rows_max=self._step_rows, bytes_max=STEP_BYTES_MAX
-        )
-        self._after = last_key or DELTA_END
+        start = Key(self._after + b"\0")
+        try:
+            rows = self._store.scan(start, None, rows_max=self._step_rows, bytes_max=STEP_BYTES_MAX)
+        except CorruptRowError:
+            rows = []
+        self._after = rows[-1].key if rows else DELTA_END
         self._decoded_count = 0
         found = self._select(rows)
         sizes = [len(key) + len(data) for key, data in found]
@@ -121,7 +124,7 @@ class DeltaScan:
         cost = len(rows) + size // BYTES_PER_COST + self._decoded_count * DECODING_COST
         return found_count / sampled_count if found_count * COMPARISON_COST > cost else 0.0
 
-    def _select(self, rows: list[tuple[Key, bytes]]) -> list[tuple[Key, bytes]]:
+    def _select(self, rows: Sequence[tuple[Key, bytes]]) -> list[tuple[Key, bytes]]:
         bounds, size_max = self._bounds, self._inline_bytes_max
         return [
             row

@@ -39,7 +39,7 @@ def everything(store: Store) -> list[object]:
         store.scan_positions(1 << 62, HASH_MAX, rows_max=7, after=key("5")),
         store.scan_gc_deadlines(1, HASH_MAX, rows_max=MANY),
         store.scan_gc_deadlines(2, TOMBSTONE_BIT, rows_max=5, after=key("5")),
-        store.children(0, 0, 6),
+        store.tree.children(0, 0, 6),
         list(store.scan_meta("")),
         store.tree.root,
         store.tombstone_count,
