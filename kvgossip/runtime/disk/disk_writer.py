@@ -2,9 +2,9 @@
 
 The replica has at most one batch in flight, so a single thread with a queue is enough.
 
-A write cannot be canceled, but one that takes too long is reported as *stalled*. Setting a timer for each
-write would slow down every commit, so one timer serves them all: when it fires, it looks at the age of the
-write that is running then.
+A write cannot be canceled. It is reported as *stalled* if the disk has completed nothing for it for too long,
+but not while it waits for a fold that advances. Setting a timer for each write would slow down every commit,
+so one timer serves them all: when it fires, it looks at the write that is running then.
 """
 
 import asyncio
@@ -18,6 +18,7 @@ from time import monotonic
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError
 from kvgossip.runtime.telemetry.metrics import Histogram
 from kvgossip.store.interface import Batch, Store
+from kvgossip.store.sqlite.store import SqliteStore
 
 PAUSE_S = 1.0
 """A timer this late suggests that the whole process was paused. The disk then gets this long to catch up."""
@@ -37,7 +38,8 @@ class StoreWriter:
     ) -> None:
         """``durations_s`` records the duration of every write, including failed ones.
 
-        ``on_stalled`` is called on the loop, before ``on_done``, if a write exceeds a nonzero ``timeout_s``.
+        ``on_stalled`` is called on the loop, before ``on_done``, after ``timeout_s`` without progress.
+        With a ``timeout_s`` of 0, no write counts as stalled.
         """
         self.last_duration_s = 0.0
         self._store = store
@@ -84,7 +86,8 @@ class StoreWriter:
         now_s, submitted_s = monotonic(), self._submitted_s
         if submitted_s is None:
             return
-        remaining_s = submitted_s + self._timeout_s - now_s
+        progressed_s = self._store.progressed_s if isinstance(self._store, SqliteStore) else -inf
+        remaining_s = max(submitted_s, progressed_s) + self._timeout_s - now_s
         if remaining_s > 0:
             self._check_after(remaining_s)
         elif now_s - due_s > PAUSE_S:

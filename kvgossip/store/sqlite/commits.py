@@ -55,7 +55,7 @@ class CommitLog:
         database: Database,
         *,
         keeps_loss_marker: bool,
-        cache_bytes: int = 1 << 30,
+        cache_bytes: int,
     ) -> None:
         """Replay the journal into the overlay. Raises ``StoreError``, ``OSError`` or ``sqlite3.Error``."""
         self.lock = RLock()

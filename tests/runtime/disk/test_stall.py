@@ -6,11 +6,13 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 import kvgossip
 from kvgossip.config import Tuning
+from kvgossip.errors import StoreError
 from kvgossip.model.crdt.value import Value
 from kvgossip.node.interface.results import RejectReason
 from kvgossip.node.membership.member_views import read_zone_map
@@ -24,11 +26,14 @@ from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
 from kvgossip.runtime.writes.write_batcher import STAGED_WRITES_MAX
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
+from kvgossip.store.sqlite import commits, database
 from tests.client.conftest import connect, loop  # noqa: F401
 from tests.resp.port import cluster, encode, redis_port
 from tests.resp.test_slices import Gate
 from tests.runtime.disk.hung_disk import NO_TIMEOUT, hung_disk, recover, stall
 from tests.runtime.nodes import FAST_TUNING, LoopbackNode, alive_count, converged, kv, start_nodes
+from tests.store.rows import put
+from tests.store.sqlite.model import opened
 from tests.waiting import DEADLINE_S, until, until_async
 
 
@@ -326,3 +331,43 @@ def test_the_time_of_a_stall(monkeypatch, timeout_s, submitted_s, checked_s, sta
     for now_s in checked_s:
         manual.advance_to(now_s)
     assert reported_s == stalled_s
+
+
+@pytest.mark.parametrize(("is_journal_hung", "stalled_s"), [(False, 34), (True, 11)])
+def test_a_commit_that_waits_for_a_fold_stalls_only_when_the_fold_does(
+    tmp_path, monkeypatch, is_journal_hung, stalled_s
+):
+    """The database advances until second 24. That is no excuse for a commit that waits for its own sync."""
+    manual, reported_s = ManualLoop(), []
+    manual.now_s = 1.0
+
+    def wait(*_):
+        writer.submit(Batch([], {}, []))
+        for now_s in range(2, 40):
+            if now_s <= 25:
+                store._database.renew_view()
+            manual.advance_to(now_s)
+        raise OSError
+
+    with opened(tmp_path) as store, monkeypatch.context() as patch:
+        for module in (disk_writer, database):
+            patch.setattr(module, "monotonic", lambda: manual.now_s)
+        patch.setattr(commits, "time", SimpleNamespace(monotonic=lambda: manual.now_s))
+        patch.setattr(asyncio, "get_running_loop", lambda: manual)
+        patch.setattr(StoreWriter, "_run", lambda writer: None)
+        writer = StoreWriter(
+            store,
+            lambda batch, error: None,
+            RuntimeMetrics().commit_duration,
+            timeout_s=10,
+            on_stalled=lambda: reported_s.append(manual.now_s),
+        )
+        put(store, a=b"1")
+        patch.setattr(commits, "FOLD_ROWS", 1)
+        patch.setattr(
+            *((store._log.journal, "append") if is_journal_hung else (store._log, "_make_room")), wait
+        )
+        patch.setattr(store._log.folder, "start", lambda: None)
+        with pytest.raises((OSError, StoreError)):
+            put(store, b=b"2")
+    assert reported_s == [stalled_s]

@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from itertools import pairwise
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -55,6 +56,17 @@ def test_the_space_of_shrunken_values_comes_back(pair: Pair, size: int) -> None:
     result = store.compact()
     assert result.disk_bytes == used_bytes(store.path) < 100_000 + 120 * len(names)
     assert not store.needs_compaction(quiet_s=0)
+
+
+def test_space_returns_soon_after_the_quiet_period(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    store, now_s = pair.store, 1_000
+    monkeypatch.setattr("kvgossip.store.sqlite.store.time", SimpleNamespace(monotonic=lambda: now_s))
+    put(store, a=bytes(9 << 20))
+    assert not store.needs_compaction(quiet_s=180)
+    put(store, a=b"tombstone")
+    while not store.needs_compaction(quiet_s=180):
+        now_s += 1
+    assert 1_180 <= now_s <= 1_195
 
 
 def test_churn_does_not_count_more_garbage_than_the_file_holds(pair: Pair) -> None:

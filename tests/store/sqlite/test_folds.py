@@ -16,8 +16,9 @@ from kvgossip.store.interface import Batch
 from kvgossip.store.sqlite import commits, database, folds, tables
 from kvgossip.store.sqlite.checksums import SUMS, WAL, PageChecksums
 from kvgossip.store.sqlite.journal import FILES
+from kvgossip.store.sqlite.store import SqliteStore
 from kvgossip.store.sqlite.tables import PAGE_BYTES
-from tests.store.rows import change, commit, key, put, removal
+from tests.store.rows import SEED, change, commit, key, put, removal
 from tests.store.sqlite.model import MANY, Pair, everything, opened
 
 
@@ -227,3 +228,30 @@ def test_a_commit_waits_only_for_its_share_of_a_running_fold(
         assert set(waits) == {160}
     finally:
         may_finish.set()
+
+
+@pytest.mark.parametrize(("cache_bytes", "is_folded"), [(8 << 20, True), (128 << 20, False)])
+def test_folds_are_smaller_beside_a_small_cache(tmp_path: Path, cache_bytes: int, is_folded: bool) -> None:
+    with closing(SqliteStore(tmp_path, SEED, cache_bytes=cache_bytes)) as store:
+        put(store, a=bytes(2 << 20))
+        put(store, b=b"x")
+        assert (key("a") not in store._view.active.rows) == is_folded
+
+
+@pytest.mark.parametrize("is_advancing", [True, False])
+def test_a_commit_keeps_pace_with_a_slow_fold_but_not_with_a_hung_one(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, is_advancing: bool
+) -> None:
+    folder, database, seconds = pair.store._log.folder, pair.store._database, []
+
+    def pause(_duration_s: float) -> None:
+        seconds.append(None)
+        if is_advancing:
+            folder._done_share, database.progressed_s = len(seconds) / 100, len(seconds)
+
+    with monkeypatch.context() as patch, folder._running:
+        patch.setattr(folds, "time", SimpleNamespace(monotonic=lambda: len(seconds)))
+        patch.setattr(folds, "pause", pause)
+        database.progressed_s = 0.0
+        folder.wait_for_share(0.5)
+    assert len(seconds) == (50 if is_advancing else 2)
