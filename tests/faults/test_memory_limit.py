@@ -148,3 +148,16 @@ def test_a_node_of_256_mb_serves_large_redis_reads_and_transactions(
         assert list(pool.map(last_reply, [transaction] * 4)) == [["OK"] * 14] * 4
     node.check_alive()
     print(f"the node's peak: {node.resident_bytes_peak / MB:.0f} MB")
+
+
+def test_a_node_of_256_mb_keeps_headroom_while_many_clients_write_the_largest_values(
+    cgroup: Path, make_cluster: MakeCluster
+) -> None:
+    (node,) = make_cluster(1).nodes
+    node.command[:0] = ["sh", "-c", 'echo $$ > "$0" && exec "$@"', str(cgroup / "cgroup.procs")]
+    node.start()
+    node.wait_ready(DEADLINE_S)
+    value = os.urandom(1 << 20)
+    with ThreadPoolExecutor(32) as pool:
+        list(pool.map(lambda number: send_request(node, "PUT", f"/v1/kv/large/{number}", value), range(128)))
+    assert node.resident_bytes_peak < 0.75 * LIMIT_BYTES

@@ -370,6 +370,24 @@ def test_burst_of_writes_is_split_across_commits(monkeypatch: pytest.MonkeyPatch
     run(main())
 
 
+def test_burst_of_large_values_is_split_across_commits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each commit is copied on its way to the disk."""
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            node = LoopbackNode("alone")
+            await start_nodes(stack, node)
+            sizes = commit_sizes(node, monkeypatch)
+            results: list[Result | KvGossipError] = []
+            for index in range(18):
+                node.begin_put(kv(f"{index}"), Value(bytes(1 << 20)), results.append)
+            await until_async(lambda: len(results) == 18)
+            assert all(isinstance(result, Written) for result in results)
+            assert max(sizes) <= 4
+
+    run(main())
+
+
 def test_writes_are_rejected_when_a_hung_disk_fills_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
