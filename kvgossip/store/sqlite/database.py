@@ -288,9 +288,10 @@ class Database:
                 try:
                     for name in (WAL, SUMS):
                         (self.path / name).unlink(missing_ok=True)
-                    for name in (DATABASE, SUMS):
                         sync_directory(self.path)
+                    for name in (DATABASE, SUMS):
                         (source / name).replace(self.path / name)
+                        sync_directory(self.path)
                     self._checksums = PageChecksums((self.path / SUMS).read_bytes())
                     self.view.connection, self.size_min = self._connect(), 0
                     sync_directory(self.path)
