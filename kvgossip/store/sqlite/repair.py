@@ -198,7 +198,7 @@ class _DamagedDatabase:
             if data is not None:
                 self._keep(copy, key, data)
         for _, key, crc, data in self._read_past_gaps("rowid", "key, crc, data FROM entries"):
-            if key == KEY_END:  # left by an interrupted compaction
+            if isinstance(key, bytes) and key.startswith(KEY_END):  # left by an interrupted compaction
                 continue
             try:
                 checked(key, crc, data)
@@ -209,7 +209,7 @@ class _DamagedDatabase:
                 self._keep(copy, key, data)
         if self.result.gap_count or self._damaged_pages:
             for key, data in self._find_intact(bytes):
-                is_new = key != KEY_END and key not in self._recent and key not in copy
+                is_new = key < KEY_END and key not in self._recent and key not in copy
                 if is_new and not self._is_outdated(copy, Key(key), data):
                     self._keep(copy, key, data)
         lost: dict[Key, None] = {}
