@@ -106,9 +106,11 @@ def _check_repairable(path: Path) -> None:
 
 def _copy(path: Path, digest_seed: DigestSeed, mend: MendRecords) -> RepairResult:
     sums = (path / SUMS).read_bytes() if (path / SUMS).exists() else b""
-    has_damaged_pages = PageChecksums(sums).find_damage(path) is not None
+    checksums = PageChecksums(sums)
+    has_damaged_pages = checksums.find_damage(path) is not None
     target = begin_copy(path)
-    uri = f"{(path / DATABASE).absolute().as_uri()}?mode=ro"
+    # SQLite ignores the WAL of an immutable database.
+    uri = f"{(path / DATABASE).absolute().as_uri()}?mode=ro&immutable={checksums.has_surplus_wal:d}"
     with closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as connection:
         try:
             if not has_damaged_pages or not sums:
