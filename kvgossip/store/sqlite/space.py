@@ -42,7 +42,7 @@ LOW_SPACE_DIVISOR = 4
 """Space counts as low if the garbage exceeds the space that is left for values divided by this."""
 QUIET_GROWTH_DIVISOR = 64
 """A quiet period lasts until the garbage has grown by more than 1/64."""
-FREE_LIST_BYTES = 16 << 20
+FREE_LIST_BYTES = 4 << 20
 """A compaction cuts off free pages only while there are about this many or fewer."""
 _FILL = "REPLACE INTO entries VALUES (?, NULL, zeroblob(?))"
 """Adds a filler row. Its key starts with ``KEY_END``, where reads end."""
@@ -195,7 +195,7 @@ def _shrink(database: Database) -> Iterator[None]:
 
     For each one, SQLite searches its list of free pages, which takes quadratic time. A long list is therefore
     first used up by filler rows, which are then deleted a few at a time. ``auto_vacuum = FULL`` needs no
-    search, but moves up to half of the database in a single transaction.
+    search, but its single transaction can write as much to the WAL as it frees, even in a nearly empty file.
     """
     list_bytes, step_bytes = FREE_LIST_BYTES // database.divisor, STEP_BYTES // database.divisor
     filler_bytes = PART_BYTES // database.divisor
