@@ -144,4 +144,5 @@ def _after_fork() -> None:
         loop.is_inherited = True
 
 
-os.register_at_fork(after_in_child=_after_fork)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
