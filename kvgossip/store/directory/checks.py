@@ -59,7 +59,8 @@ def check_engine_files(path: Path, names: Collection[str]) -> None:
         if stat.S_ISLNK(status.st_mode) or (stat.S_ISREG(status.st_mode) and status.st_nlink > 1):
             raise StoreError(
                 f"{file} is a {'symbolic' if file.is_symlink() else 'hard'} link, but a node cannot share"
-                " its files: replace each link with a copy. To keep the data elsewhere, link the directory"
+                " its files: replace each link with a copy, or delete the other names of a hard link. To keep"
+                " the data elsewhere, link the directory"
             )
         if file.name == _ROLLBACK and status.st_size:  # SQLite would roll it back
             raise StoreError(f"{file} is from another program: end that program, and remove the file")

@@ -54,7 +54,7 @@ class Database:
         self.path = path
         self.divisor = divisor
         self.lock = Lock()
-        """Guards the view and the snapshots. It is never held while a file is synced."""
+        """Guards the view and the snapshots. Only ``replace_files`` holds it during a sync."""
         self.write_lock = RLock()
         self.statement_lock = RLock()
         """Like ``write_lock``, but a long step releases it between statements, so that a fork can pass."""
