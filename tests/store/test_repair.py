@@ -291,3 +291,30 @@ def test_directory_without_a_database_is_rejected(tmp_path: Path, name: str) -> 
     with pytest.raises(StoreError, match="no database"):
         repair_directory(tmp_path / name)
     assert not read_files(tmp_path)
+
+
+def test_a_journal_that_is_older_than_the_database_is_a_loss(tmp_path: Path) -> None:
+    fill(live := tmp_path / "live")
+    with closing(open_directory(live, SEED)) as store:
+        put(store, first=value(b"1"))
+        older = copytree(live, tmp_path / "older")
+        put(store, second=value(b"2"))
+    with closing(open_directory(live, SEED)) as store:
+        put(store, first=value(b"the last commit"))
+        killed = copytree(live, tmp_path / "killed")
+    for file in older.glob("journal.*"):
+        file.replace(killed / file.name)
+    repair_directory(killed, SEED)
+    assert read_repaired(killed)[1] is not None
+
+
+def test_rows_that_are_only_in_the_wal_are_found_below_a_damaged_page(tmp_path: Path) -> None:
+    fill(live := tmp_path / "live")
+    root = root_pages(live)["entries"]
+    with closing(open_directory(live, SEED)) as store, closing(store.take_snapshot()):
+        put(store, k0500=(new := value(b"new" * 32)))
+        store.fold()
+        killed = copytree(live, tmp_path / "killed")
+    erase_page(killed, root)
+    assert repair_directory(killed, SEED).lost == []
+    assert read_repaired(killed)[0] == ROWS | {KEYS[500]: new}

@@ -326,10 +326,8 @@ class CommitLog:
         layer.sequence = self.journal.sequence
         if layer.sequence < state.begun:  # the tables have a part of the lost commits, which the tree lacks
             layer.leaves[HEADER_RECORD] = b""
-        if self.journal.has_lost_records or layer.sequence < state.begun:
-            self._mark_loss(f"the journal in {self._path} ends before its last synced record")
-        elif self.journal.is_mismatched and not state.is_closed:
-            self._mark_loss(f"the journal in {self._path} is older than the database, or belongs to another")
+        if (loss := self.journal.describe_loss(state)) is not None:
+            self._mark_loss(f"the journal in {self._path} {loss}")
 
     def _mark_loss(self, reason: str) -> None:
         """Record a loss before its evidence is discarded. On a full disk, an empty file has to do."""

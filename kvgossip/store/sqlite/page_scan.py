@@ -8,13 +8,17 @@ Source: "Database File Format", sections 1.6, 1.8 and 2.1, sqlite.org.
 """
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import accumulate, pairwise
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any
 
+from kvgossip.store.directory.files import DATABASE
+from kvgossip.store.sqlite.checksums import WAL
 from kvgossip.store.sqlite.tables import PAGE_BYTES
+
+type _ReadPage = Callable[[int], bytes]
 
 _TABLE_LEAF = 13
 _LOCAL_BYTES_MAX = PAGE_BYTES - 35
@@ -28,33 +32,37 @@ _CELL = re.compile(rb"(?=(?:[\x80-\xff]{0,8}[\0-\x7f]){2}[\x04-\x09])")
 """The size, the rowid, and the size of a short header."""
 
 
-def find_rows(path: Path, damaged_pages: Iterable[int]) -> Iterator[list[Any]]:
-    """Yield the columns of the rows of all tables with a rowid, unverified. Raises ``OSError``."""
-    with path.open("rb") as file:
-        for number in range(2, path.stat().st_size // PAGE_BYTES + 1):
-            if (page := _read_page(file, number))[0] == _TABLE_LEAF:
+def find_rows(path: Path, frames: Mapping[int, int], damaged_pages: Iterable[int]) -> Iterator[list[Any]]:
+    """Yield the columns of the rows of all tables with a rowid, unverified. Raises ``OSError``.
+
+    ``frames`` has the offsets of the pages whose latest version is in the WAL of the directory ``path``.
+    """
+    with (path / DATABASE).open("rb") as file, (path / (WAL if frames else DATABASE)).open("rb") as wal:
+
+        def read_page(number: int) -> bytes:
+            source = wal if number in frames else file
+            source.seek(frames.get(number, (number - 1) * PAGE_BYTES))
+            return source.read(PAGE_BYTES).ljust(PAGE_BYTES, b"\0")
+
+        for number in range(2, max([(path / DATABASE).stat().st_size // PAGE_BYTES, *frames]) + 1):
+            if (page := read_page(number))[0] == _TABLE_LEAF:
                 pointers = range(8, 8 + 2 * min(int.from_bytes(page[3:5]), PAGE_BYTES // 4), 2)
-                yield from _read_cells(file, number, (int.from_bytes(page[at : at + 2]) for at in pointers))
+                yield from _read_cells(read_page, number, (int.from_bytes(page[p : p + 2]) for p in pointers))
         for number in damaged_pages:
-            matches = _CELL.finditer(_read_page(file, number))
-            yield from _read_cells(file, number, (match.start() for match in matches))
+            matches = _CELL.finditer(read_page(number))
+            yield from _read_cells(read_page, number, (match.start() for match in matches))
 
 
-def _read_cells(file: BinaryIO, number: int, offsets: Iterable[int]) -> Iterator[list[Any]]:
+def _read_cells(read_page: _ReadPage, number: int, offsets: Iterable[int]) -> Iterator[list[Any]]:
     index = (number - 2) % _POINTER_MAP_PAGES
-    if number > 2 and _read_page(file, number - index)[5 * index - 5 : 5 * index] != _FREE_PAGE:
-        page = _read_page(file, number)
+    if number > 2 and read_page(number - index)[5 * index - 5 : 5 * index] != _FREE_PAGE:
+        page = read_page(number)
         for at in offsets:
             with suppress(LookupError, ValueError):
-                yield _read_row(file, page, at)
+                yield _read_row(read_page, page, at)
 
 
-def _read_page(file: BinaryIO, number: int) -> bytes:
-    file.seek((number - 1) * PAGE_BYTES)
-    return file.read(PAGE_BYTES)
-
-
-def _read_row(file: BinaryIO, page: bytes, at: int) -> list[Any]:
+def _read_row(read_page: _ReadPage, page: bytes, at: int) -> list[Any]:
     size, at = _read_varint(page, at)
     _rowid, start = _read_varint(page, at)
     header_size, at = _read_varint(page, start)
@@ -73,7 +81,7 @@ def _read_row(file: BinaryIO, page: bytes, at: int) -> list[Any]:
     end = start + (local if local <= _LOCAL_BYTES_MAX else _LOCAL_BYTES_MIN)
     record, following = bytearray(page[start:end]), page[end : end + 4]
     while len(record) < size and any(following):
-        overflow = _read_page(file, int.from_bytes(following))
+        overflow = read_page(int.from_bytes(following))
         following = overflow[:4]
         record += overflow[4:]
     return [_decode(t, bytes(record[a:b])) for t, (a, b) in zip(types, pairwise(ends), strict=True)]

@@ -1,6 +1,6 @@
 """Offline repair: builds a new database from what is readable in a damaged one.
 
-The rows and the node clock are copied unchanged, and derived data is computed anew. To its peers the node
+Intact rows and metadata are copied unchanged, and derived data is computed anew. To its peers the node
 simply lacks the lost rows, and its first anti-entropy exchange restores them.
 
 Rows are read from their table in order of rowid, which needs no index. Each *gap*, an unreadable range, is
@@ -15,6 +15,7 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from shutil import rmtree
@@ -117,7 +118,8 @@ def _copy(path: Path, digest_seed: DigestSeed, mend: MendRecords) -> RepairResul
                 _check_format(path, connection)
         except _UNREADABLE as error:
             _raise_unless_damage(path, error)
-        damaged = _DamagedDatabase(path, connection, _changed_pages(path, sums) if has_damaged_pages else [])
+        pages = _changed_pages(path, sums) if has_damaged_pages else []
+        damaged = _DamagedDatabase(path, connection, checksums.frames, pages)
         result, header = damaged.result, damaged.header
         records = mend(damaged.records) if result.may_lack_records else damaged.records
         with loading(target, records, digest_seed) as copy:
@@ -175,9 +177,12 @@ def _raise_unless_damage(path: Path, error: BaseException) -> None:
 
 
 class _DamagedDatabase:
-    def __init__(self, path: Path, connection: sqlite3.Connection, damaged_pages: list[int]) -> None:
+    def __init__(
+        self, path: Path, connection: sqlite3.Connection, frames: dict[int, int], damaged_pages: list[int]
+    ) -> None:
         """Read the metadata and the journal."""
-        self._connection, self._file, self._damaged_pages = connection, path / DATABASE, damaged_pages
+        self._connection, self._damaged_pages = connection, damaged_pages
+        self._find_rows = partial(find_rows, path, frames, damaged_pages)
         self.result = RepairResult()
         connection.text_factory = bytes
         try:
@@ -227,7 +232,7 @@ class _DamagedDatabase:
     def _find_intact[T: (str, bytes)](self, kind: type[T]) -> Iterator[tuple[T, bytes]]:
         """Yield the intact metadata records (``str``) or entries (``bytes``) in the pages."""
         row: list[Any]
-        for row in find_rows(self._file, self._damaged_pages):
+        for row in self._find_rows():
             if [*map(type, row)] == [kind, int, bytes]:
                 name, crc, data = row
                 with suppress(CorruptRowError):
@@ -276,9 +281,7 @@ class _DamagedDatabase:
 
     def _replay_journal(self, path: Path) -> bool:
         """Return False if it lacks commits."""
-        rows = chain(
-            [self._read_one("SELECT * FROM state") or ()], find_rows(self._file, self._damaged_pages)
-        )
+        rows = chain([self._read_one("SELECT * FROM state") or ()], self._find_rows())
         for row in rows:
             if len(row) == len(State._fields) and all(type(n) is int and n >= 0 for n in row):
                 break
@@ -291,7 +294,7 @@ class _DamagedDatabase:
         with closing(Journal(path, state.salt)) as journal:
             for payload in journal.recover(state.sequence):
                 self._replay(payload)
-            return not (is_missing or journal.has_lost_records or journal.sequence < state.begun)
+            return not is_missing and journal.describe_loss(state) is None
 
     def _replay(self, payload: memoryview) -> None:
         rows, records, leaves, _ = msgpack.unpackb(payload, use_list=False, strict_map_key=False)
