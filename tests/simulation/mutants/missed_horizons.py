@@ -31,6 +31,16 @@ MISSED_HORIZON_MUTANTS = (
         "protocol/anti_entropy/initiator.py",
         "snapshot.latest_horizon.id if snapshot.is_behind else NO_HORIZON",
         "NO_HORIZON",
+        "Convergence",
+        "missed_horizons",
+        first_seed=5,
+    ),
+    # A responder assumes that an initiator that is behind knows the latest horizon.
+    Mutant(
+        "latest-horizon-assumed",
+        "node/replication/exchange_gate.py",
+        "request.latest_horizon_id if request.is_behind",
+        "latest.id if request.is_behind",
         "HorizonsCoverDeletes",
         "missed_horizons",
         first_seed=5,
