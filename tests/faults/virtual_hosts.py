@@ -76,18 +76,24 @@ class Machine:
 
 @contextmanager
 def machines(
-    directory: Path, host_names: Sequence[str], *, hosts: str = "", inside: Sequence[str] = ()
+    directory: Path,
+    host_names: Sequence[str],
+    *,
+    hosts: str = "",
+    inside: Sequence[str] = (),
+    forwards: bool = True,
 ) -> Iterator[list[Machine]]:
     """Create a machine for each host name. Their processes are killed when the block ends.
 
     ``hosts`` is a template for the hosts file, in which ``{0}`` is the first machine's address and ``{me}``
-    the local host name. If ``inside`` is given, the machines are behind NAT with those private addresses.
+    the local host name. If ``inside`` is given, the machines are behind NAT with those private addresses,
+    except where one is empty. With ``forwards``, their routers forward the peer port.
     """
     need("ip", "unshare", *(("iptables",) if inside else ()), root=True)
     suffix = os.getpid() % 10_000
     with ExitStack() as cleanup:
         try:
-            virtual_hosts = _connect(cleanup, suffix, host_names, directory, inside)
+            virtual_hosts = _connect(cleanup, suffix, host_names, directory, inside, forwards=forwards)
         except subprocess.CalledProcessError as error:
             cannot_run(f"no network namespace can be made: {error.stderr.strip()}")
         for machine in virtual_hosts:
@@ -126,7 +132,13 @@ def converged(virtual_hosts: Sequence[Machine]) -> None:
 
 
 def _connect(
-    cleanup: ExitStack, suffix: int, host_names: Sequence[str], directory: Path, inside: Sequence[str]
+    cleanup: ExitStack,
+    suffix: int,
+    host_names: Sequence[str],
+    directory: Path,
+    inside: Sequence[str],
+    *,
+    forwards: bool,
 ) -> list[Machine]:
     bridge = f"kvm{suffix}br"
     _namespace(cleanup, bridge)  # in a namespace of its own, no firewall of this machine is in the way
@@ -135,25 +147,26 @@ def _connect(
     virtual_hosts = []
     for number, host_name in enumerate(host_names, start=1):
         name, address, address_v6 = f"kvm{suffix}n{number}", f"198.18.0.{number}", f"fd78::{number}"
-        outermost = f"kvm{suffix}r{number}" if inside else name
+        private = inside[number - 1] if inside else ""
+        outermost = f"kvm{suffix}r{number}" if private else name
         _namespace(cleanup, name)
-        if inside:
+        if private:
             _namespace(cleanup, outermost)
         _run(f"ip link add p{number} netns {bridge} type veth peer name eth0 netns {outermost}")
         _run(f"ip -n {bridge} link set p{number} master br0 up")
         _run(f"ip -n {outermost} addr add {address}/24 dev eth0")
         _run(f"ip -n {outermost} addr add {address_v6}/64 dev eth0 nodad")
         _run(f"ip -n {outermost} link set eth0 up")
-        if inside:
-            _set_up_nat(outermost, name, address, inside[number - 1])
+        if private:
+            _set_up_nat(outermost, name, address, private, forwards=forwards)
         home = directory / f"machine{number}"
         home.mkdir()
         virtual_hosts.append(Machine(name, host_name, home, address, address_v6))
     return virtual_hosts
 
 
-def _set_up_nat(router: str, inner: str, address: str, private: str) -> None:
-    """Make ``router`` forward external connections to port 7701 of ``address``."""
+def _set_up_nat(router: str, inner: str, address: str, private: str, *, forwards: bool) -> None:
+    """With ``forwards``, ``router`` forwards external connections to port 7701 of ``address``."""
     _run(f"ip link add eth1 netns {router} type veth peer name eth0 netns {inner}")
     gateway = private.rpartition(".")[0] + ".1"
     for name, device, ip in ((router, "eth1", gateway), (inner, "eth0", private)):
@@ -162,7 +175,8 @@ def _set_up_nat(router: str, inner: str, address: str, private: str) -> None:
     _run(f"ip -n {inner} route add default via {gateway}")
     _run(f"ip netns exec {router} sysctl -qw net.ipv4.ip_forward=1")
     inside = f"ip netns exec {router} iptables -w -t nat -A"
-    _run(f"{inside} PREROUTING -i eth0 -d {address} -p tcp --dport 7701 -j DNAT --to {private}:7701")
+    if forwards:
+        _run(f"{inside} PREROUTING -i eth0 -d {address} -p tcp --dport 7701 -j DNAT --to {private}:7701")
     _run(f"{inside} POSTROUTING -o eth0 -j MASQUERADE")
 
 
