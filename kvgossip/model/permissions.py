@@ -1,8 +1,10 @@
 """Account permissions: an access control list based on key prefixes.
 
-A permission is written as ``read PREFIX``, ``write PREFIX``, ``observe`` or ``operate``. A prefix applies to
-keys of every data type, and an omitted prefix matches all keys. ``write`` implies ``read``, and ``operate``
-implies ``observe``, because their responses reveal that information anyway.
+A permission is written as ``read PREFIX``, ``write PREFIX``, ``observe``, ``backup`` or ``operate``. A prefix
+applies to keys of every data type, and an omitted prefix matches all keys. ``write`` implies ``read``, and
+``operate`` implies ``observe``, because their responses reveal that information anyway. A backup holds all
+keys and the hashes of the replicated accounts, so only ``operate`` together with ``read`` on all keys
+implies ``backup``.
 
 Prefixes match keys as they are stored (``model/database_names.py``). The keys of Redis database 1 are stored
 under ``@kvgossip-db/1/``, so ``write @kvgossip-db/1/`` grants that database. Database 0 uses such a prefix
@@ -26,6 +28,7 @@ class Action(StrEnum):
     READ = "read"
     WRITE = "write"
     OBSERVE = "observe"
+    BACKUP = "backup"
     OPERATE = "operate"
 
 
@@ -50,8 +53,8 @@ class Permission:
             action = Action(word)
         except ValueError:
             raise InvalidPermissionError(
-                f"{line.strip()!r} is not a permission; use 'read PREFIX', 'write PREFIX', 'observe' or"
-                " 'operate'"
+                f"{line.strip()!r} is not a permission; use 'read PREFIX', 'write PREFIX', 'observe',"
+                " 'backup' or 'operate'"
             ) from None
         prefix = rest.strip()
         if prefix and action not in _KEY_ACTIONS:
@@ -123,6 +126,8 @@ class Permissions:
                 return required.prefix.encode().startswith(self._stored_writable)
             case Action.OBSERVE:
                 return self.may_observe
+            case Action.BACKUP:
+                return required in self._permissions or (self.may_operate and self.readable == (b"",))
             case Action.OPERATE:
                 return self.may_operate
 

@@ -19,10 +19,11 @@ from tests.docs.markdown import read, rows, section
 
 EVERYTHING = "write,operate"
 ALL_BUT = {
-    Action.READ: "operate",
-    Action.WRITE: "read,operate",
-    Action.OBSERVE: "write",
-    Action.OPERATE: "write,observe",
+    Action.READ: "operate,backup",
+    Action.WRITE: "read,operate,backup",
+    Action.OBSERVE: "write,backup",
+    Action.BACKUP: "write,observe",
+    Action.OPERATE: "write,observe,backup",
 }
 """For each action, all permissions that do not imply it."""
 Operations = dict[str, dict[str, dict[str, list[dict[str, list[str]]]]]]
@@ -313,6 +314,22 @@ def test_admin_changes_are_logged_with_account() -> None:
         ("POST /v1/compact", "ada"),
         ("POST /v1/cluster/leave", "ada"),
     ]
+
+
+@pytest.mark.parametrize(
+    ("permissions", "status"),
+    [
+        ("backup", 200),
+        ("operate,read", 200),
+        ("operate,write", 200),
+        ("operate,read app/", 403),
+        ("operate", 403),
+    ],
+)
+def test_backup_needs_its_permission_or_an_operator_who_reads_all_keys(
+    server: RunningServer, permissions: str, status: int
+) -> None:
+    assert request_as(server, permissions, "GET", "/v1/backup").status == status
 
 
 def test_metrics_can_be_left_open() -> None:

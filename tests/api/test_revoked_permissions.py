@@ -75,11 +75,12 @@ def test_listing_ends_with_missing_permission_error(server: RunningServer) -> No
     assert not output.endswith(LAST_CHUNK)
 
 
-def test_backup_is_aborted(server: RunningServer) -> None:
+@pytest.mark.parametrize("permissions", ["backup", "operate,read"])
+def test_backup_is_aborted(server: RunningServer, permissions: str) -> None:
     fill(server)
-    with start_request(server, "operate,read", "GET /v1/backup") as sock:
+    with start_request(server, permissions, "GET /v1/backup") as sock:
         assert sock.recv(4_096).startswith(b"HTTP/1.1 200 ")
-        revoke(server, "read")
+        revoke(server, "backup")
         output = read_to_end(sock)
     assert len(output) < LARGE_VALUE_COUNT << 20
     assert b"permission to take backups was revoked" in output[-200:]

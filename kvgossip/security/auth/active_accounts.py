@@ -6,7 +6,7 @@ from functools import cached_property
 from hashlib import blake2b
 from typing import NamedTuple
 
-from kvgossip.model.permissions import Permissions
+from kvgossip.model.permissions import Action, Permissions
 from kvgossip.security.auth.accounts_file import Account, AccountDefinition
 from kvgossip.security.auth.password_hash import token_hash
 
@@ -46,7 +46,7 @@ class ActiveAccounts:
     @cached_property
     def digest(self) -> int:
         """A 64-bit hash that ignores the order of accounts and lines."""
-        content = [(name, *_comparison_key(self.definitions[name])) for name in sorted(self.definitions)]
+        content = [(name, *_digest_key(self.definitions[name])) for name in sorted(self.definitions)]
         return int.from_bytes(blake2b(json.dumps(content).encode(), digest_size=8).digest(), "big")
 
     def find_by_token(self, token: str, name: str | None) -> Account | None:
@@ -93,3 +93,14 @@ class ActiveAccounts:
 def _comparison_key(definition: AccountDefinition) -> tuple[list[str], list[str]]:
     """Return an account's credentials and permissions, ignoring its position in the file."""
     return sorted(definition.credential_hashes), [str(permission) for permission in definition.permissions]
+
+
+def _digest_key(definition: AccountDefinition) -> tuple[list[str], list[str]]:
+    """Omit ``backup`` from a replicated account, as release 0.17.0 does, which ignores that line.
+
+    Otherwise, the nodes of both releases would warn that their accounts differ. Delete this function once
+    that release is refused.
+    """
+    hashes, permissions = _comparison_key(definition)
+    is_from_file = definition.last_line > 0
+    return hashes, [line for line in permissions if is_from_file or line != Action.BACKUP]
