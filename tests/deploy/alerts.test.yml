@@ -44,8 +44,8 @@ tests:
         values: '0+0x90'
       - series: 'kvgossip_members{instance="n2",state="left"}'
         values: '1+0x90'
-      - series: 'kvgossip_members_unfit{instance="n1"}'
-        values: '0+0x90'
+      - series: 'kvgossip_member_up{instance="n1",member="n2",replica_id="2"}'
+        values: '1+0x90'
       - series: 'kvgossip_suspicions_total{instance="n1"}'
         values: '0 0 3+0x88'
       - series: 'kvgossip_members_refused_total{instance="n1"}'
@@ -130,6 +130,132 @@ tests:
         eval_time: 5m
         exp_samples:
           - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", instance="n1", job="kvgossip"}'
+            value: 1
+  - name: two sites behind NAT share a name and are listed as targets, and one dies
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kvgossip",instance="h1"}', values: '1+0x25'}
+      - {series: 'up{job="kvgossip",instance="h2"}', values: '1+0x25'}
+      - {series: 'up{job="kvgossip",instance="site-a"}', values: '0+0x25'}
+      - {series: 'up{job="kvgossip",instance="site-b"}', values: '0+0x25'}
+      - {series: 'kvgossip_node_info{job="kvgossip",instance="h1",replica_id="1"}', values: '1+0x25'}
+      - {series: 'kvgossip_node_info{job="kvgossip",instance="h2",replica_id="2"}', values: '1+0x25'}
+      - {series: 'kvgossip_member_up{job="kvgossip",instance="h1",member="pi",replica_id="a"}', values: '1+0x25'}
+      - {series: 'kvgossip_member_up{job="kvgossip",instance="h1",member="pi",replica_id="b"}', values: '1+0x5 0+0x19'}
+      - {series: 'kvgossip_member_up{job="kvgossip",instance="h2",member="pi",replica_id="a"}', values: '1+0x25'}
+      - {series: 'kvgossip_member_up{job="kvgossip",instance="h2",member="pi",replica_id="b"}', values: '1+0x5 0+0x19'}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 5m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 8m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 15m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", job="kvgossip", source="gossip", member="pi", replica_id="b"}'
+            value: 1
+  - name: the only hub dies, and the site behind it is not blamed
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kvgossip",instance="h1"}', values: '1+0x5 0+0x19'}
+      - {series: 'up{job="kvgossip",instance="site-a"}', values: '0+0x25'}
+      - {series: 'kvgossip_node_info{job="kvgossip",instance="h1",replica_id="1"}', values: '1+0x5 stale'}
+      - {series: 'kvgossip_member_up{job="kvgossip",instance="h1",member="pi",replica_id="a"}', values: '1+0x5 stale'}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 5m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 15m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", job="kvgossip", instance="h1"}'
+            value: 1
+  - name: all nodes die
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kvgossip",instance="n1"}', values: '1+0x5 0+0x19'}
+      - {series: 'up{job="kvgossip",instance="n2"}', values: '1+0x5 0+0x19'}
+      - {series: 'kvgossip_node_info{job="kvgossip",instance="n1",replica_id="1"}', values: '1+0x5 stale'}
+      - {series: 'kvgossip_node_info{job="kvgossip",instance="n2",replica_id="2"}', values: '1+0x5 stale'}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 15m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", job="kvgossip", instance="n1"}'
+            value: 1
+          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", job="kvgossip", instance="n2"}'
+            value: 1
+  - name: a scraped seed dies, and its two observers add no alert
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kvgossip",instance="n1"}', values: '1+0x5 0+0x19'}
+      - {series: 'up{job="kvgossip",instance="n2"}', values: '1+0x25'}
+      - {series: 'up{job="kvgossip",instance="n3"}', values: '1+0x25'}
+      - {series: 'kvgossip_node_info{job="kvgossip",instance="n1",replica_id="1"}', values: '1+0x5 stale'}
+      - {series: 'kvgossip_node_info{job="kvgossip",instance="n2",replica_id="2"}', values: '1+0x25'}
+      - {series: 'kvgossip_node_info{job="kvgossip",instance="n3",replica_id="3"}', values: '1+0x25'}
+      - {series: 'kvgossip_member_up{job="kvgossip",instance="n2",member="n1",replica_id="1"}', values: '1+0x5 0+0x19'}
+      - {series: 'kvgossip_joined{job="kvgossip",instance="n2"}', values: '1+0x25'}
+      - {series: 'kvgossip_seeds{job="kvgossip",instance="n2",state="unreachable"}', values: '0+0x5 1+0x19'}
+      - {series: 'kvgossip_member_up{job="kvgossip",instance="n3",member="n1",replica_id="1"}', values: '1+0x5 0+0x19'}
+      - {series: 'kvgossip_joined{job="kvgossip",instance="n3"}', values: '1+0x25'}
+      - {series: 'kvgossip_seeds{job="kvgossip",instance="n3",state="unreachable"}', values: '0+0x5 1+0x19'}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 8m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", job="kvgossip", instance="n1"}'
+            value: 1
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 24m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", job="kvgossip", instance="n1"}'
+            value: 1
+  - name: a healthy node stops answering scrapes
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kvgossip",instance="n1"}', values: '1+0x5 0+0x19'}
+      - {series: 'up{job="kvgossip",instance="n2"}', values: '1+0x25'}
+      - {series: 'kvgossip_node_info{job="kvgossip",instance="n1",replica_id="1"}', values: '1+0x5 stale'}
+      - {series: 'kvgossip_node_info{job="kvgossip",instance="n2",replica_id="2"}', values: '1+0x25'}
+      - {series: 'kvgossip_member_up{job="kvgossip",instance="n2",member="n1",replica_id="1"}', values: '1+0x25'}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 15m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", job="kvgossip", instance="n1"}'
+            value: 1
+  - name: a target never comes up, and all members are scraped
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kvgossip",instance="n1"}', values: '1+0x25'}
+      - {series: 'up{job="kvgossip",instance="n2"}', values: '0+0x25'}
+      - {series: 'kvgossip_node_info{job="kvgossip",instance="n1",replica_id="1"}', values: '1+0x25'}
+      - {series: 'kvgossip_member_up{job="kvgossip",instance="n1",member="n1",replica_id="1"}', values: '1+0x25'}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", job="kvgossip", instance="n2"}'
+            value: 1
+  - name: a pod restarts, and later is lost
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kvgossip",instance="p0.peers.kv.svc:7700"}', values: '1+0x25'}
+      - {series: 'up{job="kvgossip",instance="p1.peers.kv.svc:7700"}', values: '1 0 0 0 1+0x5 0+0x15'}
+      - {series: 'kvgossip_node_info{job="kvgossip",instance="p0.peers.kv.svc:7700",replica_id="1"}', values: '1+0x25'}
+      - {series: 'kvgossip_node_info{job="kvgossip",instance="p1.peers.kv.svc:7700",replica_id="2"}', values: '1 stale _ _ 1+0x5 stale'}
+      - {series: 'kvgossip_member_up{job="kvgossip",instance="p0.peers.kv.svc:7700",member="p1",replica_id="2"}', values: '1 0 0 0 1+0x5 0+0x15'}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 3m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", job="kvgossip", platform="kubernetes", instance="p1.peers.kv.svc:7700"}'
             value: 1
   - name: a node does not get ready
     interval: 1m
@@ -520,8 +646,10 @@ tests:
     interval: 1m
     input_series:
       - *scraped
-      - series: 'kvgossip_members_unfit{instance="n1"}'
-        values: '0 1+0x10'
+      - series: 'kvgossip_member_trouble{instance="n1",member="pi",replica_id="3",kind="disk-full"}'
+        values: '_ 1+0x10'
+      - series: 'kvgossip_member_trouble{instance="n2",member="pi",replica_id="3",kind="disk-full"}'
+        values: '_ 1+0x10'
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 3m
@@ -529,7 +657,7 @@ tests:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 8m
         exp_samples:
-          - labels: 'ALERTS{alertname="KvgossipMembersUnfit", alertstate="firing", severity="warning", instance="n1"}'
+          - labels: 'ALERTS{alertname="KvgossipMembersUnfit", alertstate="firing", severity="warning", member="pi", replica_id="3", kind="disk-full"}'
             value: 1
   - name: members that are there are suspected again and again, and one node suspects who really goes
     interval: 1m
@@ -561,14 +689,13 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="KvgossipMembersRefused", alertstate="firing", severity="warning", instance="n1"}'
             value: 1
-  - name: a member is down
+  - name: a member runs, but two nodes cannot reach it
     interval: 1m
     input_series:
       - *scraped
-      - series: 'kvgossip_members{instance="n1",state="down"}'
-        values: '0 1+0x10'
-      - series: 'kvgossip_members{instance="n1",state="alive"}'
-        values: '3 2+0x10'
+      - {series: 'kvgossip_member_up{instance="n1",member="n3",replica_id="3"}', values: '1 0+0x10'}
+      - {series: 'kvgossip_member_up{instance="n2",member="n3",replica_id="3"}', values: '1 0+0x10'}
+      - {series: 'kvgossip_member_up{instance="n3",member="n3",replica_id="3"}', values: '1+0x11'}
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 3m
@@ -576,7 +703,7 @@ tests:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 8m
         exp_samples:
-          - labels: 'ALERTS{alertname="KvgossipMembersDown", alertstate="firing", severity="warning", instance="n1"}'
+          - labels: 'ALERTS{alertname="KvgossipMembersDown", alertstate="firing", severity="warning", member="n3", replica_id="3"}'
             value: 1
   - name: roots differ and nobody writes
     interval: 1m
@@ -1082,6 +1209,10 @@ tests:
         values: '1+0x20'
       - series: 'kvgossip_members{job="kvgossip",cluster="b",instance="n1",state="down"}'
         values: '0+0x20'
+      - series: 'kvgossip_member_up{job="kvgossip",cluster="a",instance="n1",member="n2",replica_id="2"}'
+        values: '0+0x20'
+      - series: 'kvgossip_member_up{job="kvgossip",cluster="b",instance="n1",member="n2",replica_id="2"}'
+        values: '1+0x20'
       - series: 'kvgossip_suspicions_total{job="kvgossip",cluster="a",instance="n1"}'
         values: '0+5x20'
       - series: 'kvgossip_suspicions_total{job="kvgossip",cluster="b",instance="n1"}'
@@ -1108,7 +1239,7 @@ tests:
             value: 1
           - labels: 'ALERTS{alertname="KvgossipReadOnly", alertstate="firing", severity="critical", job="kvgossip", cluster="a", instance="n1"}'
             value: 1
-          - labels: 'ALERTS{alertname="KvgossipMembersDown", alertstate="firing", severity="warning", job="kvgossip", cluster="a", instance="n1"}'
+          - labels: 'ALERTS{alertname="KvgossipNodeDown", alertstate="firing", severity="critical", source="gossip", job="kvgossip", cluster="a", member="n2", replica_id="2"}'
             value: 1
           - labels: 'ALERTS{alertname="KvgossipBackupMissing", alertstate="firing", severity="warning", job="kvgossip", cluster="a"}'
             value: 1

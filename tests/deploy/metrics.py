@@ -50,6 +50,8 @@ def series_of_a_node() -> dict[str, set[str]]:
         labels = {label for sample in family.samples for label in sample.labels}
         if family.name.startswith("kvgossip_peer_") and family.type == "gauge":
             labels |= {"peer"}  # a node alone has none
+        if family.name == "kvgossip_member_trouble":
+            labels |= {"member", "member_zone", "replica_id", "kind"}  # nor has a healthy one
         if family.name.startswith("kvgossip_certificate_"):
             labels |= {"port"}  # nor has one without TLS
         if family.name == "kvgossip_certificate_info":

@@ -106,7 +106,7 @@ def test_no_metric_has_a_label_that_prometheus_adds(series: dict[str, set[str]])
 
 
 def test_alerts_have_unique_names_a_severity_and_a_description() -> None:
-    names = [(rule["alert"], mapping(rule["labels"]).get("platform")) for rule in rules()]
+    names = [(rule["alert"], *map(mapping(rule["labels"]).get, ("platform", "source"))) for rule in rules()]
     assert len(set(names)) == len(names)
     for rule in rules():
         assert set(rule) <= {"alert", "expr", "for", "labels", "annotations"}

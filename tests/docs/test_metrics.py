@@ -18,6 +18,7 @@ from tests.waiting import until
 
 LABELS_ALLOWED = {"state", "kind", "direction", "peer", "le", "version", "python", "reason"}
 LABELS_ALLOWED |= {"members", "path", "mechanism", "method", "status", "result", "port"}
+LABELS_ALLOWED |= {"member", "member_zone", "replica_id"}
 
 
 def scrape_all(server: RunningServer) -> str:
