@@ -18,6 +18,7 @@ from random import SystemRandom
 from shlex import quote
 
 from kvgossip.cli.files.backup_input import checked_rows, format_backup_time, opened_backup, warn_if_partial
+from kvgossip.cli.host.stored_node import save_profile
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import confirm
 from kvgossip.errors import BackupError, EncodingError, StoreError
@@ -31,6 +32,7 @@ from kvgossip.node.membership.handshake import META_ACCOUNTS, encode_account_mod
 from kvgossip.node.membership.local_cluster import META_CLUSTER, stored_digest_seed
 from kvgossip.node.membership.peer_registry import META_MEMBERS
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
+from kvgossip.runtime.reserved_tags import profile_of
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.store.backup_format import BackupReader, BackupRow
 from kvgossip.store.directory.files import JOINED, SECRET, SECURITY
@@ -57,6 +59,7 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confir
         reader = BackupReader(file.read)
         header = reader.about
         warn_if_partial(header)
+        profile = _profile(reader)
         members = {} if new_cluster is not None else dict(_members(reader))
         if new_cluster is not None:
             records = _new_cluster_metadata(reader, new_cluster)
@@ -84,6 +87,11 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confir
             f" only after {sync}you run `kvgossip account confirm` as a new account from its --accounts file"
         )
     serve = f"kvgossip serve --data-dir {quote(str(path))}"
+    if profile is not None:
+        try:
+            save_profile(path, "by `kvgossip restore`", profile)
+        except CommandError, OSError:  # the data is restored, and a flag does as well
+            serve += f" --profile {profile}"
     if new_cluster is not None:
         (path / JOINED).unlink(missing_ok=True)  # left by an invitation to another cluster
         print(f"start the first node of the new cluster {new_cluster} with `{serve}` and your usual flags")
@@ -106,6 +114,7 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confir
 
 def _announce(name: str, path: Path, cluster: str, members: list[MemberRow]) -> None:
     """Explain which cluster the node will join, and how to create a separate one instead."""
+    members = [row for row in members if row.claim.state is not MemberState.FORGOTTEN]
     listed = [f"{row.member.name} ({row.member.peer})" for row in members[:LISTED_MEMBERS_MAX]]
     more = len(members) - len(listed)
     peers = (
@@ -190,10 +199,21 @@ def _members(reader: BackupReader) -> Iterator[tuple[str, MemberRow]]:
     for name, data in reader.meta.items():
         if not name.startswith(META_MEMBERS):
             continue
-        try:
-            row = decode_member(data)
-        except EncodingError as error:
-            raise BackupError(f"a node record cannot be read: {error}") from None
+        row = _decode_member(data)
         if row.claim.state in (MemberState.DOWN, MemberState.LEFT):
             row = replace(row, claim=replace(row.claim, state=MemberState.ALIVE), since_wall_ms=0)
         yield name, row
+
+
+def _profile(reader: BackupReader) -> str | None:
+    """Return the profile that the backup's node announced in its member record, if this release knows it."""
+    data = reader.meta.get(f"{META_MEMBERS}{reader.about.replica}")
+    profile = None if data is None else profile_of(_decode_member(data).member)
+    return profile if profile in ("lan", "wan") else None
+
+
+def _decode_member(data: bytes) -> MemberRow:
+    try:
+        return decode_member(data)
+    except EncodingError as error:
+        raise BackupError(f"a node record cannot be read: {error}") from None

@@ -22,6 +22,7 @@ from kvgossip.store.directory.files import (
     ACCOUNTS,
     CA_CERT,
     DEFAULT_PARENT,
+    FLAGS,
     JOINED,
     NODE_CERT,
     NODE_KEY,
@@ -33,7 +34,7 @@ from kvgossip.store.directory.files import (
 UNNAMED = "default"
 ALTERNATIVES = "name a directory with --data-dir DIR, or keep no data with --in-memory"
 SECURED_LISTEN = ":7700"
-_SETTING_FILES = (JOINED, SECRET, SECURITY, SETTINGS)
+_SETTING_FILES = (FLAGS, JOINED, SECRET, SECURITY, SETTINGS)
 
 
 def choose_data_dir(
@@ -67,6 +68,22 @@ def default_data_dir(node: str | None) -> Path:
     path = Path(DEFAULT_PARENT, _file_name(UNNAMED if node is None else node))
     _check_trusted(path)
     return path
+
+
+def make_private(path: Path) -> None:
+    """Prepare an existing directory for a secret or settings, so that the next start will accept them.
+
+    Raises ``CommandError`` for a default directory that stays open to others, as on a shared folder.
+    """
+    if Path(os.path.abspath(path)).parent.name != DEFAULT_PARENT or not path.stat().st_mode & 0o007:
+        return
+    with suppress(OSError):
+        path.chmod(0o700)
+    if path.stat().st_mode & 0o007:
+        raise usage_error(
+            f"{path} cannot be made private, so a node would not trust a secret or settings in it: work on"
+            f" another file system, or accept the risk with a --data-dir outside {DEFAULT_PARENT}"
+        )
 
 
 def is_secured(path: Path) -> bool:

@@ -43,7 +43,7 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.flags.data_directory import default_data_dir, is_secured
+    from kvgossip.cli.flags.data_directory import SECURED_LISTEN, default_data_dir, is_secured
     from kvgossip.cli.terminal.output import escape
     from kvgossip.client.nodes.credentials_file import CREDENTIALS_VARIABLE
     from kvgossip.errors import KvGossipError
@@ -52,7 +52,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
     given = {key: value for key in _SAVED if (value := getattr(arguments, key)) is not None}
     try:
-        Settings(**{key: value for key, value in given.items() if key != "profile"})
+        Settings(arguments.node or "unnamed", arguments.cluster, given.get("listen", SECURED_LISTEN))
     except SettingsError as error:
         raise usage_error(str(error)) from None
     path = arguments.data_dir or default_data_dir(arguments.node)
@@ -83,11 +83,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _stored_settings(path: Path) -> dict[str, object]:
-    from kvgossip.cli.flags.config_file import read_config_file
+    from kvgossip.cli.host.stored_node import read_settings
     from kvgossip.store.directory.files import JOINED, SETTINGS
 
-    files = [read_config_file(path / name) for name in (SETTINGS, JOINED) if os.path.exists(path / name)]
-    return {".".join(key): value for values in files for key, value in values.items()}
+    return read_settings(path / SETTINGS) | read_settings(path / JOINED)
 
 
 def _check_unchanged(path: Path, given: dict[str, str]) -> None:
@@ -124,7 +123,7 @@ def _check_can_found(path: Path, cluster: str | None) -> None:
 
 
 def _set_up(path: Path, given: dict[str, str]) -> None:
-    from kvgossip.cli.flags.data_directory import SECURED_LISTEN
+    from kvgossip.cli.flags.data_directory import SECURED_LISTEN, make_private
     from kvgossip.cli.host.stored_node import save_settings
     from kvgossip.cli.local_node import find_local_node
     from kvgossip.client.nodes.credentials_file import CredentialsFile
@@ -137,6 +136,7 @@ def _set_up(path: Path, given: dict[str, str]) -> None:
     from kvgossip.store.directory import files
 
     _check_can_found(path, given.get("cluster"))
+    make_private(path)
     with locked(path / files.SECURITY):
         if os.path.exists(path / files.CA_CERT):  # a concurrent run has finished
             return

@@ -1,10 +1,12 @@
 """Inspects and prepares the data directory of a stopped node, before it founds or joins a cluster."""
 
-import json
+import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+from kvgossip.cli.flags.config_file import format_toml_value, read_config_file
+from kvgossip.cli.flags.remembered import read_flags, write_flags
 from kvgossip.model.cluster_identity import ClusterRecord, ClusterSecret
 from kvgossip.model.ids import Key
 from kvgossip.model.ledger_row import ROW_PREFIX
@@ -12,6 +14,7 @@ from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.node.membership.peer_registry import META_MEMBERS
 from kvgossip.security.files import write_atomically
 from kvgossip.store.directory.checks import has_database
+from kvgossip.store.directory.files import SETTINGS
 from kvgossip.store.sqlite.opening import open_directory
 from kvgossip.store.sqlite.store import SqliteStore
 
@@ -55,8 +58,29 @@ def inspect_directory(path: Path) -> StoredNode:
         store.close()
 
 
+def read_settings(file: Path) -> dict[str, object]:
+    """Return the values in a settings file of the data directory, if it exists. Raises ``CommandError``."""
+    values = read_config_file(file) if os.path.exists(file) else {}
+    return {".".join(path): value for path, value in values.items()}
+
+
 def save_settings(file: Path, origin: str, settings: Mapping[str, object]) -> None:
-    """Write a settings file of the data directory. ``origin`` follows "Written". Raises ``OSError``."""
+    """Update a settings file of the data directory, and forget the flags that would override ``settings``.
+
+    ``origin`` follows "Written". Raises ``OSError`` or ``CommandError``.
+    """
+    flags = read_flags(file.parent)
+    write_flags(file.parent, {path: value for path, value in flags.items() if path[0] not in settings})
     lines = [f"# Written {origin}. Flags, variables and a --config file take precedence."]
-    lines += [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in settings.items()]
+    for key, value in {**read_settings(file), **settings}.items():
+        lines.append(f"{key} = {format_toml_value(tuple(value) if isinstance(value, list) else value)}")
     write_atomically(file, "".join(f"{line}\n" for line in lines).encode())
+
+
+def save_profile(path: Path, origin: str, profile: str) -> None:
+    """Make the cluster's profile that of the directory. Raises ``OSError`` or ``CommandError``."""
+    from kvgossip.cli.flags.data_directory import make_private
+
+    if profile != read_flags(path).get(("profile",), read_settings(path / SETTINGS).get("profile", "lan")):
+        make_private(path)
+        save_settings(path / SETTINGS, origin, {"profile": profile})

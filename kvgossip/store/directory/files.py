@@ -40,6 +40,8 @@ APPLICANT = "applicant"
 """Holds the ID with which this node redeems an invitation, until it has finished joining."""
 SETTINGS = "settings.toml"
 """Unlike ``JOINED``, it has the settings that survive a change of the cluster's name."""
+FLAGS = "flags.toml"
+"""The flags of earlier starts that place the node (``cli/flags/remembered.py``)."""
 SECURITY = "security"
 """``runtime/security_directory.py`` describes the files in it, whose paths follow."""
 CA_CERT, CA_KEY = f"{SECURITY}/ca.pem", f"{SECURITY}/ca.key"
@@ -47,8 +49,8 @@ NODE_CERT, NODE_KEY = f"{SECURITY}/node.pem", f"{SECURITY}/node.key"
 ACCOUNTS = f"{SECURITY}/accounts"
 ADMIN_CREDENTIALS = f"{SECURITY}/admin.toml"
 PEER_ADDRESS = f"{SECURITY}/peer.json"
-_NODE_FILES = (SECRET, JOINED, INVITATIONS, APPLICANT, SETTINGS, SECURITY)
-"""The node's other files, which ``kvgossip init`` and invitations write."""
+_NODE_FILES = (SECRET, JOINED, INVITATIONS, APPLICANT, SETTINGS, FLAGS, SECURITY)
+"""The node's other files, which ``kvgossip init``, invitations and ``serve`` write."""
 
 _ENGINE_FILE = re.compile(rf"{re.escape(DATABASE)}(-wal|-shm|-journal|-sums|-new)?|journal\.(\d+|synced)")
 OLD_FILE = re.compile(

@@ -3,6 +3,7 @@
 import shutil
 import socket
 import time
+import tomllib
 from contextlib import ExitStack, contextmanager, suppress
 from unittest.mock import patch
 
@@ -11,6 +12,8 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.runtime.clock import read_now
+from kvgossip.runtime.node import Node
+from kvgossip.runtime.settings import Settings
 from tests.api.server import serving
 from tests.runtime.nodes import LoopbackNode
 from tests.waiting import DEADLINE_S, until
@@ -122,3 +125,33 @@ def test_an_old_backup_with_silent_seeds_names_its_remedy_everywhere(tmp_path, c
             assert run(server, "declare-complete") == ExitCode.OK
             assert server.get("/v1/kv/kept").body == b"1"
             assert REMEDY.encode() not in server.get("/v1/status").body
+
+
+@pytest.mark.parametrize("flags", [(), ("--new-cluster", "trial")])
+@pytest.mark.parametrize(("profile", "earlier"), [("wan", "lan"), ("lan", "wan")])
+@pytest.mark.sampled(2)
+def test_a_restored_directory_has_the_profile_of_the_backup(tmp_path, capsys, flags, profile, earlier):
+    settings = Settings(listen="127.0.0.1:0", peer_listen="127.0.0.1:0")
+    with serving(Node(settings, profile=profile)) as server:
+        assert run(server, "backup", tmp_path / "backup") == ExitCode.OK
+    (new := tmp_path / "new").mkdir()
+    (new / "settings.toml").write_text(f'profile = "{earlier}"\nlisten = "127.0.0.1:1"')
+    assert main(["restore", str(tmp_path / "backup"), "--into", str(new), *flags]) == ExitCode.OK
+    capsys.readouterr()
+    assert main(["serve", "--data-dir", str(new), "--print-config"]) == ExitCode.OK
+    config = tomllib.loads(capsys.readouterr().out)
+    assert (config["profile"], config["listen"]) == (profile, "127.0.0.1:1")
+
+
+def test_a_restore_names_no_forgotten_member(tmp_path, capsys):
+    with serving(LoopbackNode("head")) as head:
+        assert head.put("/v1/kv/kept", b"1").status == 201
+        with ExitStack() as running:
+            start_peer(running, "stolen", head)
+        until(lambda: run(head, "forget", "stolen") == ExitCode.OK, "the member is forgotten")
+        assert run(head, "backup", tmp_path / "backup") == ExitCode.OK
+    capsys.readouterr()
+    restore(tmp_path)
+    announcement = capsys.readouterr().err
+    assert "connect to head (" in announcement
+    assert "stolen" not in announcement

@@ -114,6 +114,27 @@ def test_only_a_private_default_directory_supplies_seeds(capsys: Captured) -> No
     assert 'seeds = ["127.0.0.1:1"]' in capsys.readouterr().out
 
 
+@pytest.mark.parametrize("words", [["init"], ["serve", "--invitation", f"cf3841cc{'00' * 16}@127.0.0.1:1"]])
+def test_nothing_is_written_where_modes_cannot_be_changed(
+    words: list[str], capsys: Captured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for directory in (PARENT / "default", Path("named")):
+        directory.mkdir(parents=True)
+        directory.chmod(0o777)
+    monkeypatch.setattr(Path, "chmod", lambda *_: None)
+    assert main(words) == ExitCode.USAGE
+    assert "cannot be made private" in capsys.readouterr().err
+    assert os.listdir(PARENT / "default") == []
+    assert main(["init", "--data-dir", "named"]) == ExitCode.OK
+
+
+def test_init_makes_an_existing_default_directory_private(capsys: Captured) -> None:
+    (PARENT / "default").mkdir(parents=True)
+    (PARENT / "default").chmod(0o755)
+    assert main(["init"]) == ExitCode.OK
+    assert main(["serve", "--print-config"]) == ExitCode.OK
+
+
 @pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 @pytest.mark.parametrize("directory", [PARENT, PARENT / "default"], ids=str)

@@ -72,6 +72,12 @@ def test_the_directory_implies_settings_that_the_user_can_override(data: Path) -
     assert "# tls_key is not set" in own
 
 
+@pytest.mark.parametrize("flags", [("--listen", ":x"), ("--node", " n1"), ("--cluster", "x" * 65)])
+def test_a_setting_that_serve_would_refuse_is_not_saved(data: Path, flags: tuple[str, str]) -> None:
+    assert init(data, *flags).returncode == ExitCode.USAGE
+    assert not data.exists()
+
+
 def test_a_secured_node_does_not_start_without_its_secret(data: Path) -> None:
     init(data)
     (data / "secret").unlink()
