@@ -1,10 +1,15 @@
 """The tags that a node sets itself, to tell its peers facts that must not affect replication.
 
 Peers would avoid a node that gossiped its slow disk as a health problem (``Member.troubles``), while a tag
-changes nothing. The API reports these facts in fields of their own, and omits the tags.
+changes nothing. The API omits these tags.
 """
 
-from kvgossip.model.member import TAGS_MAX, TEXT_BYTES_MAX, Member
+from contextlib import suppress
+from pathlib import Path
+
+from kvgossip.model.member import HOST_NAME_TAG, TAGS_MAX, TEXT_BYTES_MAX, Member
+from kvgossip.runtime.addresses.endpoint import Endpoint
+from kvgossip.runtime.settings import default_node_name
 
 Tags = tuple[tuple[str, str], ...]
 
@@ -12,6 +17,22 @@ PROFILE_KEY = "kvgossip.profile"
 SLOW_DISK_TAG = ("kvgossip.disk", "slow")
 _TAG_BYTES_MAX = TEXT_BYTES_MAX // 2
 """Tags of this size fit in a member record beside any name and addresses. ASCII tags never exceed it."""
+_HOSTS_FILE = Path("/etc/hosts")
+
+
+def is_named_after_host(name: str) -> bool:
+    """Return True if ``name`` is the host name, unless a container runtime has assigned that.
+
+    Docker, Podman and Kubernetes mount a hosts file that lists such a name at the container's address. A
+    container on the host's network gets a copy of the host's file instead.
+    """
+    if name != default_node_name():
+        return False
+    with suppress(OSError):
+        if _HOSTS_FILE.stat().st_dev != _HOSTS_FILE.parent.stat().st_dev:
+            lines = (line.partition("#")[0].split() for line in _HOSTS_FILE.read_text("latin-1").splitlines())
+            return all(Endpoint(words[0], 0).is_loopback for words in lines if name in words[1:])
+    return True
 
 
 def with_default(tags: Tags, default: tuple[str, str]) -> Tags:
@@ -21,16 +42,18 @@ def with_default(tags: Tags, default: tuple[str, str]) -> Tags:
     return merged if len(merged) <= TAGS_MAX and size <= _TAG_BYTES_MAX else tags
 
 
-def with_reserved(tags: Tags, profile: str | None, *, is_disk_slow: bool = False) -> Tags:
+def with_reserved(tags: Tags, profile: str | None, *, is_host_name: bool, is_disk_slow: bool = False) -> Tags:
     """Return the user's ``tags`` with the reserved ones that apply."""
     tags = without_reserved(tags)
+    if is_host_name:
+        tags = with_default(tags, HOST_NAME_TAG)
     if profile is not None:
         tags = with_default(tags, (PROFILE_KEY, profile))
     return with_default(tags, SLOW_DISK_TAG) if is_disk_slow else tags
 
 
 def without_reserved(tags: Tags) -> Tags:
-    return tuple(tag for tag in tags if tag[0] != PROFILE_KEY and tag != SLOW_DISK_TAG)
+    return tuple(tag for tag in tags if tag[0] != PROFILE_KEY and tag not in (SLOW_DISK_TAG, HOST_NAME_TAG))
 
 
 def profile_of(member: Member) -> str | None:

@@ -118,14 +118,15 @@ def reused_names(node: Node, statuses: Sequence[MemberStatus]) -> list[Json]:
     A member that is refused because of an address conflict is still running, and so was not replaced.
     """
     now = node.now()
-    live = {status.member.name for status in statuses if status.state in ("alive", "suspect")}
-    absent = {
+    live = [status.member for status in statuses if status.state in ("alive", "suspect")]
+    names = {
         status.member.name
         for status in statuses
         if (status.is_stopped or status.state == "down")
         and not node.replica.is_address_refused(status.member.replica, now)
+        and (status.replaced_by is not None or any(map(status.member.is_namesake_of, live)))
     }
-    return [*sorted(live & absent)]
+    return [*sorted(names)]
 
 
 def event_json(event: MemberEvent) -> Json:

@@ -196,6 +196,7 @@ class SeedWait:
     def _log_waiting(self) -> None:
         limit = "until then" if self._waits_without_limit() else f"for up to {self._describe_timeout()}"
         reason = f"{self._describe_cause()}: this node is empty, and stays unready {limit}; {NO_SEED_REMEDY}"
+        reason += "; a load balancer that is a seed must check /livez, not /readyz"
         self._effects.log("waiting-for-seeds", reason=reason)
 
     def _describe_cause(self) -> str:

@@ -38,14 +38,13 @@ class AddressDiscovery:
         self._confirmed_by: set[Endpoint] = set()
         """Peers on other hosts that have resolved this node's name correctly."""
         self._is_lookup_pending = False
-        self._is_finished = False
 
     async def verify_with_peer(self, peer: Endpoint, local_ip: str) -> None:
         """Check that ``peer`` can reach the advertised host, and switch to ``local_ip`` if it cannot.
 
         ``local_ip`` is this node's source address on the route to the peer.
         """
-        if self._is_finished or self._is_lookup_pending or len(self._confirmed_by) >= CONFIRMATIONS_MAX:
+        if self._is_lookup_pending or len(self._confirmed_by) >= CONFIRMATIONS_MAX:
             return
         local_ip = normalize_ip(local_ip)
         if ip_address(local_ip).is_link_local:
@@ -58,12 +57,12 @@ class AddressDiscovery:
                     local_ip, f"{peer} is on another host, which cannot reach this node at {self.host}"
                 )
             return
-        self._is_lookup_pending = True
+        host, self._is_lookup_pending = self.host, True
         try:
-            resolved = await self._remote_lookup(peer, self.host)
+            resolved = await self._remote_lookup(peer, host)
         finally:
             self._is_lookup_pending = False
-        if resolved is None or self._is_finished:
+        if resolved is None or self.host != host:
             return
         if self._resolves_to_this_host(resolved, local_ip):
             if not _is_loopback(local_ip):  # the name may resolve only on this host
@@ -75,11 +74,6 @@ class AddressDiscovery:
         """Verify ``host`` from now on. Earlier confirmations lapse, because this host's addresses changed."""
         self.host = host
         self._confirmed_by.clear()
-
-    def finish(self) -> bool:
-        """Stop discovery because a peer has reported a working address. Return False if already stopped."""
-        was_finished, self._is_finished = self._is_finished, True
-        return not was_finished
 
     def _switch_to(self, local_ip: str, reason: str) -> None:
         self.host = prefer_stable(local_ip)
@@ -288,6 +282,19 @@ def is_within_host(peername: tuple[str, int] | None, sockname: tuple[str, int] |
     if not (peername and peername[0] and sockname):
         return False
     return peername[0] == sockname[0] or ip_address(normalize_ip(without_zone(peername[0]))).is_loopback
+
+
+def is_behind_nat(*, local_ip: str, remote_ip: str, seen_ip: str) -> bool:
+    """Return True if a connection has left a private address, and reached the peer from ``seen_ip``.
+
+    A connection that the peer sees from the dialed address, or from loopback, has only passed a proxy.
+    """
+    try:
+        local, remote, seen = (ip_address(normalize_ip(ip)) for ip in (local_ip, remote_ip, seen_ip))
+    except ValueError:  # an older release reports no address
+        return False
+    is_private = not (local.is_global or local.is_loopback or local.is_link_local)
+    return is_private and seen not in (local, remote) and not seen.is_loopback
 
 
 def is_local_address(host: str) -> bool:

@@ -21,7 +21,7 @@ class CanonicalName:
 
     async def look_up_for(self, candidate: str) -> None:
         """Try to set ``name``, unless it is known, or ``candidate`` starts with another host's name."""
-        if self.name is not None or _first_label(candidate) != _first_label(socket.gethostname()):
+        if self.name is not None or first_label(candidate) != first_label(socket.gethostname()):
             return
         with suppress(TimeoutError, RuntimeError):  # the process may have reached its thread limit
             self._lookup = self._lookup or self._start_lookup()
@@ -52,5 +52,5 @@ def look_up_canonical_name() -> str | None:
         return None
 
 
-def _first_label(name: str) -> str:
+def first_label(name: str) -> str:
     return name.partition(".")[0].lower()

@@ -15,6 +15,7 @@ from kvgossip.address import format_address, hide_query, split_address
 from kvgossip.errors import LocalError
 from kvgossip.model.ids import Address
 from kvgossip.model.member import ADDRESS_CHARS_MAX
+from kvgossip.model.nat_name import NatName
 
 PORT_MAX = 65_535
 PEER_PORT = 7701
@@ -40,8 +41,10 @@ class Endpoint(NamedTuple):
 
     @staticmethod
     def parse(text: str) -> Endpoint:
-        """Parse ``host:port``. Raises ``EndpointError``."""
+        """Parse ``host:port``. A NAT name yields its private address. Raises ``EndpointError``."""
         text = text.strip()
+        if (name := NatName.parse(text)) is not None:
+            text = format_address(str(name.ip), name.port)
         _check_single_address(text)
         parts = split_address(text)
         if parts is None:

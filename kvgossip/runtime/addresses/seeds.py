@@ -13,6 +13,7 @@ To diagnose that, the transport records the result of each dial.
 """
 
 import asyncio
+import socket
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
@@ -21,11 +22,14 @@ from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.membership.seed_list import missing_addresses
 from kvgossip.runtime.addresses.address_discovery import is_local_address
+from kvgossip.runtime.addresses.canonical_name import first_label
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
 
 AWAITED_INTERVAL_S = 1.0
 """The lookup interval while an empty node waits for its seeds."""
+OWN_NAME_IP = "127.0.1.1"
+"""The address to which Debian and Ubuntu map a host's own name."""
 
 
 class SeedResolver:
@@ -41,6 +45,8 @@ class SeedResolver:
         self._lookup_errors: dict[Endpoint, str] = {}
         self._failed: set[Endpoint] = set()
         """Names for which a lookup has failed, as opposed to timed out."""
+        self.peer_bound: Endpoint | None = None
+        """Where this node listens for peers."""
         self.requires_all_seeds = False
         """True while readiness waits for all seeds to respond.
 
@@ -89,7 +95,22 @@ class SeedResolver:
         first and the IP address a moment later, it would take them for two seeds.
         """
         cached = self._resolver.cached(endpoint.host)
-        return self._resolved.get(endpoint) or [Endpoint(host, endpoint.port).address for host in cached]
+        return self._resolved.get(endpoint) or self._locate(endpoint, cached)
+
+    def _locate(self, seed: Endpoint, hosts: Sequence[str]) -> list[Address]:
+        """Return the addresses to dial for a name that has resolved to ``hosts``.
+
+        A host's own name often resolves to loopback, where a node on one network address does not listen.
+        """
+        endpoints = [Endpoint(host, seed.port) for host in hosts]
+        bound = self.peer_bound
+        if bound is not None and bound.port == seed.port and not (bound.is_wildcard or bound.is_loopback):
+            is_own_name = first_label(seed.host) == first_label(socket.gethostname())
+            endpoints = [
+                bound if each.host == OWN_NAME_IP or (is_own_name and each.is_loopback) else each
+                for each in endpoints
+            ]
+        return list(dict.fromkeys(each.address for each in endpoints))
 
     def lookups(self) -> list[tuple[str, Sequence[Address], str]]:
         """Return ``(name, addresses, last lookup error)`` for each seed."""
@@ -132,7 +153,7 @@ class SeedResolver:
                 del self._lookup_errors[endpoint]
                 self._handle_event(Event("seed-resolved", {"seed": str(endpoint)}))
         previous = self._resolved.get(endpoint)
-        self._resolved[endpoint] = [Endpoint(host, endpoint.port).address for host in hosts]
+        self._resolved[endpoint] = self._locate(endpoint, hosts)
         return self._resolved[endpoint] != previous
 
 

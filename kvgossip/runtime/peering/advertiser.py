@@ -3,6 +3,9 @@
 Configured addresses always win. Otherwise the initial choice comes from the seeds, and each new connection
 triggers a check with that peer. An address that has gone from the host is replaced (``address_monitor.py``),
 unless it is configured as an IP address or a name. An interface or a subnet stands for its current address.
+
+A node that finds itself behind NAT wraps its IP address in a NAT name (``model/nat_name.py``), unless
+``--advertise-peer`` is set. It keeps that name across restarts, so that it never needs the uplink to find it.
 """
 
 import asyncio
@@ -10,9 +13,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
+from random import Random
 from typing import NamedTuple
 
 from kvgossip.model.ids import Address
+from kvgossip.model.nat_name import NatName
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.replica import Replica
 from kvgossip.runtime.addresses.address_discovery import (
@@ -20,6 +25,7 @@ from kvgossip.runtime.addresses.address_discovery import (
     IpAddress,
     is_local_address,
     prefer_stable,
+    routable_addresses,
     source_address_for,
 )
 from kvgossip.runtime.addresses.address_from_seeds import HostCandidate, infer_host_from_seeds
@@ -50,21 +56,31 @@ class AdvertisedAddresses(NamedTuple):
 
 
 async def choose_advertised_addresses(
-    settings: Settings, resolver: DnsResolver, peer_bound: Endpoint, api_bound: Endpoint | None
+    settings: Settings,
+    resolver: DnsResolver,
+    peer_bound: Endpoint,
+    api_bound: Endpoint | None,
+    stored: bytes | None,
 ) -> AdvertisedAddresses:
     """Choose the initial addresses, given the endpoints to which the listeners are bound.
 
-    Waits at most one second for seeds to resolve. Raises ``SettingsError``.
+    ``stored`` is the peer address of the previous run. Waits at most one second for seeds to resolve. Raises
+    ``SettingsError``.
     """
     peer, api = settings.peer_address(peer_bound), settings.api_address(api_bound)
+    name = (
+        NatName.parse((stored or b"").decode(errors="replace")) if settings.advertise_peer is None else None
+    )
     # A host is "guessed" if the port listens on a wildcard and no address to advertise is configured.
     if not settings.guesses_peer_host:
-        return AdvertisedAddresses(peer, api, "")
+        return AdvertisedAddresses(_with_nat_name(Endpoint.parse(peer), name), api, "")
     endpoint = Endpoint.parse(peer)
     candidate = await infer_host_from_seeds(
         settings.seeds, endpoint.port, resolver, peers_know_host_name=settings.peer_listen is not None
     ) or HostCandidate(endpoint.host, _BY_HOST_NAME)
-    peer = endpoint._replace(host=candidate.host).address
+    if name is not None:
+        candidate = HostCandidate(_private_ip(name, candidate.host), "it has been behind NAT")
+    peer = _with_nat_name(endpoint._replace(host=candidate.host), name)
     if settings.guesses_api_host:
         api = Endpoint.parse(api)._replace(host=candidate.host).address
     reason = (
@@ -72,6 +88,24 @@ async def choose_advertised_addresses(
         f" {candidate.reason}; override this with --advertise-peer"
     )
     return AdvertisedAddresses(peer, api, reason)
+
+
+def _private_ip(name: NatName, inferred_host: str) -> str:
+    """Return the IP address for a stored NAT name: the same as before, unless the host now has another."""
+    stored = str(name.ip)
+    if is_local_address(stored):
+        return stored
+    return inferred_host if Endpoint(inferred_host, 0).is_numeric else [*routable_addresses(), stored][0]
+
+
+def _may_have_nat_name(endpoint: Endpoint) -> bool:
+    return endpoint.is_numeric and not (endpoint.is_loopback or ip_address(endpoint.host).is_link_local)
+
+
+def _with_nat_name(endpoint: Endpoint, name: NatName | None) -> Address:
+    if name is None or not _may_have_nat_name(endpoint):
+        return endpoint.address
+    return name._replace(ip=ip_address(endpoint.host), port=endpoint.port).address
 
 
 class Advertiser:
@@ -83,6 +117,7 @@ class Advertiser:
         engine: Engine,
         log: Log,
         monitor: AddressMonitor,
+        rng: Random,
     ) -> None:
         self._settings = settings
         self._seeds = seeds
@@ -90,6 +125,7 @@ class Advertiser:
         self._engine = engine
         self._log = log
         self._monitor = monitor
+        self._rng = rng
         self._followed: FollowedAddress | None = None
         """The local address for which the inferred host stands, if that is known."""
         self._inferred_host = ""
@@ -97,9 +133,6 @@ class Advertiser:
         self._change_count = monitor.change_count
         self._settled_at_check = 0
         self._discovery: AddressDiscovery | None = None
-        self._reached_at: Endpoint | None = None
-        """A seed address at which a member has reached this node. It is advertised after a conflict."""
-        self._has_address_conflict = False
         self._warned_peers: set[Address] = set()
         self._verifications: set[asyncio.Task[None]] = set()
 
@@ -107,6 +140,7 @@ class Advertiser:
         """Set the transport, and enable address discovery unless the address is configured."""
         self._transport = transport
         self._address = advertised.peer
+        self._nat_name = NatName.parse(advertised.peer)
         if advertised.reason:  # only an inferred address has a reason
             host = Endpoint.parse(advertised.peer).host
             self._discovery = AddressDiscovery(host, transport.remote_lookup.query, self._change_host)
@@ -142,38 +176,33 @@ class Advertiser:
             with suppress(OSError):
                 self._start_verification(endpoint, source_address_for(*endpoint))
 
-    def handle_reached_at(self, dialed: str) -> None:
-        """Record that a member reached this node at ``dialed``, if that address belongs to a seed."""
-        for seed, addresses, _ in self._seeds.lookups():
-            if dialed in (seed, *addresses):
-                # Prefer the seed's name, unless it resolves to several addresses and may mean other nodes.
-                self._reached_at = Endpoint.parse(seed if len(addresses) <= 1 else dialed)
-                self._resolve_address_conflict()
+    def handle_behind_nat(self, local_ip: str, router_ip: str) -> None:
+        if self._nat_name is not None:
+            return
+        endpoint = Endpoint.parse(self._address)
+        if self._discovery is not None and not _may_have_nat_name(endpoint):
+            endpoint = endpoint._replace(host=prefer_stable(local_ip))
+            self._discovery.restart(endpoint.host)
+            self._follow_inferred(endpoint.host)
+        self._take_nat_name(endpoint, router_ip, f"this node is behind NAT, and peers see it as {router_ip}")
 
     def handle_address_conflict(self) -> None:
-        """Handle another node that advertises the same address as this one.
+        """Take a new NAT name, because another node advertises the same IP address, or a copy of the name.
 
-        This indicates that both are behind NAT, where private addresses often collide.
+        This reveals NAT where ``handle_behind_nat`` cannot, such as on the way to a peer of an older release.
         """
-        current, monitor = None if self._followed is None else self._followed.current, self._monitor
-        was_local = current is not None and (monitor.is_present(current) or monitor.is_absent(current))
-        is_moving = was_local and not is_local_address(str(current))
-        if not is_moving and self._monitor.check_count >= self._settled_at_check:
-            self._has_address_conflict = True
-            self._resolve_address_conflict()
+        endpoint, monitor = Endpoint.parse(self._address), self._monitor
+        was_local = endpoint.is_numeric and (
+            monitor.is_present(ip_address(endpoint.host)) or monitor.is_absent(ip_address(endpoint.host))
+        )
+        is_moving = was_local and not is_local_address(endpoint.host)
+        if not is_moving and monitor.check_count >= self._settled_at_check:
+            self._take_nat_name(endpoint, None, "another node has the same address, as happens behind NAT")
 
-    def _resolve_address_conflict(self) -> None:
-        """Advertise the seed address through which members have reached this node.
-
-        This happens only after a conflict, because a seed may be a load balancer for several nodes.
-        """
-        # ``finish`` ends address discovery and returns True only once, so this switch is never repeated.
-        if self._has_address_conflict and self._reached_at and self._discovery and self._discovery.finish():
-            self._change_address(
-                self._reached_at,
-                "another node has the same address, and peers reach this node at the new one",
-            )
-            self._follow_inferred(self._reached_at.host)
+    def _take_nat_name(self, endpoint: Endpoint, router_ip: str | None, reason: str) -> None:
+        if self._settings.advertise_peer is None and _may_have_nat_name(endpoint):
+            self._nat_name = NatName.create(endpoint.host, endpoint.port, router_ip, self._rng)
+            self._change_address(endpoint, reason)
 
     async def stop(self) -> None:
         tasks = list(self._verifications)
@@ -276,7 +305,6 @@ class Advertiser:
         return [address for address in candidates if address.version == 4 or not is_ipv4_only]
 
     def _move_peer(self, host: str) -> None:
-        self._reached_at, self._has_address_conflict = None, False
         self._settled_at_check = self._monitor.check_count + SETTLING_CHECKS
         self._change_address(Endpoint.parse(self._address)._replace(host=host), _MOVED)
 
@@ -292,7 +320,8 @@ class Advertiser:
     def _change_address(self, to: Endpoint, reason: str) -> None:
         """Advertise ``to`` as the peer address. The API host follows it if both are inferred."""
         api_follows = self._settings.guesses_api_host and self._settings.guesses_peer_host
-        self._announce(to.address, self._api_at(to.host) if api_follows else self._api, reason)
+        api = self._api_at(to.host) if api_follows else self._api
+        self._announce(_with_nat_name(to, self._nat_name), api, reason)
 
     def _announce(self, peer: Address, api: str, reason: str) -> None:
         former, self._address = self._address, peer

@@ -11,7 +11,8 @@ time.
 Peers are identified by the address that they advertise, and processes by a random *instance ID*. Any other
 address that was dialed to reach a peer becomes an *alias* for it: if the seed ``10.0.0.5:7701`` turns out to
 advertise ``n1:7701``, frames for both addresses use one link. In an *address conflict*, two nodes advertise
-the same address, as when containers on two hosts are both ``172.17.0.2:7701``.
+the same address. A node behind NAT avoids that with a *NAT name* (``model/nat_name.py``), which never becomes
+an alias.
 
 In reading order: ``transport`` sends frames by address, using the table in ``peer_state`` and a
 ``send_queue`` per peer. ``dial_scheduler`` decides when to dial, ``handshake_pacer`` makes far peers take

@@ -44,10 +44,10 @@ class TransportHandlers:
     handle_event: Callable[[Event], None]
     handle_rejected: Callable[[Address], None] = lambda to: None
     """Called with the dialed address when either side rejects an outbound handshake."""
-    handle_reached_at: Callable[[str], None] = lambda dialed: None
-    """Called with the address that an inbound peer reports having dialed."""
+    handle_behind_nat: Callable[[str, str], None] = lambda local_ip, router_ip: None
+    """Called before a dial through NAT opens a link. If the address changes meanwhile, it starts over."""
     handle_address_conflict: Callable[[], None] = lambda: None
-    """Called when another node advertises this node's address."""
+    """Called when a dial is rejected because another node advertises this node's address."""
     handle_address_refused: Callable[[Address, str], None] = lambda advertised, source_ip: None
     """Called when this node refuses an authenticated process, because another has its address."""
     handle_advertised: Callable[[Address, Address], None] = lambda dialed, advertised: None

@@ -27,7 +27,14 @@ from aiohttp import WebSocketError, WSMsgType
 
 from kvgossip.errors import KvGossipError
 from kvgossip.model.ids import Address
-from kvgossip.runtime.addresses.address_discovery import is_public_address, is_within_host
+from kvgossip.model.nat_name import NatName
+from kvgossip.runtime.addresses.address_discovery import (
+    is_behind_nat,
+    is_public_address,
+    is_within_host,
+    normalize_ip,
+)
+from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.transport.handlers import TransportConfig
 from kvgossip.runtime.transport.handshake import (
     NONCE_BYTES,
@@ -61,12 +68,20 @@ class DialPostponedError(KvGossipError):
     """The peer is reachable, but has to wait for its turn. Nothing was sent to it."""
 
 
+class AddressChangedError(ConnectionError):
+    """The dial has revealed NAT, and was given up before the peer accepted this node's former address."""
+
+
+class OtherSiteError(ConnectionError):
+    """The private address in a NAT name leads to this node, or to another node than the name's owner."""
+
+
 class LinkOpener:
     """Opens links in both directions.
 
     ``link_to`` returns the open link to an address. ``register_link`` creates a link from an authenticated
     socket, the peer's hello and the address that this node advertised. ``may_replace`` tells whether a dial
-    should go on although a link is open.
+    should go on although a link is open. ``handle_behind_nat`` is that of ``TransportHandlers``.
     """
 
     def __init__(
@@ -78,6 +93,7 @@ class LinkOpener:
         link_to: Callable[[Address], Link | None],
         register_link: Callable[[PeerSocket, PeerHello, Address], Link],
         may_replace: Callable[[Link], bool],
+        handle_behind_nat: Callable[[str, str], None],
     ) -> None:
         self._hello = hello
         self._pacer = pacer
@@ -86,6 +102,7 @@ class LinkOpener:
         self._link_to = link_to
         self._register_link = register_link
         self._may_replace = may_replace
+        self._handle_behind_nat = handle_behind_nat
         self._loop = asyncio.get_running_loop()
         self._tls = config.tls
         self._tls_mode = TlsMode.from_config(config.tls)
@@ -130,8 +147,11 @@ class LinkOpener:
         Raises ``HandshakeError`` or a subclass, ``DialPostponedError``, ``EndpointError``, ``ClientError``,
         ``OSError`` or ``TimeoutError``.
         """
+        is_nat_name = NatName.parse(address) is not None
+        if is_nat_name and Endpoint.parse(address) == Endpoint.parse(self._hello.address):
+            raise OtherSiteError(address)
         dial_done = asyncio.Event()
-        is_admitted, is_duplicate, link = False, False, None
+        is_admitted, is_excused, link = False, False, None
 
         def take_turn(round_trip_s: float) -> None:
             nonlocal is_admitted
@@ -143,15 +163,21 @@ class LinkOpener:
             async with asyncio.timeout(OPENING_TIMEOUT_S):
                 await self._block_while_partitioned(address)
                 sock = await self._connect(address, take_turn)
-                check = partial(self._check_outbound, sock, dial_done=dial_done)
+                check = partial(
+                    self._check_outbound, sock, dial_done=dial_done, expected=address if is_nat_name else None
+                )
                 link = await self._open(sock, check, is_dialer=True)
                 return link
-        except DuplicateLinkError:
-            is_duplicate = True
+        except DuplicateLinkError, AddressChangedError:
+            is_excused = True
+            raise
+        except HandshakeError as error:
+            if is_nat_name and error.peer != address:
+                raise OtherSiteError(address) from None
             raise
         finally:
             if is_admitted:
-                has_failed = not (link or is_duplicate or self._link_to(address))
+                has_failed = not (link or is_excused or self._link_to(address))
                 self._pacer.finish(
                     address, self._loop.time(), is_complete=link is not None, has_failed=has_failed
                 )
@@ -209,13 +235,26 @@ class LinkOpener:
             if not timeouts:
                 del self._connecting[address]
 
-    async def _check_outbound(self, sock: PeerSocket, handshake: Handshake, dial_done: asyncio.Event) -> None:
+    async def _check_outbound(
+        self, sock: PeerSocket, handshake: Handshake, dial_done: asyncio.Event, expected: Address | None
+    ) -> None:
         """Decide whether to continue, after the peer's ANSWER and again after its WELCOME."""
         assert handshake.peer is not None
+        if expected not in (None, handshake.peer.address):
+            raise OtherSiteError(expected)
         self._check_network(sock, handshake.peer)
         await self._block_while_partitioned(handshake.peer.address)
         if not handshake.is_done:  # the next frame is PROOF
+            self._check_for_nat(sock, handshake.address)
             await self._reserve_peer(handshake.peer, dial_done)
+
+    def _check_for_nat(self, sock: PeerSocket, advertised: Address) -> None:
+        """Keep a private address from a peer beyond NAT, which may know another node by that address."""
+        local, remote = sock.get_extra_info("sockname"), sock.get_extra_info("peername")
+        if local and remote and is_behind_nat(local_ip=local[0], remote_ip=remote[0], seen_ip=sock.seen_ip):
+            self._handle_behind_nat(normalize_ip(local[0]), normalize_ip(sock.seen_ip))
+            if advertised != self._hello.address:
+                raise AddressChangedError(advertised)
 
     async def _reserve_peer(self, remote: PeerHello, dial_done: asyncio.Event) -> None:
         """Become the only attempt that sends a proof to ``remote``, or abort if a link already exists."""

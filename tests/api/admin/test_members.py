@@ -12,6 +12,8 @@ import pytest
 
 from kvgossip.api.admin import member_events
 from kvgossip.config import FEATURES
+from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.model.member import HOST_NAME_TAG
 from kvgossip.node.health import Vitals
 from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.node.replication.convergence_check import ConvergenceChecks
@@ -265,6 +267,24 @@ def test_forget_by_shared_name_removes_only_departed_member(n1: RunningServer) -
         forgotten = n1.call("POST", "/v1/cluster/forget/same").json()["forgotten"]
         assert forgotten == [{"name": "same", "replica": gone}]
         until(lambda: members_of(n1)["same"]["state"] == "alive")
+
+
+@pytest.mark.parametrize("is_host_name", [True, False])
+def test_hosts_that_share_a_host_name_are_not_taken_for_one_node(
+    n1: RunningServer, monkeypatch: pytest.MonkeyPatch, is_host_name: bool
+) -> None:
+    local = n1.node.replica.members(n1.node.now())[0]
+    board = replace(local.member, name="board", tags=(HOST_NAME_TAG,) if is_host_name else ())
+    statuses = [local]
+    for number, state in enumerate(("alive", "down", "down"), start=2):
+        member = replace(board, replica=ReplicaId(number), peer=Address(f"127.0.0.{number}:1"))
+        statuses.append(replace(local, member=member, state=state, is_self=False))
+    forgotten: list[int] = []
+    monkeypatch.setattr(type(n1.node.replica), "members", lambda *_: statuses)
+    monkeypatch.setattr(n1.node, "forget", lambda replica: replica > 2 and not forgotten.append(replica))
+    assert n1.get("/v1/status").json()["members"]["reused_names"] == ([] if is_host_name else ["board"])
+    assert n1.call("POST", "/v1/cluster/forget/board").status == (400 if is_host_name else 200)
+    assert forgotten == ([] if is_host_name else [3, 4])
 
 
 @pytest.mark.parametrize("address", ["127.0.0.0%2F8:7701", "0.0.0.0:7701", "127.0.0.1:0", "127.0.0.1:"])

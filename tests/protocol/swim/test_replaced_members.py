@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.model.member import Member
+from kvgossip.model.member import HOST_NAME_TAG, Member
 from kvgossip.protocol.swim.membership import FORGET_AFTER_PROBES
 from tests.protocol.swim.tables import (
     DOWN,
@@ -94,6 +94,30 @@ def test_same_name_joining_after_the_last_frame_is_a_successor() -> None:
 
 def test_same_name_on_another_port_is_not_a_successor() -> None:
     assert not is_forgotten(node_with_duplicate_name("n3:2"))
+
+
+@pytest.mark.parametrize("tagged", ["old", "new"])
+@pytest.mark.parametrize("address", ["n3:1", "elsewhere:1"])
+def test_host_name_identifies_a_successor_only_at_the_old_address(tagged: str, address: str) -> None:
+    """One of the two has no tag during an upgrade."""
+    tags = {"old": (), "new": (), tagged: (HOST_NAME_TAG,)}
+    old, new = replace(member(3), tags=tags["old"]), member(4, at=address)
+    assert is_replaced(old, replace(new, name="n3", tags=tags["new"])) == (address == "n3:1")
+
+
+@pytest.mark.parametrize("site", ["aaaaaa", "bbbbbb"])
+def test_chosen_name_identifies_a_successor_only_behind_the_same_router(site: str) -> None:
+    old = member(3, at="192-168-1-10.00000003.nat-aaaaaa.invalid:1")
+    new = member(4, at=f"192-168-1-10.00000004.nat-{site}.invalid:1")
+    assert is_replaced(old, replace(new, name=old.name)) == (site == "aaaaaa")
+
+
+def is_replaced(old: Member, new: Member) -> bool:
+    node1 = SwimNode(1, old)
+    node1.membership.handle_peer_activity(OLD, 10)
+    node1.table.merge_record(record(new), 20)
+    node1.membership.replaced.handle_joined([new])
+    return is_forgotten(node1)
 
 
 def test_same_name_that_ran_concurrently_is_a_successor_only_at_the_old_address() -> None:

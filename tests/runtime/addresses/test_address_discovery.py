@@ -74,14 +74,14 @@ def test_stale_ip_address_is_replaced_by_the_current_one() -> None:
     assert run_discovery([], host=LOCAL_IP) == (LOCAL_IP, 0)
 
 
-def test_finished_discovery_ignores_further_lookups() -> None:
+def test_lookup_of_a_name_that_was_replaced_meanwhile_is_ignored() -> None:
     changes = []
     discovery = AddressDiscovery(
         "box", lambda peer, name: remote_lookup(), lambda to, reason: changes.append(to)
     )
 
     async def remote_lookup() -> list[str]:
-        assert discovery.finish()
+        discovery.restart(LOCAL_IP)
         return []
 
     async def verify_twice() -> None:
@@ -89,7 +89,6 @@ def test_finished_discovery_ignores_further_lookups() -> None:
         await discovery.verify_with_peer(PEER, LOCAL_IP)
 
     asyncio.run(verify_twice())
-    assert not discovery.finish()
     assert not changes
 
 

@@ -1,50 +1,173 @@
-"""Tests nodes behind separate NAT routers that all have the same private address."""
+"""Tests nodes behind NAT routers. A fake network maps their private addresses to loopback."""
 
 from contextlib import AsyncExitStack
+from ipaddress import ip_address
+from pathlib import Path
+from random import Random
 
 import pytest
 
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.model.ids import Address
-from kvgossip.runtime import node
+from kvgossip.model.nat_name import NatName
+from kvgossip.runtime.addresses.address_discovery import is_behind_nat
+from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.peering.advertiser import AdvertisedAddresses
+from kvgossip.runtime.settings import Settings
+from kvgossip.runtime.transport.rejection_messages import IS_BEHIND_NAT
+from kvgossip.runtime.transport.websocket import PeerSocket
 from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
+from tests.runtime.peers import LoopbackPeer
 from tests.waiting import until_async
 
-PRIVATE_ADDRESS = Address("192.0.2.10:7701")
+FIRST, SECOND = "192.0.2.10", "192.0.2.11"
+type Lan = dict[str, BranchNode]
 
 
-class NodeBehindNat(LoopbackNode):
-    """A node for which dialing ``PRIVATE_ADDRESS`` reaches the node itself."""
+class BranchNode(LoopbackNode):
+    """A node at ``ip`` on ``lan``. Peers elsewhere see it as ``router``, which 0.17.0 does not report."""
+
+    def __init__(
+        self, lan: Lan, ip: str, router: str, *seeds: str, data_dir: Path | None = None, port: str = ""
+    ) -> None:
+        super().__init__("box", seeds=seeds, data_dir=data_dir, peer_listen=port or "127.0.0.1:0")
+        self._lan, self._ip, self._router = lan, ip, router
+        lan[ip] = self
+
+    async def start(self, peer_socket: object = None) -> None:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Settings, "peer_address", lambda *_: Address(f"{self._ip}:7701"))
+            await super().start()
 
     def _assemble(self, advertised: AdvertisedAddresses) -> Engine:
         engine = super()._assemble(advertised)
         dialer = self._network.transport._connector._opener._dialer
-        connect, local = dialer.connect, Address(self.settings.peer_place)
-        dialer.connect = lambda to, *others: connect(local if to == PRIVATE_ADDRESS else to, *others)
+        connect = dialer.connect
+
+        async def connect_from_lan(to: Address, *others: object) -> PeerSocket:
+            endpoint = Endpoint.parse(to)
+            if not endpoint.is_loopback:
+                if endpoint.host not in self._lan:
+                    raise ConnectionRefusedError
+                return await connect(self._lan[endpoint.host].peer_bound.address, *others)
+            sock = await connect(to, *others)
+            read_info, sock.seen_ip = sock.get_extra_info, self._router
+            sock.get_extra_info = lambda name, default=None: (
+                (self._ip, 1) if name == "sockname" else read_info(name, default)
+            )
+            return sock
+
+        dialer.connect = connect_from_lan
         return engine
 
 
-@pytest.mark.long
-def test_nodes_with_the_same_private_address_connect_through_their_seeds(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async def choose_addresses(*settings: object) -> AdvertisedAddresses:
-        return AdvertisedAddresses(
-            PRIVATE_ADDRESS, Address("127.0.0.1:7700"), "as it finds itself behind its router"
-        )
+@pytest.fixture(autouse=True)
+def quick_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvgossip.runtime.node.SEED_CHECK_TIMEOUT_S", 0.0)
 
-    monkeypatch.setattr(node, "choose_advertised_addresses", choose_addresses)
+
+@pytest.mark.parametrize("ip", ["192.168.1.10", "fd00::1"])
+def test_nat_name_is_a_valid_host_name_that_is_dialed_at_the_private_address(ip: str) -> None:
+    name = NatName.create(ip, 7701, "198.51.100.1", Random(0))
+    assert NatName.parse(name.address) == name
+    assert name.address.encode("idna").decode() == name.address
+    assert Endpoint.parse_remote(name.address) == Endpoint(ip, 7701)
+
+
+@pytest.mark.parametrize("address", ["n1:7701", "10.0.0.1:7701", "1-2-3-999.00000000.nat-000000.invalid:1"])
+def test_other_addresses_are_no_nat_names(address: str) -> None:
+    assert NatName.parse(address) is None
+
+
+@pytest.mark.parametrize(
+    ("local_ip", "seen_ip", "expected"),
+    [
+        ("192.168.1.10", "198.51.100.1", True),
+        ("100.64.0.7", "::ffff:198.51.100.1", True),
+        ("192.168.1.10", "::ffff:192.168.1.10", False),
+        ("192.168.1.10", "10.0.0.1", False),  # a load balancer at the dialed address
+        ("192.168.1.10", "127.0.0.6", False),  # a sidecar
+        ("192.168.1.10", "", False),
+        ("127.0.0.1", "172.17.0.1", False),  # a published port
+        ("8.8.8.8", "198.51.100.1", False),
+    ],
+)
+def test_nat_is_told_from_a_proxy(local_ip: str, seen_ip: str, expected: bool) -> None:
+    assert is_behind_nat(local_ip=local_ip, remote_ip="10.0.0.1", seen_ip=seen_ip) == expected
+
+
+def test_hub_never_learns_the_private_address_that_branches_share() -> None:
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            await start_nodes(stack, hub := LoopbackNode("hub"))
+            branches = [BranchNode({}, FIRST, f"198.51.100.{number}", hub.peer) for number in (1, 2)]
+            await start_nodes(stack, *branches)
+            await until_async(lambda: alive_count(hub) == 3)
+            assert hub.links().keys() == {branch.peer for branch in branches}
+            await branches[0].write("a", "1")
+            await until_async(lambda: len({node.root for node in (hub, *branches)}) == 1)
+            assert not hub.replica.members(hub.now())[1].member.is_namesake_of(
+                hub.replica.members(hub.now())[2].member
+            )
+        assert f'"{FIRST}:7701"' not in hub.lines.getvalue()
+
+    run(main())
+
+
+def test_neighbors_keep_their_names_and_meet_after_a_restart_without_the_uplink(tmp_path: Path) -> None:
+    def make_branch(hub: Address) -> list[BranchNode]:
+        lan: Lan = {}
+        return [BranchNode(lan, ip, "198.51.100.1", hub, data_dir=tmp_path / ip) for ip in (FIRST, SECOND)]
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
+            await start_nodes(stack, hub := LoopbackNode("hub"))
+            await start_nodes(stack, *(branch := make_branch(hub.peer)))
+            await until_async(lambda: all(alive_count(node) == 3 and node.is_ready for node in branch))
+            names = [node.peer for node in branch]
+            assert all(map(NatName.parse, names))
+        async with AsyncExitStack() as stack:
+            await start_nodes(stack, *(branch := make_branch(hub.peer)))
+            assert [node.peer for node in branch] == names
+            await branch[0].write("a", "1")
+            await until_async(lambda: branch[1].read("a") is not None)
+
+    run(main())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_hub", [True, False], ids=["hub", "forwarded-ports"])
+def test_address_conflict_reveals_nat_that_no_peer_reports(has_hub: bool) -> None:
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
             public = free_addresses(3)
-            nodes = [NodeBehindNat(address, seeds=tuple(public), peer_listen=address) for address in public]
+            seeds = public[:1] if has_hub else public
+            nodes: list[LoopbackNode] = [BranchNode({}, FIRST, "", *seeds, port=port) for port in public]
+            if has_hub:
+                nodes[0] = LoopbackNode("hub", peer_listen=public[0])
             await start_nodes(stack, *nodes)
             await until_async(lambda: all(alive_count(node) == 3 for node in nodes))
-            await nodes[0].write("a", "1")
+            assert len({node.peer for node in nodes}) == 3
+            await nodes[1].write("a", "1")
             await until_async(lambda: len({node.root for node in nodes}) == 1)
+
+    run(main())
+
+
+@pytest.mark.parametrize("occupant", ["member", "stranger", "self"])
+def test_frames_for_a_nat_name_never_reach_another_node_at_its_private_address(occupant: str) -> None:
+    async def main() -> None:
+        cluster = "other" if occupant == "stranger" else "test"
+        async with LoopbackPeer() as sender, LoopbackPeer(cluster=cluster) as other:
+            port = sender.port if occupant == "self" else other.port
+            branch = NatName(ip_address("127.0.0.1"), "0" * 8, "0" * 6, port).address
+            sender.send(branch)
+            await until_async(lambda: bool(sender.failed[branch] or other.received))
+            assert sender.transport.links()[branch].last_error == IS_BEHIND_NAT
+            assert not other.received
+            assert not sender.transport.aliases
+            assert not sender.transport.is_self(branch)
 
     run(main())

@@ -10,6 +10,7 @@ import pytest
 
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Event
+from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
 from kvgossip.runtime.addresses.seeds import DialResult, DialResults, SeedResolver, SeedState, seed_statuses
 from kvgossip.runtime.event_loop import run
@@ -317,3 +318,27 @@ def test_a_name_is_this_node_unless_it_may_also_lead_to_another(
     if by_name is not None:
         results.record(Address("n2:7701"), by_name)
     assert state(results, *states) == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "ip", "bound", "expected"),
+    [
+        ("n1.example", "127.0.0.1", "192.0.2.1:7701", "192.0.2.1:7701"),
+        ("alias", "127.0.1.1", "192.0.2.1:7701", "192.0.2.1:7701"),
+        ("tunnel", "127.0.0.1", "192.0.2.1:7701", "127.0.0.1:7701"),
+        ("n1", "127.0.1.1", "192.0.2.1:7702", "127.0.1.1:7701"),
+        ("n1", "127.0.1.1", "127.0.0.2:7701", "127.0.1.1:7701"),
+    ],
+)
+def test_own_name_on_loopback_is_dialed_where_the_node_listens(
+    set_dns: SetDnsRecords, monkeypatch: pytest.MonkeyPatch, name: str, ip: str, bound: str, expected: str
+) -> None:
+    monkeypatch.setattr(socket, "gethostname", lambda: "n1")
+    set_dns({name: [ip]})
+
+    async def scenario(seeds: SeedResolver) -> None:
+        seeds.peer_bound = Endpoint.parse(bound)
+        await until_async(lambda: bool(seeds.lookups()[0][1]))
+        assert seeds.addresses() == (expected,)
+
+    with_seeds((f"{name}:7701",), [], scenario)

@@ -128,6 +128,15 @@ RECOVERY_MUTANTS = (
         "SpaceComesBack",
         "lone_embedded_node_collects",
     ),
+    # -- a host name is no identity
+    Mutant(
+        "host-name-identifies-a-successor",
+        "model/member.py",
+        " or HOST_NAME_TAG in (*self.tags, *other.tags):",
+        ":",
+        "ForgettingWaits",
+        "same_host_name_evicts_nobody",
+    ),
     # -- an address conflict is reported, and the refused member stays
     Mutant(
         "refused-member-counts-as-replaced",

@@ -5,6 +5,7 @@ They run the deployment and the checkers of ``operator_histories.py``, and end w
 
 from collections.abc import Callable
 
+from kvgossip.model.member import HOST_NAME_TAG
 from kvgossip.sim.hosts import address_of
 from kvgossip.sim.scheduler import SECOND
 from tests.simulation.clients.recovery import run_check
@@ -214,6 +215,24 @@ def copied_address_evicts_nobody(seed: int) -> None:
     check_recovery(deployment)
 
 
+def same_host_name_evicts_nobody(seed: int) -> None:
+    """While a member is cut off, another host with its host name joins, and a key is deleted."""
+    deployment = Deployment(seed, [Storage.DURABLE] * 3, Seeds.FIRST, CHECKERS)
+    hub, first, second = deployment.nodes
+    for board in (first, second):
+        board.display_name, board.tags = first.name, (HOST_NAME_TAG,)
+    _start(deployment, hub, first)
+    _wait(deployment, "a key is written", lambda: deployment.put(first))
+    deployment.harness.run(3_000)
+    deployment.split([first])
+    _wait_until_seen(deployment, first, "down", by=(hub,))
+    _start(deployment, second)
+    _wait(deployment, "the key is deleted", lambda: deployment.delete(hub))
+    deployment.harness.run(2 * TIMERS_MS)
+    deployment.heal()
+    check_recovery(deployment)
+
+
 SCENARIOS = (
     healed_member_survives_restart,
     stopped_nodes_meet_without_seed,
@@ -229,6 +248,7 @@ SCENARIOS = (
     failed_join_changes_nothing,
     lone_embedded_node_collects,
     copied_address_evicts_nobody,
+    same_host_name_evicts_nobody,
 )
 
 

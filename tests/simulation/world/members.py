@@ -10,7 +10,7 @@ from typing import NamedTuple
 from kvgossip.config import Tuning
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Address, Key, ReplicaId, format_id
-from kvgossip.model.member import Member, MemberClaim
+from kvgossip.model.member import HOST_NAME_TAG, Member, MemberClaim
 
 
 class Row(NamedTuple):
@@ -158,9 +158,15 @@ class Forgetting(NamedTuple):
 
     @property
     def is_replacement(self) -> bool:
-        """True if a live member has the same name, which justifies a shorter wait and needs no majority."""
-        rows = self.process.counted.values()
-        return any(row.is_live and row.member.name == self.member.name for row in rows)
+        """True if a live member has the same name, which justifies a shorter wait and needs no majority.
+
+        A name that is only the host's counts only at the same address.
+        """
+        old = self.member
+        return any(
+            new.name == old.name and (new.peer == old.peer or HOST_NAME_TAG not in (*old.tags, *new.tags))
+            for new in (row.member for row in self.process.counted.values() if row.is_live)
+        )
 
 
 class IdlePeriod(NamedTuple):
