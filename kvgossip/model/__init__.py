@@ -9,7 +9,7 @@ performs I/O. In reading order, each with the terms that it defines:
 * ``crdt``: registers, counters and TTLs (*tombstone*, *sibling*, *context*, *shard*, *touch*, *cutoff*).
 * ``encoding``, ``digest``: the canonical bytes of an entry, and their hashes.
 * ``gc``: the rules for garbage collection (*GC horizon*).
-* ``member``, ``cluster_identity``, ``aggregate``: the cluster, its secret and its nodes.
+* ``member``, ``nat_name``, ``cluster_identity``, ``aggregate``: the cluster, its secret and its nodes.
 * ``health``: why a node's answers may not be current, and who reacts to that (*verdict*).
 * ``tokens``, ``history``, ``permissions``, ``idempotency_record``: values behind client features.
 * ``database_names``, ``pubsub``: Redis databases and published messages.

@@ -149,12 +149,15 @@ def _table(response: dict[str, Any], *, is_wide: bool) -> tuple[TableRow, list[T
     members = response["members"]
     if is_wide:
         return WIDE_HEADER, [_wide_row(member) for member in members]
-    return HEADER, [_row(member) for member in members]
+    labels = [(member["name"], member["api"]) for member in members if not member["replaced_by"]]
+    return HEADER, [
+        _row(member, is_ambiguous=labels.count((member["name"], member["api"])) > 1) for member in members
+    ]
 
 
-def _row(member: member_format.Member) -> TableRow:
+def _row(member: member_format.Member, *, is_ambiguous: bool) -> TableRow:
     return (
-        str(member["name"]),
+        f"{member['name']} ({member['replica']})" if is_ambiguous else str(member["name"]),
         str(member["state"]),
         member_format.short_last_heard(member),
         str(member["zone"]) or "–",

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from kvgossip.cli.cluster import members as members_command
 from kvgossip.cli.cluster import status_format
 from kvgossip.cli.cluster.status_format import health, short_health, short_last_heard
 from kvgossip.cli.local_cluster import free_addresses
@@ -287,3 +288,10 @@ def member_summary(url: str, capfd: Captured, name: str) -> list[object]:
     members = json.loads(capfd.readouterr().out)["members"]
     found = [[m["state"], m["zone"], m["tags"]] for m in members if m["name"] == name]
     return found[0] if found else [None]
+
+
+def test_members_with_one_name_and_address_show_their_replica_ids(n1: RunningServer) -> None:
+    (local,) = n1.get("/v1/cluster/members").json()["members"]
+    members = [local, {**local, "replica": "twin"}, {**local, "api": "elsewhere:7700"}]
+    _, rows = members_command._table({"members": members}, is_wide=False)
+    assert [row[0] for row in rows] == [f"n1 ({local['replica']})", "n1 (twin)", "n1"]
