@@ -39,7 +39,11 @@ def resolve_settings(
     if credentials_file is not None:
         file = CredentialsFile.read(_path_of(credentials_file))
         has_token = token is not None or token_file is not None
-        file = file._replace(token="" if has_token else file.token, ca="" if ca_file else file.ca)
+        file = file._replace(
+            url=file.url if url is None else "",
+            token="" if has_token else file.token,
+            ca="" if ca_file else file.ca,
+        )
     credentials = ClientCredentials(
         # The CA is read on first use, by when the application may have changed its working directory.
         ca_file=_path_of(ca_file).absolute() if ca_file else None,
@@ -50,7 +54,8 @@ def resolve_settings(
     )
     if url is None:
         url = DEFAULT_URL if file is None else file.url
-    return NodeOrder(credentials.parse_urls(url if isinstance(url, str) else ",".join(url))), credentials
+    urls = credentials.parse_urls(url if isinstance(url, str) else ",".join(url))
+    return NodeOrder(urls, credentials), credentials
 
 
 def _allows_plaintext(argument: object) -> bool:

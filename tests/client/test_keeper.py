@@ -10,6 +10,7 @@ import pytest
 
 from kvgossip.client.errors import AccessDeniedError, Unavailable, UnreachableError, rejection_error
 from kvgossip.client.http.connection_errors import TimedOut
+from kvgossip.client.http.failover import NodeOrder
 from kvgossip.client.http.request import Headers, HttpResponse
 from kvgossip.client.keep_alive.claims import ClaimCalls
 from kvgossip.client.keep_alive.keeper import WITHDRAWAL_S_MAX, Keeper
@@ -63,7 +64,9 @@ class World:
 
     def _add_holder(self, value, ttl_s, urls):
         calls = KeyCalls.of_arguments("k", value, ttl_s, None)
-        keeper = Keeper(calls, urls, timeout_s=10, warn=self.warnings.append, clock=lambda: self.now_s)
+        keeper = Keeper(
+            calls, NodeOrder(urls), timeout_s=10, warn=self.warnings.append, clock=lambda: self.now_s
+        )
         self.holders.append(Holder(keeper))
         return self.holders[-1]
 

@@ -1,8 +1,11 @@
 """A command's connection settings: the node URLs, credentials and timeout from ``add_url``."""
 
+import time
+from collections.abc import Iterator
 from functools import cached_property
+lazy from random import shuffle
 
-from kvgossip.client.http.failover import NodeOrder
+from kvgossip.client.http.failover import FAILOVER_TIMEOUT_S, NodeOrder
 from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, ClientCredentials, SettingNames
 from kvgossip.client.nodes.node_url import NodeUrl, redact_secrets
 
@@ -11,7 +14,7 @@ TIMEOUT_S = 30.0
 SINGLE_NODE_COMMANDS = frozenset(
     {"backup", "compact", "declare-complete", "diff", "invite", "join", "leave", "restore", "rtt", "status"}
 )
-"""Commands whose meaning depends on the node. They use the first URL and never fail over."""
+"""Commands whose meaning depends on the node. They use one URL and never fail over."""
 FLAGS = SettingNames(
     url="--url",
     ca_file="--ca-file FILE",
@@ -52,6 +55,7 @@ class Nodes:
         self.credentials = credentials
         self._text = text
         self._first_only = first_only
+        self._follows_file = credentials.file is not None and credentials.file.url in ("", text)
 
     @cached_property
     def node_order(self) -> NodeOrder:
@@ -59,7 +63,13 @@ class Nodes:
 
         Raises ``SettingError`` if a URL is invalid.
         """
-        return NodeOrder(self._urls()[: 1 if self._first_only else None])
+        urls = self._urls()
+        order = NodeOrder(urls, self.credentials if self._follows_file else None)
+        if self._first_only:
+            return NodeOrder(
+                [next((url for url in order.own_urls if not self._try_to_connect(url)), urls[0])]
+            )
+        return order
 
     def with_timeout(self, timeout_s: float) -> Nodes:
         return self._with(timeout_s=timeout_s)
@@ -70,7 +80,37 @@ class Nodes:
 
     def split(self) -> list[Nodes]:
         """Return a copy for each URL, which never fails over. Raises ``SettingError`` if one is invalid."""
-        return [self._with(node_order=NodeOrder([url])) for url in self._urls()]
+        order = self.node_order
+        order.refresh()
+        for pause_s in order.wait_for_nearest(order.urls):
+            time.sleep(pause_s)
+        urls = self._urls() if self._first_only else order.urls
+        return [self.only(url) for url in urls]
+
+    def reachable(self, *, shuffles: bool = False) -> Iterator[Nodes]:
+        """Like ``split``, for a caller that tries one after another.
+
+        A URL that accepts no connection within the short timeout is left out, unless there is no other.
+        """
+        nodes = self.split()
+        if shuffles:
+            shuffle(nodes)
+        silent: list[Nodes] = []
+        has_node = False
+        for node in nodes:
+            url = node.node_order.first
+            error = self._try_to_connect(url) if len(nodes) > 1 else None
+            has_node |= error is None
+            if isinstance(error, TimeoutError):
+                silent.append(node)
+            elif error is None or url not in self.node_order.local_guesses:
+                yield node
+        if not has_node:
+            yield from silent[:1]
+
+    def only(self, url: NodeUrl) -> Nodes:
+        """Return a copy for one URL, which never fails over."""
+        return self._with(node_order=NodeOrder([url]))
 
     def anonymous(self) -> Nodes:
         """Return a copy for public endpoints, which sends no credentials and accepts any certificate."""
@@ -89,6 +129,19 @@ class Nodes:
         nodes = copy(self)
         vars(nodes).update(overrides)
         return nodes
+
+    def _try_to_connect(self, url: NodeUrl) -> OSError | None:
+        """Return None if a server with a trusted certificate soon accepts a connection. Nothing is sent."""
+        from kvgossip.client.http.transport import connect
+
+        context = self.credentials.tls_context if url.is_encrypted else None
+        try:
+            connect(url.host, url.port, context, min(self.timeout_s, FAILOVER_TIMEOUT_S)).close()
+        except OSError as error:
+            return error
+        except UnicodeError:
+            return OSError("invalid host name")
+        return None
 
     def _urls(self) -> list[NodeUrl]:
         return self.credentials.parse_urls(self._text)

@@ -24,14 +24,21 @@ class Cluster:
     """Supplies what the other settings do not."""
     allow_plaintext: bool = False
 
-    def nodes(self) -> list[Nodes]:
-        """Return the settings of each node, with freshly read credentials. Raises ``SettingError``."""
+    def addresses(self) -> set[str]:
+        order = self.nodes().node_order
+        urls = set(order.urls).difference(order.local_guesses)
+        return {format_address(url.host, url.port) + url.path for url in urls}
+
+    def nodes(self) -> Nodes:
+        """Return the settings, with freshly read credentials. Raises ``SettingError``."""
         flag, urls, file = self.flag, self.urls, None
         names = SettingNames(flag, f"{flag}-ca-file FILE", f"{flag}-token-file FILE", "--allow-plaintext")
         if self.credentials_file is not None:
             file = CredentialsFile.read(self.credentials_file)
             file = file._replace(
-                token="" if self.token_file else file.token, ca="" if self.ca_file else file.ca
+                url="" if urls else file.url,
+                token="" if self.token_file else file.token,
+                ca="" if self.ca_file else file.ca,
             )
             urls = urls or file.url
         if urls is None:
@@ -45,8 +52,4 @@ class Cluster:
             file=file,
             allow_plaintext=self.allow_plaintext,
         )
-        return Nodes(urls, self.timeout_s, credentials=credentials).split()
-
-    def addresses(self) -> set[str]:
-        urls = [node.node_order.first for node in self.nodes()]
-        return {format_address(url.host, url.port) + url.path for url in urls}
+        return Nodes(urls, self.timeout_s, credentials=credentials)

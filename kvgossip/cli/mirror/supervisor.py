@@ -11,7 +11,6 @@ Without such a node, the mirror warns once and carries on. It returns to such a 
 that has passed its probation (``client/http/probation.py``).
 """
 
-import random
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
@@ -39,6 +38,7 @@ from kvgossip.cli.terminal.output import print_note
 from kvgossip.client.errors import RequestError
 from kvgossip.client.following.node_health import NodeHealth
 from kvgossip.client.http.probation import Probation, ReturnHistory
+from kvgossip.client.nodes.credentials_file import CredentialsFile
 from kvgossip.model.ids import Key
 from kvgossip.model.permissions import Action
 
@@ -91,8 +91,12 @@ class _Side:
     return_url: str = ""
     """The one that has passed."""
 
+    file: CredentialsFile | None = field(init=False)
+    """The version of the credentials file with which the node was chosen."""
+
     def __post_init__(self) -> None:
-        urls = (node.node_order.first.redacted for node in self.cluster.nodes())
+        self.file = self.client.pool.credentials.file
+        urls = (node.node_order.first.redacted for node in self.cluster.nodes().split())
         self.probations = {
             url: self.returns.start_probation() for url in takewhile(self.client.url.__ne__, urls)
         }
@@ -211,6 +215,9 @@ class Supervisor:
 
     def step(self, replicator: Replicator) -> None:
         """Make the periodic checks if they are due, and let ``replicator`` work. Raises ``CommandError``."""
+        for side in self._sides:
+            if side.file is not None and side.client.pool.credentials.current_file() is not side.file:
+                raise CommandError(f"{side.file.path} has changed", ExitCode.UNHEALTHY)
         if time.monotonic() >= self._check_due_s:
             assert self._acceptance is not None
             self._acceptance.recheck()
@@ -296,11 +303,9 @@ class Supervisor:
             return msgspec.structs.replace(record, prefixes=[*self.prefixes], destination_addresses=addresses)
         return record
 
-    def _candidates(self, cluster: Cluster) -> list[Nodes]:
-        nodes = cluster.nodes()
-        if self._failure_count > 1:  # the first node may pass every check and still fail, as with a bad disk
-            random.shuffle(nodes)
-        return nodes
+    def _candidates(self, cluster: Cluster) -> Iterator[Nodes]:
+        # The first node may pass every check and still fail, as with a bad disk.
+        return cluster.nodes().reachable(shuffles=self._failure_count > 1)
 
     # -- nodes that are cut off or unhealthy
 
@@ -335,8 +340,11 @@ class Supervisor:
 
     def _probe_earlier_nodes(self, side: _Side) -> None:
         with suppress(CommandError, RequestError):
-            for node, (url, probation) in zip(side.cluster.nodes(), side.probations.items(), strict=False):
-                is_healthy = False
+            for node in side.cluster.nodes().split():
+                url, is_healthy = node.node_order.first.redacted, False
+                if url == side.client.url:
+                    break
+                probation = side.probations.setdefault(url, side.returns.start_probation())
                 with suppress(CommandError, RequestError), closing(Client(node)) as client:
                     is_healthy = self._is_better_node(client, side)
                 if probation.record(is_healthy=is_healthy):
@@ -346,7 +354,7 @@ class Supervisor:
 
     def _search_better_node(self, side: _Side) -> None:
         with suppress(CommandError, RequestError):  # the token file may be unreadable for a moment
-            for node in side.cluster.nodes():
+            for node in side.cluster.nodes().reachable():
                 with suppress(CommandError, RequestError), closing(Client(node)) as client:
                     if client.url != side.client.url and self._is_better_node(client, side):
                         side.has_better_node = True

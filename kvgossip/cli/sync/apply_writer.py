@@ -22,13 +22,13 @@ During a partition, a key may be written at several nodes, and its result is the
 
 import json
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
-from itertools import chain
+from itertools import chain, filterfalse
 from typing import NamedTuple
 
 from kvgossip.cli.cluster.readiness import is_serving
@@ -41,7 +41,9 @@ from kvgossip.cli.sync.apply_files import SourceFiles
 from kvgossip.cli.sync.guards import CutOff, check_complete, check_permissions, find_cut_off
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import print_note
+from kvgossip.client.http import distance
 from kvgossip.client.http.session import NEW_SESSION
+from kvgossip.client.nodes.node_url import NodeUrl
 from kvgossip.model import permissions
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.model.ids import Key, Kind, name_of
@@ -94,7 +96,7 @@ class Planner:
 
     def make_plan(self, nodes: Nodes) -> Plan:
         """Compare the source with the nodes, and warn of those that are cut off. Raises ``CommandError``."""
-        cut_offs = self._survey(nodes.split())
+        cut_offs = self._survey(nodes)
         main = min(cut_offs, key=lambda node: cut_offs[node] is not None)
         for cut_off in filter(None, cut_offs.values()):
             print_note(f"warning: {cut_off.reason}")
@@ -118,26 +120,42 @@ class Planner:
         nodes.node_order.prefer(main.node_order.first)
         return Plan(self.source.prefix, len(self.source), [self._compare(nodes), *other_plans])
 
-    def _survey(self, nodes: Sequence[Nodes]) -> dict[Nodes, CutOff | None]:
+    def _survey(self, cluster: Nodes) -> dict[Nodes, CutOff | None]:
         """Probe the nodes concurrently, and return the usable ones in order. Raises ``CommandError``."""
-        timeout_s = nodes[0].timeout_s
-        timeouts_s = [PROBE_TIMEOUT_S] if len(nodes) > 1 and timeout_s > PROBE_TIMEOUT_S else []
-        for probe_timeout_s in [*timeouts_s, timeout_s]:
-            probed = [node.with_timeout(probe_timeout_s) for node in nodes]
-            if len(probed) == 1:  # Ctrl-C interrupts only the main thread
-                outcomes = [self._probe(probed[0])]
-            else:
-                with ThreadPoolExecutor(len(probed)) as pool:
-                    outcomes = list(pool.map(self._probe, probed))
-            errors = [outcome for outcome in outcomes if isinstance(outcome, CommandError)]
-            if len(errors) < len(nodes):
-                for error in errors:
-                    print_note(f"warning: skipped a node: {error}")
-                pairs = zip(nodes, outcomes, strict=True)
-                return {node: outcome for node, outcome in pairs if not isinstance(outcome, CommandError)}
-        # A configuration error, such as a bad token, outranks an outage.
-        refusal = next((error for error in errors if error.code is not ExitCode.UNREACHABLE), None)
-        raise refusal or CommandError("; ".join(map(str, errors)), ExitCode.UNREACHABLE)
+        order, timeout_s = cluster.node_order, cluster.timeout_s
+        nodes = {node.node_order.first: node for node in cluster.split()}
+        outcomes: dict[NodeUrl, CutOff | CommandError | None] = {}
+        retried = list(nodes)
+        if len(nodes) > 1 and timeout_s > PROBE_TIMEOUT_S:
+            distance.measure(nodes)
+            outcomes = self._probe_all(nodes, PROBE_TIMEOUT_S)
+            # A node may merely be slow, but the others must not wait again for a URL that is cut off.
+            retried = list(filterfalse(distance.is_silent, nodes)) or retried
+        if all(isinstance(outcome, CommandError) for outcome in outcomes.values()):
+            outcomes |= self._probe_all({url: nodes[url] for url in retried}, timeout_s)
+        errors = {url: outcome for url, outcome in outcomes.items() if isinstance(outcome, CommandError)}
+        usable = {url: outcome for url, outcome in outcomes.items() if not isinstance(outcome, CommandError)}
+        if not usable:
+            # A configuration error, such as a bad token, outranks an outage.
+            refusal = next((each for each in errors.values() if each.code is not ExitCode.UNREACHABLE), None)
+            raise refusal or CommandError("; ".join(map(str, errors.values())), ExitCode.UNREACHABLE)
+        for url, error in errors.items():
+            order.avoid(url)
+            if url not in order.local_guesses:
+                print_note(f"warning: skipped a node: {error}")
+        # The node on this host may be listed as well.
+        ports = {url.port for url in order.own_urls if url in usable and url not in order.local_guesses}
+        repeats = [url for url in order.local_guesses if url.port in ports]
+        return {nodes[url]: cut_off for url, cut_off in usable.items() if url not in repeats}
+
+    def _probe_all(
+        self, nodes: Mapping[NodeUrl, Nodes], timeout_s: float
+    ) -> dict[NodeUrl, CutOff | CommandError | None]:
+        probed = [node.with_timeout(timeout_s) for node in nodes.values()]
+        if len(probed) == 1:  # Ctrl-C interrupts only the main thread
+            return dict.fromkeys(nodes, self._probe(probed[0]))
+        with ThreadPoolExecutor(len(probed)) as pool:
+            return dict(zip(nodes, pool.map(self._probe, probed), strict=True))
 
     def _probe(self, node: Nodes) -> CutOff | CommandError | None:
         with closing(Client(node)) as client:

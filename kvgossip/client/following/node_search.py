@@ -74,6 +74,7 @@ class NodeSearch:
         """The result. Once it is set, the reader must handle no further line of its stream."""
         self._subscription = subscription
         self._node_order = node_order
+        self._urls = node_order.urls
         self._unprobed: set[NodeUrl] | None = None
         """The URLs whose first probe has not ended, or None while no search runs."""
         self._is_cut_off: bool | None = None
@@ -87,9 +88,11 @@ class NodeSearch:
     def update(self) -> None:
         """Start or stop searching, as the node's latest report requires."""
         is_cut_off = bool(self._subscription.health.cut_off)
-        if is_cut_off == self._is_cut_off or self.move is not None:
+        is_unchanged = is_cut_off == self._is_cut_off and self._urls == self._node_order.urls
+        if is_unchanged or self.move is not None:
             return
         self.stop()
+        self._urls = self._node_order.urls
         self._is_cut_off, order, source = is_cut_off, self._node_order, self._subscription.source.url
         urls = (filter if is_cut_off else takewhile)(lambda url: url.redacted != source, order.urls)
         self._unprobed = unprobed = set(urls)

@@ -26,11 +26,12 @@ def read_forever[T](
     """For one stream after another, yield ``Connected``, the items of each event, and ``Interrupted``.
 
     After ``Interrupted``, the caller either gives up or sleeps for ``reconnect_policy.next_delay_s``. A move
-    that the search has found is no interruption, and neither is the rotation of an account's token:
+    that the search has found is no interruption, and neither is a new token or credentials file:
     ``Connected`` follows at once.
     """
     while True:
         failure = search = account_token = None
+        is_outdated, file = False, pool.credentials.current_file()
         try:
             response = pool.send(subscription.request())
             if response.stream is None:
@@ -46,7 +47,11 @@ def read_forever[T](
             if search.move is None:
                 yield Connected(response.stream)
             for line in response.stream:
-                if search.move is not None:
+                pool.node_order.refresh()
+                is_outdated = pool.credentials.file is not file  # the node may no longer be trusted
+                if is_outdated:
+                    response.stream.close()
+                if is_outdated or search.move is not None:
                     break
                 event_count = subscription.event_count
                 items = subscription.handle_line(line)
@@ -66,6 +71,8 @@ def read_forever[T](
         finally:
             if search is not None:
                 search.stop()
+        if is_outdated:
+            continue
         for event in search.revivals() if search is not None else ():
             yield subscription.handle_line(event)
         if search is None or not search.finish():

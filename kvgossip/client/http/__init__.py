@@ -12,6 +12,7 @@ Reading order:
 * ``failover``, ``session`` and ``resend``: the generators.
 * ``pool``, ``connection`` and ``transport``, or ``async_pool``: the I/O.
 * ``probation`` and ``failback``: the return to an earlier URL.
+* ``distance``: finds the nearest node.
 * ``name_lookup``: resolves host names within the timeout.
 * ``timeouts``: the additional time for long jobs, and for writes that wait for other nodes.
 * ``in_flight``: discards a request that the client has given up.

@@ -4,7 +4,6 @@ import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Generator
 from contextlib import suppress
-from copy import copy
 from dataclasses import dataclass, field
 from math import inf
 from ssl import SSLContext, SSLError
@@ -18,6 +17,7 @@ from kvgossip.client.http.connection_errors import (
 )
 from kvgossip.client.http.failover import (
     FAILOVER_TIMEOUT_S,
+    PAUSE,
     Attempt,
     AttemptResult,
     NodeOrder,
@@ -73,10 +73,7 @@ class AsyncConnectionPool:
         self._pools: dict[asyncio.AbstractEventLoop, _LoopPool] = {}
 
     def __getstate__(self) -> dict[str, object]:
-        """Leave out the connections and the TLS context, which a copy creates on first use."""
-        credentials = copy(self.credentials)
-        credentials._context = None
-        return vars(self) | {"credentials": credentials, "_pools": {}}
+        return vars(self) | {"_pools": {}}
 
     async def send(self, request: Request) -> HttpResponse:
         """Send a request with failover. Raises ``RequestError`` if no node responds."""
@@ -112,6 +109,9 @@ class AsyncConnectionPool:
             except StopIteration as stop:
                 result: T = stop.value
                 return result
+            if attempt.request is PAUSE:
+                await asyncio.sleep(attempt.connect_timeout_s)
+                continue
             try:
                 outcome = await self._send_attempt(attempt)
             except RequestError as error:
@@ -204,7 +204,8 @@ class AsyncConnection:
         return step
 
     async def _send(self, request: Request, connect_timeout_s: float) -> HttpResponse:
-        is_reused = self.is_open
+        file = self._credentials.current_file()
+        is_reused = self.is_open and self._encoder.file is file
         if not is_reused:
             await self._connect(connect_timeout_s, maybe_applied=False)
         while True:
@@ -240,9 +241,9 @@ class AsyncConnection:
 
     async def _connect(self, timeout_s: float, *, maybe_applied: bool) -> None:
         self.close()
-        context = self._credentials.tls_context if self.url.is_encrypted else None
         try:
             self._encoder = RequestEncoder(self.url, self._credentials)
+            context = self._credentials.tls_context if self.url.is_encrypted else None
             deadline_s = asyncio.get_running_loop().time() + timeout_s
             *others, last = await resolve_async(self.url.host, self.url.port, timeout_s)
             async with asyncio.timeout_at(deadline_s):

@@ -74,6 +74,7 @@ class Failback:
             return None
         self._is_probe_owed = False
         order = self._pool.node_order
+        order.refresh()
         self._probations = probations = {
             url: self._probations.get(url) or order.returns.start_probation()
             for url in order.urls[: order.preferred_index]

@@ -99,7 +99,7 @@ class _Lookup:
         lookup = _running.setdefault(new._key, new)
         # A signal may have interrupted its creator just here. Starting it twice is harmless.
         if not lookup._is_started:
-            if not _start_thread(lookup._run):
+            if not start_thread(lookup._run):
                 lookup._run()
             lookup._is_started = True
         return lookup
@@ -161,7 +161,7 @@ def _get_addresses(host: str, port: int) -> list[Address]:
     return addresses
 
 
-def _start_thread(run: Callable[[], None]) -> bool:
+def start_thread(run: Callable[[], None]) -> bool:
     """Return False if this process cannot run another thread."""
     if sys.is_finalizing() or must_defer_threads():
         return False

@@ -5,9 +5,9 @@ The pool has no lock, so a signal handler may use a client that it has interrupt
 """
 
 import os
+import time
 from collections.abc import Generator
 from contextlib import suppress
-from copy import copy
 from typing import TYPE_CHECKING
 
 from kvgossip.client.errors import RequestError
@@ -17,6 +17,7 @@ from kvgossip.client.http.connection_errors import (
     check_response_origin,
 )
 from kvgossip.client.http.failover import (
+    PAUSE,
     Attempt,
     AttemptResult,
     NodeOrder,
@@ -46,10 +47,7 @@ class ConnectionPool:
         self._idle: dict[NodeUrl, list[Connection]] = {}
 
     def __getstate__(self) -> dict[str, object]:
-        """Leave out the connections and the TLS context, which a copy creates on first use."""
-        credentials = copy(self.credentials)
-        credentials._context = None
-        return vars(self) | {"credentials": credentials, "_idle": {}}
+        return vars(self) | {"_idle": {}}
 
     def send(self, request: Request) -> HttpResponse:
         """Send a request with failover. Raises ``RequestError`` if no node responds."""
@@ -64,7 +62,7 @@ class ConnectionPool:
         session and failover generators take over only if it fails.
         """
         node_order, timeout_s = self.node_order, self.timeout_s
-        if request.method not in ("GET", "PUT"):
+        if request.method not in ("GET", "PUT") or (node_order.has_file and node_order.refresh()):
             return self.run_attempts(session.send(node_order, request, timeout_s))
         # The snapshot fixes the session tokens of this request. Its first item is the Kv-Session header.
         snapshot, urls = session.snapshot(), node_order.order()
@@ -115,7 +113,10 @@ class ConnectionPool:
             except StopIteration as stop:
                 result: T = stop.value
                 return result
-            outcome = self._send_attempt(*attempt)
+            if attempt.request is PAUSE:
+                time.sleep(attempt.connect_timeout_s)
+            else:
+                outcome = self._send_attempt(*attempt)
 
     def _send_attempt(self, url: NodeUrl, request: Request, connect_timeout_s: float) -> AttemptResult:
         if self._pid != os.getpid():

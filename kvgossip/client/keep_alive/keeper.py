@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from kvgossip.client.errors import RejectedError, RequestError
 from kvgossip.client.http.connection_errors import TimedOut
-from kvgossip.client.http.failover import FAILOVER_TIMEOUT_S, combine_errors
+from kvgossip.client.http.failover import FAILOVER_TIMEOUT_S, NodeOrder, combine_errors
 from kvgossip.client.keep_alive.claims import MAP_SUFFIX, Claim, ClaimCalls
 from kvgossip.client.keep_alive.steps import KeyCalls, Pause, Send, Steps, Version, is_cut_off
 from kvgossip.client.keep_alive.withdrawal import NodeWithdrawal, Withdrawal
@@ -64,18 +64,18 @@ class Keeper:
     def __init__(
         self,
         calls: KeyCalls,
-        urls: Sequence[NodeUrl],
+        node_order: NodeOrder,
         *,
-        start_at: NodeUrl | None = None,
         timeout_s: float,
         warn: Callable[[str], None] = log.warning,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """The URLs before ``start_at`` count as failing until they respond."""
+        """The URLs before the one that ``node_order`` prefers count as failing until they respond."""
         self.withdrawal: Withdrawal | None = None
         self._calls = calls
         self._claim_calls = ClaimCalls(calls.key)
-        self._urls = tuple(dict.fromkeys(urls))
+        self._node_order = node_order
+        self._urls = tuple(dict.fromkeys(node_order.urls))
         self._warn = warn
         self._clock = clock
         self._ttl_s = float(calls.ttl)
@@ -104,7 +104,7 @@ class Keeper:
         """A version of another client that is being overwritten, until a claim for it has been filed."""
 
         self._failing: dict[NodeUrl, RequestError] = {}
-        self._passed_over = set(self._urls[: self._urls.index(start_at)] if start_at else ())
+        self._passed_over = set(self._urls[: self._urls.index(node_order.first)])
         self._lacking: set[NodeUrl] = set()
         """The nodes that lacked the value in the last round."""
         self._reported: set[object] = set()
@@ -154,7 +154,7 @@ class Keeper:
             else:
                 retry_s = min(retry_s, self._interval_s, inf if visits else RETRY_S_MAX)
                 due_s = min(self._clock() + retry_s, due_s)
-                yield Pause(max(0, due_s - self._clock()), is_retry=bool(self._failing))
+                yield Pause(max(0, due_s - self._clock()), is_retry=self._has_failures)
                 retry_s *= 2
 
     def withdraw(self) -> Steps[None]:
@@ -167,6 +167,7 @@ class Keeper:
         own_etags = {etag: end_s for etag, end_s in self._former_etags.items() if end_s > self._node_time_s()}
         if self._own is not None:
             own_etags[self._own.etag] = self._node_time_s() + self._ttl_s
+        yield from self._update_urls()
         urls = self._responsive_first()
         for index, url in enumerate(urls):
             remaining_s = deadline_s - self._clock()
@@ -202,6 +203,7 @@ class Keeper:
     # -- registering
 
     def _register_anywhere(self) -> Steps[bool]:
+        yield from self._update_urls()
         attempts = [
             (url, self._short_timeout_s) for url in sorted(self._urls, key=self._passed_over.__contains__)
         ]
@@ -268,8 +270,12 @@ class Keeper:
     # -- a round
 
     def _visit_nodes(self) -> Steps[list[_Visit]]:
+        yield from self._update_urls()
         visits: list[_Visit] = []
+        deadline_s = self._clock() + self._interval_s
         for url in self._responsive_first():
+            if visits and self._clock() > deadline_s:
+                break  # many silent URLs must not let the value expire at the node that responds
             # A node that has failed is tried again afterwards if it comes first, as a local node would.
             if self._is_settled(visits) and self._urls.index(url) > self._urls.index(visits[0].url):
                 continue
@@ -373,7 +379,7 @@ class Keeper:
             except RequestError as error:
                 self._failing[connected] = error
                 return
-        yield Pause(max(0, due_s - self._clock()), is_retry=bool(self._failing))
+        yield Pause(max(0, due_s - self._clock()), is_retry=self._has_failures)
 
     # -- other holders
 
@@ -432,6 +438,21 @@ class Keeper:
     def _node_time_s(self) -> float:
         return self._clock() + self._node_clock_offset_s
 
+    def _update_urls(self) -> Steps[None]:
+        """Follow the credentials file, and the distances of its nodes."""
+        order = self._node_order
+        order.refresh()
+        has_own_node = any(url in self._held and url not in self._failing for url in order.own_urls)
+        if not has_own_node:
+            for pause_s in order.wait_for_nearest(order.urls):
+                yield Pause(pause_s)
+        self._urls = tuple(dict.fromkeys(order.urls))
+        self._failing = {url: error for url, error in self._failing.items() if url in self._urls}
+
+    @property
+    def _has_failures(self) -> bool:
+        return any(url not in self._node_order.local_guesses for url in self._failing)
+
     def _responsive_first(self) -> list[NodeUrl]:
         return sorted(self._urls, key=lambda url: (url in self._failing, url in self._passed_over))
 
@@ -473,7 +494,7 @@ class Keeper:
 
     def _report_failures(self) -> None:
         for url in self._urls:
-            is_failing = url in self._failing
+            is_failing = url in self._failing and url not in self._node_order.local_guesses
             self._report(url, f"using another node: {self._describe_failure(url)}" if is_failing else None)
 
     def _report(self, topic: object, message: str | None) -> None:

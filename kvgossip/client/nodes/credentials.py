@@ -5,21 +5,24 @@ other CA is trusted. A token is sent only to the configured nodes, because redir
 user name and password in a URL take precedence over the token. Neither is sent to another host in plaintext,
 unless the user allows it.
 
-A token file or credentials file is read again when a node rejects the token, and not when the file changes.
-Successful requests therefore cost nothing extra, and a token that works is never replaced by one that the
-nodes do not know yet.
+A new token is adopted when a node rejects the old one, and not when its file changes, so a token that works
+is never replaced by one that the nodes do not know yet. Any other change to a credentials file may be meant
+to lock a host out. It is adopted within ``RELOAD_INTERVAL_S``, together with the rest of the file, and no
+connection from before it is used again. A file that is invalid in any part changes nothing.
 """
 
 import re
 import ssl
+import time
 from binascii import a2b_base64
 from contextlib import ExitStack, suppress
+from copy import copy
 from pathlib import Path
 from typing import NamedTuple
 
-from kvgossip.client.errors import SettingError
+from kvgossip.client.errors import SettingError, UnreachableError
 from kvgossip.client.fork_guard import ForkGuard
-from kvgossip.client.nodes.credentials_file import CredentialsFile
+from kvgossip.client.nodes.credentials_file import NEAREST, CredentialsFile
 from kvgossip.client.nodes.node_url import NodeUrl, parse_urls
 from kvgossip.client.nodes.setting_files import read_setting_file, read_setting_text
 from kvgossip.decoding import decode_pem
@@ -30,6 +33,7 @@ TOKEN_VARIABLE = "KVGOSSIP_TOKEN"
 It is not a setting, which keeps the secret out of configuration files and printed settings.
 """
 CA_FILE_BYTES_MAX = 16 << 20
+RELOAD_INTERVAL_S = 1.0
 _THIS_HOST = re.compile(r"localhost\.?|127\.[\d.]+|::1?|0\.0\.0\.0")
 _TOKEN = re.compile(r"[!-~]+")
 _BLOCK = rb"(-----BEGIN (TRUSTED |X509 |)CERTIFICATE-----%b([^-]*)-----END \2CERTIFICATE-----)"
@@ -73,23 +77,34 @@ class ClientCredentials:
         ``SettingError`` if the token is unusable.
         """
         self.setting_names = setting_names
-        self._token_source = file if file is not None and file.token else None
-        self._ca_source = file if file is not None and file.ca else None
-        self.ca_file = ca_file if self._ca_source is None else self._ca_source.path
+        self.file = file
+        """The version of the credentials file in use. A new token alone does not replace this object."""
+        self._ca_file = None if file is not None and file.ca else ca_file
         self.token = (
-            find_token(token_file, token or "")
-            if self._token_source is None
-            else _check_token(self._token_source.token, f"token in {self._token_source.path}")
+            _check_token(file.token, f"token in {file.path}")
+            if file is not None and file.token
+            else find_token(token_file, token or "")
         )
         self.has_token = self.token is not None
         self._pinned_certificate = pinned_certificate
         # The application may change its working directory. Symlinks stay, because Kubernetes swaps them.
         self._token_file = None if token_file is None else token_file.absolute()
-        if self._token_source is not None:
-            self._token_file = self._token_source.path
+        if file is not None and file.token:
+            self._token_file = file.path
         self._allow_plaintext = allow_plaintext
         self._skip_verification = skip_verification
-        self._context: ssl.SSLContext | None = None
+        self._context: tuple[CredentialsFile | None, ssl.SSLContext | None] = file, None
+        self._reload_due_s = time.monotonic() + RELOAD_INTERVAL_S
+        self._removed_urls: frozenset[NodeUrl] = frozenset()
+
+    def __getstate__(self) -> dict[str, object]:
+        """Leave out the TLS context, which a copy creates on first use."""
+        return vars(self) | {"_context": (None, None), "_reload_due_s": 0.0}
+
+    @property
+    def ca_file(self) -> Path | None:
+        file = self.file
+        return file.path if file is not None and file.ca else self._ca_file
 
     @property
     def default_scheme(self) -> str:
@@ -124,52 +139,107 @@ class ClientCredentials:
             self.headers(url)
         return urls
 
+    def urls_of(self, file: CredentialsFile) -> tuple[list[NodeUrl], list[NodeUrl]]:
+        """Return the URLs that the file lists, and those where this host may have an unlisted node."""
+        listed = self.parse_urls(file.url)
+        local = self.parse_urls(file.local_url) if file.order == NEAREST and file.local_url else []
+        return listed, [url for url in local if url not in listed]
+
+    def authorize(self, url: NodeUrl) -> tuple[CredentialsFile | None, str | None, dict[str, str]]:
+        """Return ``file``, with a token and headers that are not from a later version of it.
+
+        Raises ``UnreachableError`` if the file no longer lists the URL.
+        """
+        while True:
+            file, token, headers = self.file, self.token, self.headers(url)
+            if file is not None and url in self._removed_urls:
+                raise UnreachableError(f"{url.redacted}: {file.path} no longer lists it", maybe_applied=False)
+            if file is self.file:
+                return file, token, headers
+
+    def current_file(self, *, is_urgent: bool = False) -> CredentialsFile | None:
+        """Return ``file``, after adopting a new version if it is time to look for one."""
+        if self.file is not None and (is_urgent or time.monotonic() >= self._reload_due_s):
+            self._reload_file(self.file, needs_token=False)
+        return self.file
+
     def refresh_token(self, rejected: str | None) -> bool:
-        """Read the token file again, and return True if the token now differs from ``rejected``.
+        """Read the token's file again, and return True if the token now differs from ``rejected``.
 
         The last token stays in use while the file is missing, empty or malformed.
         """
-        with suppress(SettingError, OSError):
-            if self._token_file is not None and self._token_file.is_file():  # a pipe could block forever
-                self.token = (
-                    find_token(self._token_file, "")
-                    if self._token_source is None
-                    else _check_token(CredentialsFile.read(self._token_file).token, "token")
-                )
+        if self.file is not None:
+            self._reload_file(self.file, needs_token=True)
+        if self.file is None or not self.file.token:
+            with suppress(SettingError, OSError):
+                if self._token_file is not None and self._token_file.is_file():  # a pipe could block forever
+                    self.token = find_token(self._token_file, "")
         return self.token != rejected
 
     def reload(self) -> None:
-        """Read the token file again now, and the trusted certificates for the next connection."""
+        """Read the token's file again now, and the trusted certificates for the next connection."""
         self.refresh_token(self.token)
+        self._context = None, None
+
+    def _reload_file(self, old: CredentialsFile, *, needs_token: bool) -> None:
+        self._reload_due_s = time.monotonic() + RELOAD_INTERVAL_S
         with suppress(SettingError, OSError):
-            if self._ca_source is not None and self._ca_source.path.is_file():
-                self._ca_source = CredentialsFile.read(self._ca_source.path)
-        self._context = None
+            if not old.path.is_file():
+                return
+            new = CredentialsFile.read(old.path)
+            # Other settings keep overriding what they did.
+            new = new._replace(
+                url=old.url and new.url, token=old.token and new.token, ca="" if self._ca_file else new.ca
+            )
+            token = _check_token(new.token, "token")
+            if new._replace(token=old.token) != old:
+                self._adopt(old, new)
+            elif not needs_token:
+                return
+            if token is not None:  # after the file, so that no earlier connection gets it (``authorize``)
+                self.token = token
+
+    def _adopt(self, old: CredentialsFile, new: CredentialsFile) -> None:
+        """Raises ``SettingError``, and then changes nothing."""
+        removed = self._removed_urls
+        if new.url:
+            successor = copy(self)
+            successor.file = new
+            removed = removed.union(*self.urls_of(old)).difference(*successor.urls_of(new))
+        if new.ca:
+            with ForkGuard():
+                self._context = new, self._make_context(new)
+        self._removed_urls = removed
+        self.file = new
 
     def read_ca(self) -> bytes | None:
         """Return the content that ``ca_file`` stands for, or None without one. Raises ``SettingError``."""
-        if self._ca_source is not None:
-            return self._ca_source.ca.encode()
-        return None if self.ca_file is None else _read_certificates(self.ca_file, "ca-file")
+        if self.file is not None and self.file.ca:
+            return self.file.ca.encode()
+        return None if self._ca_file is None else _read_certificates(self._ca_file, "ca-file")
 
     @property
     def tls_context(self) -> ssl.SSLContext:
         """The TLS context, created on first use. Raises ``SettingError`` if a file has no certificate."""
-        context = self._context
-        if not isinstance(context, ssl.SSLContext):  # gevent replaces that class when it patches ssl
+        file, (source, context) = self.file, self._context
+        # gevent replaces that class when it patches ssl.
+        if source is not file or not isinstance(context, ssl.SSLContext):
             with ForkGuard():
-                context = self._context = self._make_context()
+                context = self._make_context(file)
+            self._context = file, context
         return context
 
-    def _make_context(self) -> ssl.SSLContext:
+    def _make_context(self, file: CredentialsFile | None) -> ssl.SSLContext:
         if self._skip_verification:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
-        elif self.ca_file is not None:
+        elif file is not None and file.ca:
+            context = _context_from_file("credentials-file", file.path, file.ca.encode())
+        elif self._ca_file is not None:
             # The file may also hold a node's own certificate, self-signed or without its CA.
-            setting = "ca-file" if self._ca_source is None else "credentials-file"
-            context = _context_from_file(setting, self.ca_file, self.read_ca() or b"")
+            content = _read_certificates(self._ca_file, "ca-file")
+            context = _context_from_file("ca-file", self._ca_file, content)
         elif self._pinned_certificate is not None:
             content = _read_certificates(self._pinned_certificate, "tls-cert")
             context = _context_from_file("tls-cert", self._pinned_certificate, content, leaf_only=True)

@@ -15,6 +15,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.sync import apply_writer, guards
 from kvgossip.cli.sync.apply_writer import ConditionalWriter
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.client.http import distance
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.ids import name_of
 from tests.api.server import memory_node, serving, url_of
@@ -590,3 +591,17 @@ def test_import_says_when_it_reads_an_ambiguous_object_as_one_key(server, apply,
 def test_other_commands_suggest_apply_for_a_directory(server, capsys, command):
     assert run_command(server, f"{command} .") == ExitCode.FAILURE
     assert "kvgossip apply" in capsys.readouterr().err
+
+
+def test_a_cut_off_url_is_not_probed_again_when_the_other_nodes_fail_too(monkeypatch):
+    def probe(planner, node):
+        probes.append((node.node_order.first.port, node.timeout_s))
+        return CommandError("no", ExitCode.UNREACHABLE)
+
+    probes = []
+    monkeypatch.setattr(apply_writer.Planner, "_probe", probe)
+    monkeypatch.setattr(distance, "measure", lambda urls: None)
+    monkeypatch.setattr(distance, "is_silent", lambda url: url.port == 1)
+    write("a.env", "mode=new\n")
+    assert main(["apply", "a.env", "--no-prefix", "--url", "127.0.0.1:1,127.0.0.1:2"]) == ExitCode.UNREACHABLE
+    assert sorted(probes) == [(1, apply_writer.PROBE_TIMEOUT_S), (2, apply_writer.PROBE_TIMEOUT_S), (2, 30)]
