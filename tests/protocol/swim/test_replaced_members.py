@@ -112,6 +112,13 @@ def test_chosen_name_identifies_a_successor_only_behind_the_same_router(site: st
     assert is_replaced(old, replace(new, name=old.name)) == (site == "aaaaaa")
 
 
+def test_branch_does_not_replace_the_host_that_has_its_private_address_in_the_head_office() -> None:
+    branch = Address("192-168-1-10.00000004.nat-aaaaaa.invalid:1")
+    node1 = node_with_duplicate_name(branch)
+    node1.membership.handle_advertised(Address("n3:1"), branch)
+    assert not is_forgotten(node1)
+
+
 def is_replaced(old: Member, new: Member) -> bool:
     node1 = SwimNode(1, old)
     node1.membership.handle_peer_activity(OLD, 10)
