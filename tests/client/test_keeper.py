@@ -603,3 +603,15 @@ def test_start_waits_for_a_node_that_is_not_ready_even_if_it_restarts():
     world.register()
     assert world.value(node) == MINE
     assert len(world.warnings) == 1
+
+
+def test_many_silent_urls_neither_end_the_key_at_a_cut_off_node_nor_starve_each_other():
+    world = World(node_count=24, ttl_s=6).register()
+    local, *others = world.nodes
+    local.is_cut_off = True
+    for node in others:
+        node.failure = "frozen"
+    world.run(60, present_at=[local])
+    others[-1].failure = None
+    world.run(30, present_at=[local])
+    assert world.value(others[-1]) == MINE

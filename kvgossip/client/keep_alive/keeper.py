@@ -105,6 +105,8 @@ class Keeper:
 
         self._failing: dict[NodeUrl, RequestError] = {}
         self._passed_over = set(self._urls[: self._urls.index(node_order.first)])
+        self._postponed: dict[NodeUrl, int] = {}
+        """The URLs for which the last round had no time. They come first among those that fail."""
         self._lacking: set[NodeUrl] = set()
         """The nodes that lacked the value in the last round."""
         self._reported: set[object] = set()
@@ -273,9 +275,12 @@ class Keeper:
         yield from self._update_urls()
         visits: list[_Visit] = []
         deadline_s = self._clock() + self._interval_s
-        for url in self._responsive_first():
+        urls, self._postponed = self._responsive_first(), {}
+        for url in urls:
             if visits and self._clock() > deadline_s:
-                break  # many silent URLs must not let the value expire at the node that responds
+                # Many silent URLs must not let the value expire at the node that responds.
+                self._postponed[url] = len(self._postponed)
+                continue
             # A node that has failed is tried again afterwards if it comes first, as a local node would.
             if self._is_settled(visits) and self._urls.index(url) > self._urls.index(visits[0].url):
                 continue
@@ -454,7 +459,11 @@ class Keeper:
         return any(url not in self._node_order.local_guesses for url in self._failing)
 
     def _responsive_first(self) -> list[NodeUrl]:
-        return sorted(self._urls, key=lambda url: (url in self._failing, url in self._passed_over))
+        def rank(url: NodeUrl) -> tuple[float, ...]:
+            turn = self._postponed.get(url, inf) if url in self._failing else -1
+            return turn, url in self._passed_over
+
+        return sorted(self._urls, key=rank)
 
     @property
     def _short_timeout_s(self) -> float:
