@@ -6,15 +6,20 @@ import pickle
 import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from math import inf
 from pathlib import Path
 from threading import Event
+from unittest.mock import Mock
 
 import pytest
 import trustme
 
 from kvgossip import AsyncClient, Client, UnreachableError
 from kvgossip.cli.flags.nodes import Nodes
+from kvgossip.cli.mirror import supervisor
+from kvgossip.cli.mirror.cluster import Cluster
 from kvgossip.cli.remote.client import Client as CommandClient
+from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.watch.event_stream import follow
 from kvgossip.client.nodes import credentials
 from kvgossip.client.nodes.credentials_file import CredentialsFile
@@ -124,6 +129,19 @@ def test_a_watch_drops_what_a_removed_node_still_sends(nodes: list[Node]) -> Non
         save(new.file)
         is_saved.set()
         assert next(events)["key"] == "new"
+
+
+def test_a_mirror_chooses_its_nodes_again(nodes: list[Node]) -> None:
+    old, new = nodes
+    cluster = Cluster("--from", None, DEADLINE_S, credentials_file=save(old.file))
+    client = CommandClient(cluster.nodes())
+    mirror = supervisor.Supervisor(cluster, cluster, ["app/"], Mock(), Mock())
+    mirror._sides = [supervisor._Side(cluster, Mock(), client, "c", None, Mock(), Mock())]
+    mirror._check_due_s = inf
+    mirror.step(Mock())
+    save(new.file)
+    with pytest.raises(CommandError, match="has changed"):
+        mirror.step(Mock())
 
 
 def test_a_keep_alive_moves_to_the_new_nodes(nodes: list[Node]) -> None:

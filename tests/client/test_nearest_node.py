@@ -112,7 +112,7 @@ def test_another_clusters_local_node_gets_no_request(site: Site, capfd) -> None:
     foreign = site.start("foreign", trustme.CA())
     path = site.save(local_url=url_of(foreign))
     assert read_everywhere(path, capfd) == {"near"}
-    site.far.respond = problem("not-ready")
+    site.near.respond = problem("not-ready")
     main(["rtt", "--credentials-file", str(path)])
     assert not foreign.requests
 
@@ -139,14 +139,22 @@ def test_a_client_returns_to_a_local_node_that_was_starting(site: Site, monkeypa
         until(lambda: client.get("a") == "local", "the client has returned")
 
 
-def test_a_command_for_one_node_uses_the_local_one_or_else_the_first(site: Site) -> None:
-    site.local.respond = site.far.respond = problem("not-ready")
+def test_a_command_for_one_node_uses_the_local_or_nearest_one_and_no_other(site: Site) -> None:
+    site.local.respond = site.near.respond = problem("not-ready")
     main(["rtt", "--credentials-file", str(site.save(local_url=url_of(site.local)))])
     assert site.local.requests
-    assert not site.far.requests
-    main(["rtt", "--credentials-file", str(site.save())])
-    assert site.far.requests
     assert not site.near.requests
+    main(["rtt", "--credentials-file", str(site.save())])
+    assert site.near.requests
+    assert not site.far.requests
+
+
+def test_no_other_node_leaves_in_place_of_one_that_is_down(site: Site) -> None:
+    file = CredentialsFile.read(site.save())._replace(url=f"{NOBODY},{url_of(site.local)}")
+    site.path.write_bytes(file.encode())
+    site.local.respond = problem("not-ready")
+    main(["leave", "--credentials-file", str(site.path)])
+    assert not site.local.requests
 
 
 def test_a_mirror_takes_no_guess_for_a_node_of_its_cluster(site: Site) -> None:

@@ -41,7 +41,7 @@ class Nodes:
         write_replicas: str | None = None,
         is_default: bool = False,
     ) -> None:
-        """``text`` is the value of ``--url``. With ``first_only``, only its first URL is used.
+        """``text`` is the value of ``--url``. With ``first_only``, only its first or nearest URL is used.
 
         ``read_replicas`` is the ``copies`` of every GET and HEAD, and ``write_replicas`` that of the rest.
         """
@@ -65,11 +65,14 @@ class Nodes:
         """
         urls = self._urls()
         order = NodeOrder(urls, self.credentials if self._follows_file else None)
-        if self._first_only:
-            return NodeOrder(
-                [next((url for url in order.own_urls if not self._try_to_connect(url)), urls[0])]
-            )
-        return order
+        if not self._first_only:
+            return order
+        for url in order.own_urls:
+            if self._try_to_connect(url) is None:
+                return NodeOrder([url])
+        for pause_s in order.wait_for_nearest(order.far_urls):
+            time.sleep(pause_s)
+        return NodeOrder([next(filter(order.far_urls.__contains__, order.urls), urls[0])])
 
     def with_timeout(self, timeout_s: float) -> Nodes:
         return self._with(timeout_s=timeout_s)
