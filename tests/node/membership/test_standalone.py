@@ -135,10 +135,12 @@ def test_leftovers_stay_out_after_they_have_gained_a_member_and_restarted() -> N
     run(nodes, 5_000)
     assert colors(nodes) == ["trial"] * 2
     nodes[0] = restart(nodes[0], "p1", "new", wall_ms=WALL_MS + SILENT_SEED_MS // 2)
+    assert is_ready(nodes[0]), "a node with members may be the one that clients depend on"
     run([*cluster, *nodes], 20_000)
     assert colors(cluster) == ["production"] * 2
     [advice] = [event.fields["reason"] for event in nodes[0].events if event.name == "cluster-differs"]
     assert "move its data directory away" in advice
+    assert is_ready(nodes[0])
 
 
 def test_leftovers_at_the_address_of_a_member_are_not_taken_for_a_replaced_disk() -> None:
@@ -178,3 +180,21 @@ def test_nor_do_those_that_an_earlier_release_has_recorded() -> None:
     run([*cluster, trial], 6_000)
     assert len(roots([*cluster, trial])) == 1
     assert is_ready(trial)
+
+
+def test_node_that_took_writes_before_it_reached_a_single_node_still_joins_it() -> None:
+    single, branch = restart(stored_alone("p1", b"production")), start("branch", "p1")
+    run([branch], 2_000)
+    branch.write(kv("order"), b"1")
+    run([single, branch], 8_000)
+    assert len(roots([single, branch])) == 1
+
+
+def test_node_that_stored_its_data_with_members_is_not_standalone() -> None:
+    nodes = [start("b1", "p1", "b2"), start("b2", "b1")]
+    run(nodes, 3_000)
+    nodes[0].write(kv("order"), b"1")
+    run(nodes, 3_000)
+    cluster, nodes[0] = production(), restart(nodes[0], "p1", "b2")
+    run([*cluster, *nodes], 20_000)
+    assert len(roots([*cluster, *nodes])) == 1
