@@ -9,7 +9,6 @@ import socket
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from itertools import count
 from math import inf
@@ -28,7 +27,6 @@ SITE_S = 0.005
 """Round trips below this are equal, and longer ones within a factor of two, so that noise moves no client."""
 
 
-@dataclass(slots=True)
 class _Measurement:
     distance: tuple[float, int] = (inf, 0)
     """The shortest round trip on a logarithmic scale, and a number that lets the earlier result win a tie."""
