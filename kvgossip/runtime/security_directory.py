@@ -14,7 +14,6 @@ and marks the directory as complete.
 import socket
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from threading import Event
 
@@ -27,7 +26,6 @@ from kvgossip.security.auth.accounts_file import REPLICATE
 from kvgossip.security.files import create_private_directory, write_atomically
 from kvgossip.security.tls.certificate_authority import (
     LOOPBACK_NAMES,
-    NODE_VALIDITY,
     CertificateAuthority,
     IssuanceError,
     PrivateKey,
@@ -38,17 +36,14 @@ from kvgossip.security.tls.certificate_authority import (
     load_key,
     make_key,
     subject_alt_names,
+    validity_of,
 )
 from kvgossip.store.directory.files import ACCOUNTS, CA_CERT, CA_KEY, NODE_CERT, NODE_KEY, SECURITY
 
 SHARED_FILES = (CA_KEY, ACCOUNTS, CA_CERT)
 """In the order in which they are written."""
-RENEWAL_MARGIN = NODE_VALIDITY / 2
-"""A certificate is reissued this long before it expires."""
-BACKDATE = timedelta(days=7)
-"""Clients accept a new certificate even if the node's clock is this far ahead."""
 POLL_INTERVAL_S = 5.0
-"""How often the certificate is compared with the clock and the host's addresses."""
+"""How often the certificate is compared with the host's addresses."""
 
 
 def read_shared_files(data_dir: Path) -> dict[str, str]:
@@ -77,41 +72,49 @@ def write_shared_files(data_dir: Path, files: Mapping[str, str]) -> None:
 
 def local_names(settings: Settings) -> list[str]:
     """Return the names and addresses under which clients may reach the node. This does not use DNS."""
-    addresses = (settings.advertise_api, settings.listen, settings.advertise_peer, settings.redis_listen)
-    hosts = [Endpoint.parse(address).host for address in addresses if address is not None]
+    addresses = (settings.advertise_api, settings.listen, settings.advertise_peer, settings.peer_listen)
+    hosts = [Endpoint.parse(address).host for address in (*addresses, settings.redis_listen) if address]
     hosts += [endpoint.host for endpoint in settings.redis_addresses.values()]
     unstable = read_stabilities()
     hosts += [str(ip) for _, ip in interface_addresses() if not ip.is_link_local and ip not in unstable]
     return [socket.gethostname(), *settings.allow_host, *hosts, *LOOPBACK_NAMES]
 
 
-def ensure_certificate(data_dir: Path, names: Iterable[str], now: datetime) -> None:
-    """Issue a certificate, unless the stored one has all valid ``names``, and is far from its expiry.
+def ensure_certificate(data_dir: Path, names: Iterable[str]) -> None:
+    """Issue a certificate, unless the stored one has all valid ``names``.
 
-    One that is not valid yet is replaced too, because it was issued under a wrong clock. Raises ``OSError``
-    or ``IssuanceError``.
+    It has the dates of the CA, so no clock matters. An earlier expiry would protect nothing, because the CA's
+    key lies beside the node's. Raises ``OSError`` or ``IssuanceError``.
     """
     wanted = _valid_names(names)
     authority = CertificateAuthority.load(_read_pem(data_dir / CA_CERT), _read_pem(data_dir / CA_KEY))
     key = _load_or_create_key(data_dir / NODE_KEY)
     with suppress(FileNotFoundError, IssuanceError):
         current = load_certificate(_read_pem(data_dir / NODE_CERT))
-        ends_with_ca = current.not_valid_after_utc == authority.certificate.not_valid_after_utc
         if (
-            current.not_valid_before_utc <= now
-            and (now < current.not_valid_after_utc - RENEWAL_MARGIN or ends_with_ca)
+            validity_of(current) == validity_of(authority.certificate)
             and set(wanted) <= set(subject_alt_names(current))
             and current.public_key() == key.public_key()
             and authority.has_issued(current)
         ):
             return
-    write_atomically(data_dir / NODE_CERT, certificate_to_pem(authority.sign(key, wanted, now - BACKDATE)))
+    write_atomically(data_dir / NODE_CERT, certificate_to_pem(authority.sign(key, wanted, None)))
 
 
-def keep_certificate_current(settings: Settings, stopped: Event, report: Callable[[str], None]) -> None:
-    """Reissue the certificate whenever it is due, until ``stopped``. The node reloads it by itself.
+def certified_names(data_dir: Path) -> tuple[str, ...]:
+    """Return the names in the certificate that the node has issued to itself, if it has one."""
+    with suppress(OSError, IssuanceError):
+        return subject_alt_names(load_certificate(_read_pem(data_dir / NODE_CERT)))
+    return ()
 
-    This blocks on DNS and the disk, so it needs a thread of its own. ``report`` gets each new failure.
+
+def keep_certificate_current(
+    settings: Settings, stopped: Event, report: Callable[[str], None], advertised: Callable[[], Iterable[str]]
+) -> None:
+    """Reissue the certificate whenever it lacks a name, until ``stopped``. The node reloads it by itself.
+
+    This blocks on DNS and the disk, so it needs a thread of its own. ``report`` gets each new failure, and
+    ``advertised`` returns the hosts that the node announces now.
     """
     assert settings.data_dir is not None
     full_name = look_up_canonical_name() or socket.gethostname()
@@ -119,7 +122,7 @@ def keep_certificate_current(settings: Settings, stopped: Event, report: Callabl
     while not stopped.is_set():
         failure = ""
         try:
-            ensure_certificate(settings.data_dir, [*local_names(settings), full_name], datetime.now(UTC))
+            ensure_certificate(settings.data_dir, [*local_names(settings), full_name, *advertised()])
         except (OSError, IssuanceError) as error:
             failure = describe_failure(settings.data_dir, error)
             if failure != last_failure:

@@ -13,7 +13,8 @@ server's certificate and private key.
 
 The protocol has two requests on one connection:
 
-* **Identify.** The response authenticates the inviting node and names its cluster.
+* **Identify.** The response authenticates the inviting node and names its cluster. While the invitation is
+  open, it also has a MAC under each secret, by which a member recognizes its own cluster.
 * **Redeem.** The client sends a random *applicant ID*, which it has saved beforehand. The response contains
   the secret. If the response is lost, only the same applicant can retry.
 
@@ -21,8 +22,10 @@ The applicant ID is sent only after the server is authenticated, because togethe
 would let an attacker impersonate the new node.
 """
 
+import hmac
 import json
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from secrets import token_bytes, token_hex
@@ -36,6 +39,8 @@ APPLICANT_ID_BYTES = 16
 ADDRESSES_MAX = 8
 RETENTION_S = 86_400
 """How long an invitation is kept after its use and expiry, so that its state can be reported."""
+CLOCK_STEP_S_MAX = 600
+"""An invitation lapses if the clock is set back further, because it would otherwise outlast its lifetime."""
 CHANGE_THE_SECRET = "change the secret (docs/operations/security.md#changing-the-secret)"
 
 _TEXT = re.compile(rf"(?<!\w)([0-9a-f]{{{2 * ID_BYTES}}})([0-9a-f]{{{2 * KEY_BYTES}}})@(\S+)", re.IGNORECASE)
@@ -142,7 +147,8 @@ class IssuedInvitation:
             return InvitationState.USED
         if self.is_revoked:
             return InvitationState.REVOKED
-        return InvitationState.EXPIRED if now_s >= self.expires_s else InvitationState.OPEN
+        is_open = self.created_s - CLOCK_STEP_S_MAX <= now_s < self.expires_s
+        return InvitationState.OPEN if is_open else InvitationState.EXPIRED
 
     def with_redemption(self, redemption: Redemption) -> IssuedInvitation:
         return replace(self, redemption=redemption)
@@ -167,6 +173,8 @@ class IssuedInvitation:
             by = f" by {self.redemption.node}" if self.redemption.node else ""
             host = f" from {self.redemption.host}" if self.redemption.host else ""
             return f"was used{when}{by}{host}: if that was not you, {CHANGE_THE_SECRET}"
+        if state is InvitationState.EXPIRED and now_s < self.created_s:
+            return f"was created at {format_utc(self.created_s)}, and the clock has been set back since"
         if state is InvitationState.EXPIRED:
             return f"expired at {format_utc(self.expires_s)}"
         return "was revoked" if state is InvitationState.REVOKED else "is open"
@@ -189,6 +197,13 @@ def request_mac_input(id_: str, body: bytes) -> bytes:
 def response_mac_input(request_mac: bytes, body: bytes) -> bytes:
     """Return the bytes that the server authenticates, which bind the response to its request."""
     return b"answer:" + request_mac + body
+
+
+def secret_marks(secrets: Iterable[bytes], id_: str) -> set[str]:
+    """Return values by which two nodes find out whether they share a secret. They differ by invitation."""
+    return {
+        hmac.new(secret, b"invitation:" + id_.encode(), "sha256").hexdigest() for secret in secrets if secret
+    }
 
 
 def format_utc(at_s: float) -> str:

@@ -1,8 +1,9 @@
-"""A secured node issues its own certificate, and reissues it when it is due."""
+"""A secured node issues its own certificate, and reissues it when its names change."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from pathlib import Path
 from threading import Event
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,17 +11,23 @@ from kvgossip.runtime import security_directory
 from kvgossip.runtime.security_directory import ensure_certificate, keep_certificate_current, local_names
 from kvgossip.runtime.settings import Settings
 from kvgossip.security.tls.certificate import Certificate, CertificateFiles
-from kvgossip.security.tls.certificate_authority import load_certificate, subject_alt_names
+from kvgossip.security.tls.certificate_authority import (
+    CertificateAuthority,
+    certificate_to_pem,
+    load_certificate,
+    load_key,
+    subject_alt_names,
+    validity_of,
+)
 from tests.cli.in_process import run_in_process
 
-NOW = datetime.now(UTC)
 NAMES = ["n1", "10.0.0.1"]
 
 
 @pytest.fixture
 def data(tmp_path: Path) -> Path:
     assert run_in_process("init", "--data-dir", tmp_path / "data").returncode == 0
-    ensure_certificate(tmp_path / "data", NAMES, NOW)
+    ensure_certificate(tmp_path / "data", NAMES)
     return tmp_path / "data"
 
 
@@ -35,34 +42,47 @@ def check_usable(data: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("names", "days", "is_reissued"),
-    [
-        (NAMES, 357, False),
-        (NAMES, -7, False),
-        (["N1.", "0.0.0.0", "10.0.0.0/8", "no name"], 0, False),
-        (NAMES, 359, True),
-        (NAMES, 5_000, True),
-        (NAMES, -8, True),
-        (["n1", "10.0.0.2"], 0, True),
-    ],
+    ("names", "is_reissued"),
+    [(NAMES, False), (["N1.", "0.0.0.0", "10.0.0.0/8", "no name"], False), (["n1", "10.0.0.2"], True)],
 )
-def test_a_certificate_is_reissued_only_if_it_is_due(
-    data: Path, names: list[str], days: int, is_reissued: bool
+def test_a_certificate_is_reissued_only_for_a_new_name(
+    data: Path, names: list[str], is_reissued: bool
 ) -> None:
-    before, now = certificate(data), NOW + timedelta(days=days)
-    ensure_certificate(data, names, now)
+    before = certificate(data)
+    ensure_certificate(data, names)
     after = certificate(data)
     assert (after != before) == is_reissued
-    assert after.not_valid_before_utc <= now < after.not_valid_after_utc - timedelta(days=364)
     assert after.public_key() == before.public_key(), "the node never reads a mismatched pair"
     assert subject_alt_names(after) == tuple(names if is_reissued else NAMES)
+
+
+@pytest.mark.parametrize("year", [1971, 2027, 2100])
+def test_a_certificate_that_an_earlier_release_dated_by_its_clock_is_replaced(data: Path, year: int) -> None:
+    ca, key, own_key = ((data / "security" / name).read_bytes() for name in ("ca.pem", "ca.key", "node.key"))
+    dated = CertificateAuthority.load(ca, key).sign(
+        load_key(own_key), NAMES, datetime(year, 1, 1, tzinfo=UTC)
+    )
+    (data / "security/node.pem").write_bytes(certificate_to_pem(dated))
+    ensure_certificate(data, NAMES)
+    assert [date.year for date in validity_of(certificate(data))] == [1970, 2125]
+
+
+@pytest.mark.parametrize("year", [1969, 2200])
+def test_a_node_loads_its_own_certificate_under_any_clock(
+    data: Path, monkeypatch: pytest.MonkeyPatch, year: int
+) -> None:
+    clock = SimpleNamespace(now=lambda _: datetime(year, 1, 1, tzinfo=UTC))
+    for module in ("certificate", "diagnosis"):
+        monkeypatch.setattr(f"kvgossip.security.tls.{module}.datetime", clock)
+    files = CertificateFiles(data / "security/node.pem", data / "security/node.key")
+    Certificate.load(files, must_have_started=True)
 
 
 @pytest.mark.parametrize("name", ["node.pem", "node.key"])
 def test_a_lost_or_damaged_file_is_replaced(data: Path, name: str) -> None:
     for spoil in (Path.unlink, lambda path: path.write_text("-----BEGIN")):
         spoil(data / "security" / name)
-        ensure_certificate(data, NAMES, NOW)
+        ensure_certificate(data, NAMES)
         check_usable(data)
 
 
@@ -70,13 +90,13 @@ def test_a_new_ca_takes_effect(data: Path, tmp_path: Path) -> None:
     assert run_in_process("init", "--data-dir", tmp_path / "new").returncode == 0
     for name in ("security/ca.pem", "security/ca.key"):
         (tmp_path / "new" / name).replace(data / name)
-    ensure_certificate(data, NAMES, NOW)
+    ensure_certificate(data, NAMES)
     check_usable(data)
 
 
 def test_the_ca_is_valid_whatever_the_clock_of_init(data: Path) -> None:
     ca = load_certificate((data / "security/ca.pem").read_bytes())
-    assert (ca.not_valid_before_utc.year, ca.not_valid_after_utc.year) == (2024, 2125)
+    assert (ca.not_valid_before_utc.year, ca.not_valid_after_utc.year) == (1970, 2125)
 
 
 def test_configured_names_are_included() -> None:
@@ -107,7 +127,10 @@ def test_a_running_node_follows_its_addresses_and_reports_a_failure_once(
     monkeypatch.setattr(security_directory, "local_names", next_names)
     monkeypatch.setattr(security_directory, "POLL_INTERVAL_S", 0)
     monkeypatch.setattr("socket.getaddrinfo", lambda *_, **__: [(0, 0, 0, "n1.example", ())])
-    keep_certificate_current(Settings(data_dir=data), stopped, reports.append)
-    assert seen[1:] == [*[("10.0.1.1", "n1.example")] * 3, ("10.0.1.4", "n1.example")]
+    keep_certificate_current(Settings(data_dir=data), stopped, reports.append, lambda: ["seed.example"])
+    assert seen[1:] == [
+        *[("10.0.1.1", "n1.example", "seed.example")] * 3,
+        ("10.0.1.4", "n1.example", "seed.example"),
+    ]
     (report,) = reports
     assert "copy ca.pem and ca.key from another node" in report

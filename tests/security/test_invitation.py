@@ -87,6 +87,13 @@ def test_invitation_is_redeemable_by_one_applicant_until_it_expires() -> None:
     assert not used.is_redeemable_by("b" * 32, 31.0)
 
 
+def test_an_invitation_from_a_clock_far_ahead_lapses_once_that_is_corrected() -> None:
+    issued = IssuedInvitation("cf3841cc", KEY, created_s=4e9, expires_s=4e9 + 60)
+    assert issued.state(4e9 - 5) is InvitationState.OPEN
+    assert not issued.is_redeemable_by("a" * 32, 2e9)
+    assert "the clock has been set back" in issued.describe_state(2e9)
+
+
 @pytest.mark.parametrize(
     ("issued", "description"),
     [

@@ -16,7 +16,7 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode, usage_error
 
 ADMINISTRATOR = "admin"
 CA_START, CA_VALIDITY = datetime(2025, 1, 1, tzinfo=UTC), timedelta(days=36_525)
-"""Nobody could renew the clients' copies, so the CA depends on no clock, and does not expire in practice."""
+"""Their sum is the end of ``CLOCKLESS_PERIOD``, by which a CA is recognized as that of ``init``."""
 _SAVED = ("cluster", "listen", "profile")
 
 
@@ -145,7 +145,7 @@ def _set_up(path: Path, given: dict[str, str]) -> None:
             if settings := {key: given[key] for key in keys if key in given}:
                 save_settings(path / file, "by `kvgossip init`", settings)
         key, token = certificates.make_key(), make_token()
-        authority = certificates.CertificateAuthority.create(key, CA_START, CA_VALIDITY)
+        authority = certificates.CertificateAuthority.create(key, None)  # clients cannot renew their copies
         ca = certificates.certificate_to_pem(authority.certificate).decode()
         url = find_local_node({"listen": given.get("listen", SECURED_LISTEN)}, has_ca_file=True).url
         credentials = CredentialsFile(path / files.ADMIN_CREDENTIALS, ADMINISTRATOR, url, token, ca)

@@ -9,7 +9,6 @@ import json
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import UTC, datetime
 from pathlib import Path
 from threading import Event as ThreadEvent
 from threading import Thread
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from kvgossip.cli.flags.data_directory import is_secured
 from kvgossip.node.interface.effects import Event
+from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.security.files import write_atomically
 from kvgossip.store.directory.checks import check_directory, has_database
@@ -25,6 +25,8 @@ from kvgossip.store.directory.files import NODE_CERT, PEER_ADDRESS
 if TYPE_CHECKING:
     from kvgossip.runtime.node import Node
     from kvgossip.runtime.telemetry.log import Log
+
+FOLLOW_INTERVAL_S = 5.0
 
 
 class PeerAddress(NamedTuple):
@@ -66,37 +68,59 @@ def issue_certificate(settings: Settings) -> None:
     from kvgossip.security.tls.certificate_authority import IssuanceError
 
     try:
-        ensure_certificate(settings.data_dir, local_names(settings), datetime.now(UTC))
+        ensure_certificate(settings.data_dir, local_names(settings))
     except (OSError, IssuanceError) as error:
         if not (settings.data_dir / NODE_CERT).exists():
             raise SettingsError(describe_failure(settings.data_dir, error)) from None
 
 
-def start_renewal(node: Node, log: Log) -> Callable[[], None]:
-    """Keep the certificate of a started node current. Return the function that ends this."""
+def follow_addresses(node: Node, log: Log) -> Callable[[], None]:
+    """Keep the recorded address and the certificate of a started node current. Return what ends this."""
+    path = node.settings.data_dir
+    if path is None or not is_secured(path):
+        return lambda: None
     stopped, loop = ThreadEvent(), asyncio.get_running_loop()
+    address, hosts = _read_addresses(node)
+    _record_peer_address(path, address)
 
     def report(reason: str) -> None:
         with suppress(RuntimeError):  # the loop is closed
             loop.call_soon_threadsafe(log.write, Event("certificate-refused", {"reason": reason}))
 
+    async def follow() -> None:
+        nonlocal address, hosts
+        while True:
+            await asyncio.sleep(FOLLOW_INTERVAL_S)
+            recorded, (address, hosts) = address, _read_addresses(node)
+            if address != recorded:
+                await asyncio.to_thread(_record_peer_address, path, address)
+
+    def stop() -> None:
+        task.cancel()
+        stopped.set()
+
+    task = asyncio.create_task(follow())
     if has_own_certificate(node.settings):
         from kvgossip.runtime.security_directory import keep_certificate_current
 
-        arguments = (node.settings, stopped, report)
+        arguments = (node.settings, stopped, report, lambda: hosts)
         Thread(target=keep_certificate_current, args=arguments, name="certificate", daemon=True).start()
-    return stopped.set
-
-
-def record_peer_address(node: Node) -> None:
-    settings = node.settings
-    if settings.data_dir is not None and is_secured(settings.data_dir):
-        peer = node.replica.members(node.now())[0].member.peer
-        address = PeerAddress(settings.node, peer, node.peer_bound.address, settings.tls_ca is not None)
-        with suppress(OSError):  # on a full disk, the last record is probably still right
-            write_atomically(settings.data_dir / PEER_ADDRESS, json.dumps(address._asdict()).encode())
+    return stop
 
 
 def read_peer_address(data_dir: Path) -> PeerAddress:
-    """Return what the node recorded at its last start. Raises ``OSError``."""
+    """Return what the node has last recorded. Raises ``OSError``."""
     return PeerAddress(**json.loads((data_dir / PEER_ADDRESS).read_bytes()))
+
+
+def _read_addresses(node: Node) -> tuple[PeerAddress, tuple[str, ...]]:
+    """Also return the advertised hosts, which the node may have taken from its seeds or its peers."""
+    settings, member = node.settings, node.replica.members(node.now())[0].member
+    peer = Endpoint.parse(member.peer)
+    address = PeerAddress(settings.node, peer.address, node.peer_bound.address, settings.tls_ca is not None)
+    return address, (Endpoint.parse(member.api).host, peer.host)
+
+
+def _record_peer_address(data_dir: Path, address: PeerAddress) -> None:
+    with suppress(OSError):  # on a full disk, the last record is probably still right
+        write_atomically(data_dir / PEER_ADDRESS, json.dumps(address._asdict()).encode())

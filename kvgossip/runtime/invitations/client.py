@@ -31,6 +31,10 @@ class InviterUnreachableError(InvitationError):
     """The inviting node did not respond. The invitation may still be valid, so a retry is safe."""
 
 
+class InviterFailedError(InvitationError):
+    """The inviting node has a fault of its own, such as a full disk. The same applicant may retry."""
+
+
 @dataclass(frozen=True, slots=True)
 class JoinCredentials:
     cluster: str
@@ -78,12 +82,15 @@ class InvitationClient:
             self.close()
             raise
         self.node, self.cluster = str(document.get("node")), str(document.get("cluster"))
+        marks = document.get("marks")
+        self.secret_marks = set(map(str, marks)) if isinstance(marks, list) else set()
+        """Empty unless the invitation is open, and also if the node's release is 0.17.0."""
 
     def redeem(self, applicant_id: str, node: str) -> JoinCredentials:
         """Exchange the invitation for the secret, on behalf of the new node named ``node``.
 
         The new node must have saved ``applicant_id`` beforehand, because only a retry with the same ID
-        succeeds. Raises ``InviterUnreachableError`` or ``InvitationError``.
+        succeeds. Raises ``InviterUnreachableError``, ``InviterFailedError`` or ``InvitationError``.
         """
         document = self._request({"applicant": applicant_id, "node": node})
         seeds = document.get("seeds")
@@ -124,8 +131,11 @@ class InvitationClient:
                 if document.get("certificate") != self._certificate_hash:
                     raise InvitationError(TLS_INTERCEPTED)
                 if response.status != 200:
-                    raise InvitationError(str(document.get("refused")))
+                    error_type = InviterFailedError if response.status == 503 else InvitationError
+                    raise error_type(str(document.get("refused")))
                 return document
+        if "applicant" in fields:  # the node has just shown that it knows the invitation
+            raise InviterFailedError(f"{self.node} has failed to redeem the invitation, and its log says why")
         raise InvitationError(
             "the node at that address does not know this invitation: copy the line again, or run `kvgossip"
             " invite` again"

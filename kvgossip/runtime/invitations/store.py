@@ -3,6 +3,7 @@
     ID                not redeemed, but possibly expired
     ID.APPLICANT      redeemed by the node with this applicant ID
     ID.taken-back     revoked by the operator
+    own               the IDs of the invitations that are known to lead to this node's own cluster
 
 Redeeming or revoking an invitation renames its file. Only one rename can succeed, so an invitation is used at
 most once despite concurrent requests and crashes. The rename is durable before the secret is sent.
@@ -30,6 +31,7 @@ from kvgossip.store.directory.files import INVITATIONS
 
 OPEN_MAX = 256
 _REVOKED_SUFFIX = "taken-back"
+_OWN = "own"
 _READ_ATTEMPTS = 5
 """A file may be renamed between listing and reading it, but at most twice."""
 
@@ -84,7 +86,8 @@ class InvitationStore:
             except FileNotFoundError:
                 return self.find(id_)
             sync_directory(self._path)
-            write_atomically(used_path, issued.with_redemption(redemption).encode())
+            with suppress(OSError):  # as on a full disk; these details only serve messages
+                write_atomically(used_path, issued.with_redemption(redemption).encode())
             return issued.with_redemption(redemption)
 
     def revoke(self, id_: str) -> IssuedInvitation | None:
@@ -105,6 +108,15 @@ class InvitationStore:
                 if issued is not None:
                     invitations.append(issued)
         return sorted(invitations, key=lambda issued: (-issued.created_s, issued.id))
+
+    def own_ids(self) -> list[str]:
+        with suppress(FileNotFoundError):
+            return (self._path / _OWN).read_text(errors="replace").split()
+        return []
+
+    def add_own_id(self, id_: str) -> None:
+        create_private_directory(self._path)
+        write_atomically(self._path / _OWN, "\n".join((*self.own_ids(), id_)[-OPEN_MAX:]).encode())
 
     def _delete_stale(self, now_s: float) -> None:
         for name in self._file_names():

@@ -209,6 +209,39 @@ def test_invitation_is_ignored_by_a_member_or_a_node_with_a_secret(
     assert json.loads(n2.run("status", "-o", "json").stdout)["cluster"] == "staging"
 
 
+@pytest.mark.parametrize("is_recorded", [True, False], ids=["recorded", "joined-under-0.17.0"])
+@pytest.mark.parametrize("differs_by", ["secret", "name"])
+@pytest.mark.every_case
+def test_a_member_refuses_an_invitation_to_another_cluster_but_not_to_its_own(
+    nodes: list[NodeSpec], start: Start, tmp_path: Path, is_recorded: bool, differs_by: str
+) -> None:
+    n1, n2, n3 = nodes
+    first = start(n1, "--secret-file", write_secret(tmp_path))
+    assert n1.run("set", "a", "b").returncode == 0  # an empty node would wait for its stopped seed
+    used, fresh = n1.invite(), n1.invite()
+    assert signal_and_wait(start(n2, "--invitation", used), signal.SIGTERM) == 0
+    if not is_recorded:
+        shutil.rmtree(n2.data_dir / "invitations")
+    secret = write_secret(n1.data_dir, "the secret of production") if differs_by == "secret" else None
+    start(
+        n3,
+        "--secret-file",
+        secret or write_secret(tmp_path),
+        *(() if secret else ("--cluster", "production")),
+    )
+    foreign = n3.invite()
+    assert "this invitation is for another one" in rejected_start(n2, "--invitation", foreign)
+    assert n3.run("invite", "--list").stdout.split()[4] == "open"
+    if is_recorded:
+        assert "not an invitation" in rejected_start(n2, "--invitation", foreign[:30])
+        unreachable = f"{foreign.partition('@')[0]}@127.0.0.1:1"
+        assert "not the one that it joined with" in rejected_start(n2, "--invitation", unreachable)
+        assert signal_and_wait(start(n2, "--invitation", fresh), signal.SIGTERM) == 0
+    assert signal_and_wait(first, signal.SIGTERM) == 0
+    start(n2, "--invitation", used)
+    assert used[:8] in InvitationStore(n2.data_dir).own_ids(), "later starts do not dial the inviter"
+
+
 def test_restored_node_joins_after_the_secret_is_copied(
     nodes: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:

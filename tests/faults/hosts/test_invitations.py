@@ -177,7 +177,7 @@ def test_join_can_be_retried_after_the_inviting_node_crashes_before_responding(t
 
 @pytest.mark.parametrize(
     ("call", "count", "is_member"),
-    [("rename", 1, False), ("rename", 2, False), ("rename", 3, False), ("unlink", 1, True)],
+    [("rename", 1, False), ("rename", 2, False), ("rename", 4, False), ("unlink", 1, True)],
     ids=["before-it-asks", "before-the-secret", "before-the-last-file", "after-the-last-file"],
 )
 def test_new_node_can_join_after_crashing_at_any_step(
