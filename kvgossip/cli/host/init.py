@@ -7,7 +7,6 @@ It writes what ``serve`` then finds there: the secret, the CA and an administrat
 import argparse
 import os
 import sys
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from shlex import quote
 
@@ -15,8 +14,6 @@ from kvgossip.cli.flags.arguments import Commands
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode, usage_error
 
 ADMINISTRATOR = "admin"
-CA_START, CA_VALIDITY = datetime(2025, 1, 1, tzinfo=UTC), timedelta(days=36_525)
-"""Their sum is the end of ``CLOCKLESS_PERIOD``, by which a CA is recognized as that of ``init``."""
 _SAVED = ("cluster", "listen", "profile")
 
 
