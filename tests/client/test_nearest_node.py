@@ -17,6 +17,7 @@ import trustme
 from kvgossip import AsyncClient, Client
 from kvgossip.cli.main import main
 from kvgossip.cli.mirror.cluster import Cluster
+from kvgossip.client.errors import UnreachableError
 from kvgossip.client.http import distance, probation
 from kvgossip.client.http.connection_errors import TimedOut
 from kvgossip.client.http.failover import FAILOVER_TIMEOUT_S, NodeOrder, send_with_failover
@@ -197,3 +198,11 @@ def test_only_one_cut_off_url_gets_the_full_timeout() -> None:
     assert timeouts_s == [FAILOVER_TIMEOUT_S, FAILOVER_TIMEOUT_S, 30]
     with pytest.raises(ConnectionError):
         attempts.send(TimedOut())
+
+
+def test_an_error_does_not_blame_a_local_node_that_the_file_only_guesses(tmp_path: Path) -> None:
+    path, listed = tmp_path / "app.toml", "https://127.0.0.1:2"
+    path.write_bytes(CredentialsFile(path, "app", listed, "t0ken", "", NEAREST, NOBODY).encode())
+    with Client(credentials_file=path) as client, pytest.raises(UnreachableError, match=listed) as raised:
+        client.get("a")
+    assert NOBODY not in str(raised.value)

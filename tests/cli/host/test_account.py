@@ -123,7 +123,7 @@ def test_token_is_the_only_output_on_stdout(run: Run, path: Path) -> None:
     assert code == ExitCode.OK
     assert accounts(path)["ci"].tokens == (token_hash(out.removesuffix("\n")),)
     assert "ci may operate, read all keys" in err
-    assert "job may backup;" in run("add", "job", "--token", "--backup")[2]
+    assert "job may take backups;" in run("add", "job", "--token", "--backup")[2]
     assert run("remove", "job")[0] == 0
     assert out.strip() not in path.read_text()
 

@@ -46,6 +46,14 @@ def test_a_cluster_from_init_gets_its_published_addresses_names_and_local_urls(t
     assert (file.order, file.local_url) == (NEAREST, "https://127.0.0.1:7700,https://127.0.0.1:7710")
 
 
+@pytest.mark.parametrize(("local", "has_peer_hosts"), [("10.0.0.1", False), ("172.17.0.2", True)])
+def test_peer_addresses_are_left_out_if_they_are_on_a_second_network_of_the_hosts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, local: str, has_peer_hosts: bool
+) -> None:
+    monkeypatch.setattr(account_cluster, "is_local_address", lambda host: host in (local, "172.17.0.2"))
+    assert ("//10.0.0.3:7700" in prepare(trustme.CA(), tmp_path).url) == has_peer_hosts
+
+
 def test_a_ca_that_other_clusters_may_share_gets_no_local_url(tmp_path: Path) -> None:
     assert not prepare(trustme.CA(), tmp_path).local_url
 

@@ -593,12 +593,13 @@ def test_other_commands_suggest_apply_for_a_directory(server, capsys, command):
     assert "kvgossip apply" in capsys.readouterr().err
 
 
-def test_a_cut_off_url_is_not_probed_again_when_the_other_nodes_fail_too(monkeypatch):
+def test_a_cut_off_url_is_not_probed_again_when_the_other_nodes_fail_too(monkeypatch, tmp_path):
     def probe(planner, node):
         probes.append((node.node_order.first.port, node.timeout_s))
         return CommandError("no", ExitCode.UNREACHABLE)
 
     probes = []
+    monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(apply_writer.Planner, "_probe", probe)
     monkeypatch.setattr(distance, "measure", lambda urls: None)
     monkeypatch.setattr(distance, "is_silent", lambda url: url.port == 1)
