@@ -113,4 +113,5 @@ class AddressRechecker:
                 return False
         except EndpointError, LookupFailedError:
             return False
-        return advertised is not None or is_local_address(dialed.host)  # no link shows when this node moves
+        # No link shows when this node moves.
+        return advertised is not None or (dialed.is_numeric and is_local_address(dialed.host))

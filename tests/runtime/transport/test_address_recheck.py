@@ -113,3 +113,14 @@ def test_the_address_of_an_advertised_name_is_dialed_again_only_if_the_name_move
             assert len(checks) >= 3
 
     run(main())
+
+
+@pytest.mark.usefixtures("quick_rechecks")
+def test_former_host_name_of_this_node_is_rechecked() -> None:
+    async def main() -> None:
+        async with LoopbackPeer(name="localhost") as local:
+            local.transport.change_address(local.bound_address)
+            await until_async(lambda: local.transport.counters()["dials"] > 1)
+            assert local.transport.is_self(local.address)
+
+    run(main())
