@@ -6,10 +6,15 @@ unless it is configured as an IP address or a name. An interface or a subnet sta
 
 A node that finds itself behind NAT wraps its IP address in a NAT name (``model/nat_name.py``), unless
 ``--advertise-peer`` is set. It keeps that name across restarts, so that it never needs the uplink to find it.
+
+A load balancer translates addresses too, and a laptop leaves its branch. A name that is new, or whose IP
+address has changed, is therefore *in doubt*: the node dials every member that has no NAT name, and drops its
+own if they all see its private address. One that sees another address ends the doubt, so the name does not
+flap, and one that does not respond keeps it, so a branch stays unique while its uplink is down.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
@@ -23,6 +28,7 @@ from kvgossip.node.replica import Replica
 from kvgossip.runtime.addresses.address_discovery import (
     AddressDiscovery,
     IpAddress,
+    is_behind_nat,
     is_local_address,
     prefer_stable,
     routable_addresses,
@@ -37,6 +43,7 @@ from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
+from kvgossip.runtime.transport.handlers import Route
 from kvgossip.runtime.transport.rejection_messages import loopback_remedy
 from kvgossip.runtime.transport.transport import Transport
 
@@ -53,6 +60,8 @@ class AdvertisedAddresses(NamedTuple):
     api: Address
     reason: str
     """Why the peer address was chosen, or empty if it is configured."""
+    has_moved: bool = False
+    """Whether the peer address differs from the NAT name of the previous run."""
 
 
 async def choose_advertised_addresses(
@@ -73,7 +82,8 @@ async def choose_advertised_addresses(
     )
     # A host is "guessed" if the port listens on a wildcard and no address to advertise is configured.
     if not settings.guesses_peer_host:
-        return AdvertisedAddresses(_with_nat_name(Endpoint.parse(peer), name), api, "")
+        peer = _with_nat_name(Endpoint.parse(peer), name)
+        return AdvertisedAddresses(peer, api, "", has_moved=name is not None and peer != name.address)
     endpoint = Endpoint.parse(peer)
     candidate = await infer_host_from_seeds(
         settings.seeds, endpoint.port, resolver, peers_know_host_name=settings.peer_listen is not None
@@ -87,7 +97,7 @@ async def choose_advertised_addresses(
         f"this node listens for peers on port {endpoint.port} and advertises {peer}, because"
         f" {candidate.reason}; override this with --advertise-peer"
     )
-    return AdvertisedAddresses(peer, api, reason)
+    return AdvertisedAddresses(peer, api, reason, has_moved=name is not None and peer != name.address)
 
 
 def _private_ip(name: NatName, inferred_host: str) -> str:
@@ -135,12 +145,18 @@ class Advertiser:
         self._discovery: AddressDiscovery | None = None
         self._warned_peers: set[Address] = set()
         self._verifications: set[asyncio.Task[None]] = set()
+        self._balancers: set[tuple[str, str]] = set()
+        """The dialed and the seen IP address of each translated route that has a direct alternative."""
+        self._witness: bytes | None = None
+        """The instance ID of the peer whose report led to the NAT name. No other can refute that report."""
+        self._review: asyncio.Task[None] | None = None
 
     def attach(self, transport: Transport, advertised: AdvertisedAddresses) -> None:
         """Set the transport, and enable address discovery unless the address is configured."""
         self._transport = transport
         self._address = advertised.peer
         self._nat_name = NatName.parse(advertised.peer)
+        self._is_name_in_doubt = advertised.has_moved
         if advertised.reason:  # only an inferred address has a reason
             host = Endpoint.parse(advertised.peer).host
             self._discovery = AddressDiscovery(host, transport.remote_lookup.query, self._change_host)
@@ -149,6 +165,10 @@ class Advertiser:
             self._monitor.add_follower(self._check_inferred)
         self._follow_configured(self._settings.advertise_peer, advertised.peer, self._move_peer)
         self._follow_configured(self._settings.advertise_api, advertised.api, self._move_api)
+
+    @property
+    def has_nat_name(self) -> bool:
+        return self._nat_name is not None
 
     def handle_peer_port_moved(self, bound: Endpoint) -> None:
         if self._settings.advertise_peer is None:
@@ -165,6 +185,10 @@ class Advertiser:
             self._warn_if_loopback(to, remote_ip)
             with suppress(EndpointError):  # a peer may advertise a malformed address
                 self._start_verification(Endpoint(remote_ip, Endpoint.parse(to).port), local_ip)
+        if self.has_nat_name and self._is_name_in_doubt:
+            if self._review is not None:
+                self._review.cancel()  # it does not know this peer
+            self._review = self._spawn(self._review_nat_name())
 
     def handle_rejected(self, to: Address) -> None:
         """Verify the address after a rejected handshake: the peer may have the same host name.
@@ -176,33 +200,50 @@ class Advertiser:
             with suppress(OSError):
                 self._start_verification(endpoint, source_address_for(*endpoint))
 
-    def handle_behind_nat(self, local_ip: str, router_ip: str) -> None:
-        if self._nat_name is not None:
+    async def handle_route(self, route: Route) -> None:
+        """Take a NAT name if the route crosses NAT, or if this node is joining a neighbor that has one."""
+        if self.has_nat_name or self._settings.advertise_peer is not None:
             return
-        endpoint = Endpoint.parse(self._address)
+        endpoint, neighbor = Endpoint.parse(self._address), NatName.parse(route.peer.address)
         if self._discovery is not None and not _may_have_nat_name(endpoint):
-            endpoint = endpoint._replace(host=prefer_stable(local_ip))
+            endpoint = endpoint._replace(host=prefer_stable(route.local_ip))
+        if not _may_have_nat_name(endpoint):
+            return
+        if is_behind_nat(local_ip=route.local_ip, remote_ip=route.remote_ip, seen_ip=route.seen_ip):
+            if (
+                await self._is_balanced(route) or self._nat_name is not None
+            ):  # another dial may have taken one
+                return
+            name = NatName.create(endpoint.host, endpoint.port, route.seen_ip, self._rng)
+            reason = f"this node is behind NAT, and peers see it as {route.seen_ip}"
+            self._witness = route.peer.instance
+        elif neighbor is not None and str(neighbor.ip) == route.remote_ip and self._is_joining:
+            # Only a new node does this, or else a laptop that visits the hub would pass its name on.
+            name = NatName.create(endpoint.host, endpoint.port, None, self._rng)._replace(site=neighbor.site)
+            reason = f"this node joins through its neighbor at {neighbor.ip}, which is behind NAT"
+        else:
+            return
+        if self._discovery is not None and endpoint != Endpoint.parse(self._address):
             self._discovery.restart(endpoint.host)
             self._follow_inferred(endpoint.host)
-        self._take_nat_name(endpoint, router_ip, f"this node is behind NAT, and peers see it as {router_ip}")
+        self._nat_name, self._is_name_in_doubt = name, True
+        self._change_address(endpoint, reason)
 
     def handle_address_conflict(self) -> None:
         """Take a new NAT name, because another node advertises the same IP address, or a copy of the name.
 
-        This reveals NAT where ``handle_behind_nat`` cannot, such as on the way to a peer of an older release.
+        This reveals NAT where ``handle_route`` cannot, such as on the way to a peer of an older release.
         """
         endpoint, monitor = Endpoint.parse(self._address), self._monitor
         was_local = endpoint.is_numeric and (
             monitor.is_present(ip_address(endpoint.host)) or monitor.is_absent(ip_address(endpoint.host))
         )
         is_moving = was_local and not is_local_address(endpoint.host)
-        if not is_moving and monitor.check_count >= self._settled_at_check:
-            self._take_nat_name(endpoint, None, "another node has the same address, as happens behind NAT")
-
-    def _take_nat_name(self, endpoint: Endpoint, router_ip: str | None, reason: str) -> None:
-        if self._settings.advertise_peer is None and _may_have_nat_name(endpoint):
-            self._nat_name = NatName.create(endpoint.host, endpoint.port, router_ip, self._rng)
-            self._change_address(endpoint, reason)
+        may_rename = self._settings.advertise_peer is None and _may_have_nat_name(endpoint)
+        if may_rename and not is_moving and monitor.check_count >= self._settled_at_check:
+            self._nat_name = NatName.create(endpoint.host, endpoint.port, None, self._rng)
+            self._is_name_in_doubt = False
+            self._change_address(endpoint, "another node has the same address, as happens behind NAT")
 
     async def stop(self) -> None:
         tasks = list(self._verifications)
@@ -233,9 +274,48 @@ class Advertiser:
 
     def _start_verification(self, peer: Endpoint, local_ip: str) -> None:
         if self._discovery is not None:
-            task = asyncio.create_task(self._discovery.verify_with_peer(peer, local_ip))
-            self._verifications.add(task)
-            task.add_done_callback(self._verifications.discard)
+            self._spawn(self._discovery.verify_with_peer(peer, local_ip))
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        self._verifications.add(task)
+        task.add_done_callback(self._verifications.discard)
+        return task
+
+    # -- translated addresses that do not mean NAT
+
+    @property
+    def _is_joining(self) -> bool:
+        return len(self._replica.members(read_now())) == 1
+
+    async def _is_balanced(self, route: Route) -> bool:
+        """Return True if the same peer sees the same source address untranslated on a direct dial."""
+        ips = (route.remote_ip, route.seen_ip)
+        if ips not in self._balancers:
+            direct = await self._transport.find_route(route.peer.address)
+            if direct and direct.peer.instance == route.peer.instance and direct.seen_ip == route.local_ip:
+                self._balancers.add(ips)
+        return ips in self._balancers
+
+    async def _review_nat_name(self) -> None:
+        """Drop the NAT name if every member without one sees this node at its private address."""
+        address, endpoint = self._address, Endpoint.parse(self._address)
+        members = self._replica.members(read_now())[1:]
+        expected = [each.member.peer for each in members if each.state != "left" and each.replaced_by is None]
+        instances = set()
+        for peer in dict.fromkeys((*self._transport.connected_peers(), *expected)):
+            if NatName.parse(peer) is not None:
+                continue
+            route = await self._transport.find_route(peer)
+            if route is None or self._address != address:
+                return
+            if route.seen_ip != endpoint.host:
+                self._is_name_in_doubt = False
+                return
+            instances.add(route.peer.instance)
+        if instances and self._witness in (None, *instances):
+            self._nat_name = self._witness = None
+            self._change_address(endpoint, "this node is not behind NAT, because peers see its own address")
 
     # -- addresses that have gone from the host
 
@@ -306,6 +386,7 @@ class Advertiser:
 
     def _move_peer(self, host: str) -> None:
         self._settled_at_check = self._monitor.check_count + SETTLING_CHECKS
+        self._is_name_in_doubt, self._witness = True, None
         self._change_address(Endpoint.parse(self._address)._replace(host=host), _MOVED)
 
     def _move_api(self, host: str) -> None:

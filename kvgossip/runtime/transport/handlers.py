@@ -1,9 +1,10 @@
 """What a transport gets from its node: its configuration, and the callbacks through which it reports."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from random import Random
+from typing import NamedTuple
 
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address
@@ -11,6 +12,7 @@ from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.invitations.server import InvitationServer
 from kvgossip.runtime.transport.fault_injection import Faults
+from kvgossip.runtime.transport.handshake import PeerHello
 from kvgossip.runtime.transport.wan.tuning import LinkPolicy
 from kvgossip.security.tls.contexts import PortTls
 
@@ -34,6 +36,16 @@ class TransportConfig:
     """Tells whether nobody is expected at an address. It is dialed once, and a failure is not logged."""
 
 
+class Route(NamedTuple):
+    """The two ends of a connection that this node has dialed."""
+
+    peer: PeerHello
+    local_ip: str
+    remote_ip: str
+    seen_ip: str
+    """The source address that the peer saw. It is empty if the peer runs 0.17.0."""
+
+
 @dataclass(frozen=True, slots=True)
 class TransportHandlers:
     """The callbacks of a transport. They must not raise."""
@@ -44,8 +56,8 @@ class TransportHandlers:
     handle_event: Callable[[Event], None]
     handle_rejected: Callable[[Address], None] = lambda to: None
     """Called with the dialed address when either side rejects an outbound handshake."""
-    handle_behind_nat: Callable[[str, str], None] = lambda local_ip, router_ip: None
-    """Called before a dial through NAT opens a link. If the address changes meanwhile, it starts over."""
+    handle_route: Callable[[Route], Awaitable[None]] = lambda route: asyncio.sleep(0)
+    """Awaited before a dial opens a link. If this node's address changes meanwhile, the dial starts over."""
     handle_address_conflict: Callable[[], None] = lambda: None
     """Called when a dial is rejected because another node advertises this node's address."""
     handle_address_refused: Callable[[Address, str], None] = lambda advertised, source_ip: None

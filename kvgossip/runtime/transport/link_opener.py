@@ -23,19 +23,18 @@ from dataclasses import replace
 from functools import partial
 from os import urandom
 
-from aiohttp import WebSocketError, WSMsgType
+from aiohttp import ClientError, WebSocketError, WSMsgType
 
 from kvgossip.errors import KvGossipError
 from kvgossip.model.ids import Address
 from kvgossip.model.nat_name import NatName
 from kvgossip.runtime.addresses.address_discovery import (
-    is_behind_nat,
     is_public_address,
     is_within_host,
     normalize_ip,
 )
-from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.transport.handlers import TransportConfig
+from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
+from kvgossip.runtime.transport.handlers import Route, TransportConfig
 from kvgossip.runtime.transport.handshake import (
     NONCE_BYTES,
     AddressConflictError,
@@ -61,6 +60,8 @@ OUTBOUND_WAIT_S = 1.5
 
 It is shorter than ``QUEUE_TIMEOUT_S`` (``peer_state.py``), after which frames that await a link are dropped.
 """
+ROUTE_TIMEOUT_S = 1.0
+"""How long ``find_route`` waits. A dial may wait for it, so it is shorter than ``QUEUE_TIMEOUT_S`` too."""
 _PARTITION_POLL_S = 0.1
 
 
@@ -81,7 +82,7 @@ class LinkOpener:
 
     ``link_to`` returns the open link to an address. ``register_link`` creates a link from an authenticated
     socket, the peer's hello and the address that this node advertised. ``may_replace`` tells whether a dial
-    should go on although a link is open. ``handle_behind_nat`` is that of ``TransportHandlers``.
+    should go on although a link is open. ``handle_route`` is that of ``TransportHandlers``.
     """
 
     def __init__(
@@ -93,7 +94,7 @@ class LinkOpener:
         link_to: Callable[[Address], Link | None],
         register_link: Callable[[PeerSocket, PeerHello, Address], Link],
         may_replace: Callable[[Link], bool],
-        handle_behind_nat: Callable[[str, str], None],
+        handle_route: Callable[[Route], Awaitable[None]],
     ) -> None:
         self._hello = hello
         self._pacer = pacer
@@ -102,7 +103,7 @@ class LinkOpener:
         self._link_to = link_to
         self._register_link = register_link
         self._may_replace = may_replace
-        self._handle_behind_nat = handle_behind_nat
+        self._handle_route = handle_route
         self._loop = asyncio.get_running_loop()
         self._tls = config.tls
         self._tls_mode = TlsMode.from_config(config.tls)
@@ -140,6 +141,21 @@ class LinkOpener:
 
     async def probe(self, address: Address) -> float | None:
         return await self._dialer.probe(address)
+
+    async def find_route(self, address: Address) -> Route | None:
+        """Dial ``address`` without opening a link. Return None unless the node that advertises it answers."""
+        with suppress(HandshakeError, EndpointError, ClientError, OSError, ValueError):
+            async with asyncio.timeout(ROUTE_TIMEOUT_S):
+                sock = await self._dialer.connect(address)
+                try:
+                    handshake = self._new_handshake(sock, is_dialer=True)
+                    handshake.start()  # the upgrade request has carried the HELLO
+                    handshake.receive(await receive_frame(sock))
+                    if handshake.peer is not None and handshake.peer.address == address:
+                        return _read_route(sock, handshake.peer)
+                finally:
+                    sock.abort()
+        return None
 
     async def dial(self, address: Address, *, is_paced: bool = True) -> Link:
         """Open a link to ``address`` within the opening timeout.
@@ -245,16 +261,12 @@ class LinkOpener:
         self._check_network(sock, handshake.peer)
         await self._block_while_partitioned(handshake.peer.address)
         if not handshake.is_done:  # the next frame is PROOF
-            self._check_for_nat(sock, handshake.address)
+            # A peer beyond NAT may know another node by this node's private address, so it gets no proof yet.
+            if (route := _read_route(sock, handshake.peer)) is not None:
+                await self._handle_route(route)
+            if handshake.address != self._hello.address and NatName.parse(self._hello.address) is not None:
+                raise AddressChangedError(handshake.address)
             await self._reserve_peer(handshake.peer, dial_done)
-
-    def _check_for_nat(self, sock: PeerSocket, advertised: Address) -> None:
-        """Keep a private address from a peer beyond NAT, which may know another node by that address."""
-        local, remote = sock.get_extra_info("sockname"), sock.get_extra_info("peername")
-        if local and remote and is_behind_nat(local_ip=local[0], remote_ip=remote[0], seen_ip=sock.seen_ip):
-            self._handle_behind_nat(normalize_ip(local[0]), normalize_ip(sock.seen_ip))
-            if advertised != self._hello.address:
-                raise AddressChangedError(advertised)
 
     async def _reserve_peer(self, remote: PeerHello, dial_done: asyncio.Event) -> None:
         """Become the only attempt that sends a proof to ``remote``, or abort if a link already exists."""
@@ -412,3 +424,8 @@ async def receive_frame(sock: PeerSocket) -> bytes:
     if message.type in (WSMsgType.TEXT, WSMsgType.PING, WSMsgType.PONG):
         raise HandshakeError("a handshake must use binary frames")
     raise ConnectionResetError("the peer closed the connection")
+
+
+def _read_route(sock: PeerSocket, peer: PeerHello) -> Route | None:
+    local, remote = sock.get_extra_info("sockname"), sock.get_extra_info("peername")
+    return Route(peer, *map(normalize_ip, (local[0], remote[0], sock.seen_ip))) if local and remote else None

@@ -23,6 +23,7 @@ from tests.runtime.peers import LoopbackPeer
 from tests.waiting import until_async
 
 FIRST, SECOND = "192.0.2.10", "192.0.2.11"
+BALANCER = "192.0.2.100"
 type Lan = dict[str, BranchNode]
 
 
@@ -34,12 +35,13 @@ class BranchNode(LoopbackNode):
     ) -> None:
         super().__init__("box", seeds=seeds, data_dir=data_dir, peer_listen=port or "127.0.0.1:0")
         self._lan, self._ip, self._router = lan, ip, router
-        lan[ip] = self
+        self.has_uplink = True
 
     async def start(self, peer_socket: object = None) -> None:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(Settings, "peer_address", lambda *_: Address(f"{self._ip}:7701"))
             await super().start()
+        self._lan[self._ip] = self
 
     def _assemble(self, advertised: AdvertisedAddresses) -> Engine:
         engine = super()._assemble(advertised)
@@ -48,15 +50,16 @@ class BranchNode(LoopbackNode):
 
         async def connect_from_lan(to: Address, *others: object) -> PeerSocket:
             endpoint = Endpoint.parse(to)
-            if not endpoint.is_loopback:
-                if endpoint.host not in self._lan:
-                    raise ConnectionRefusedError
-                return await connect(self._lan[endpoint.host].peer_bound.address, *others)
-            sock = await connect(to, *others)
-            read_info, sock.seen_ip = sock.get_extra_info, self._router
-            sock.get_extra_info = lambda name, default=None: (
-                (self._ip, 1) if name == "sockname" else read_info(name, default)
-            )
+            if endpoint.is_loopback and self.has_uplink:
+                sock = await connect(to, *others)
+                sock.seen_ip = self._router
+            elif endpoint.host in self._lan:
+                sock = await connect(self._lan[endpoint.host].peer_bound.address, *others)
+                sock.seen_ip = "192.0.2.3" if endpoint.host == BALANCER else self._ip
+            else:
+                raise ConnectionRefusedError
+            ends, read_info = {"sockname": (self._ip, 1), "peername": endpoint}, sock.get_extra_info
+            sock.get_extra_info = lambda name, default=None: ends.get(name) or read_info(name, default)
             return sock
 
         dialer.connect = connect_from_lan
@@ -64,8 +67,10 @@ class BranchNode(LoopbackNode):
 
 
 @pytest.fixture(autouse=True)
-def quick_start(monkeypatch: pytest.MonkeyPatch) -> None:
+def fake_network(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvgossip.runtime.node.SEED_CHECK_TIMEOUT_S", 0.0)
+    monkeypatch.setattr("kvgossip.runtime.transport.link_opener.ROUTE_TIMEOUT_S", None, raising=False)
+    monkeypatch.setattr("kvgossip.runtime.transport.link_opener.is_within_host", lambda *_: True)
 
 
 @pytest.mark.parametrize("ip", ["192.168.1.10", "fd00::1"])
@@ -133,6 +138,76 @@ def test_neighbors_keep_their_names_and_meet_after_a_restart_without_the_uplink(
             assert [node.peer for node in branch] == names
             await branch[0].write("a", "1")
             await until_async(lambda: branch[1].read("a") is not None)
+
+    run(main())
+
+
+def test_node_that_reaches_only_a_neighbor_behind_nat_takes_a_name_at_its_site() -> None:
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            lan: Lan = {}
+            await start_nodes(stack, hub := LoopbackNode("hub"))
+            await start_nodes(stack, server := BranchNode(lan, FIRST, "198.51.100.1", hub.peer))
+            await until_async(lambda: alive_count(server) == 2)
+            await start_nodes(stack, till := BranchNode(lan, SECOND, "", f"{FIRST}:7701"))
+            await until_async(lambda: alive_count(hub) == 3)
+            assert NatName.parse(till.peer).site == NatName.parse(server.peer).site
+
+    run(main())
+
+
+def test_inviter_behind_nat_hands_out_the_address_that_it_has_dialed() -> None:
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            await start_nodes(stack, hub := BranchNode({}, "192.0.2.1", ""))
+            lan: Lan = {BALANCER: hub}
+            await start_nodes(stack, server := BranchNode(lan, FIRST, "", f"{BALANCER}:7701"))
+            await until_async(lambda: alive_count(server) == 2)
+            assert server._network._routable_peers() == [f"{BALANCER}:7701", hub.peer]
+
+    run(main())
+
+
+@pytest.mark.parametrize("is_direct_at_first", [True, False])
+def test_load_balancer_is_not_taken_for_nat(is_direct_at_first: bool) -> None:
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            await start_nodes(stack, first := BranchNode({}, FIRST, ""))
+            lan: Lan = {BALANCER: first, FIRST: first} if is_direct_at_first else {BALANCER: first}
+            await start_nodes(stack, second := BranchNode(lan, SECOND, "", f"{BALANCER}:7701"))
+            await until_async(lambda: alive_count(second) == 2)
+            assert ("behind NAT" in second.lines.getvalue()) != is_direct_at_first
+            lan[FIRST] = first
+            second._network.advertiser.handle_connected(first.peer)
+            await until_async(lambda: second.peer == f"{SECOND}:7701")
+            assert second._network._routable_peers() in ([], [first.peer])
+
+    run(main())
+
+
+@pytest.mark.parametrize("uplink", ["direct", "nat", "down"])
+def test_moved_node_drops_its_name_only_if_the_hub_sees_its_address(tmp_path: Path, uplink: str) -> None:
+    """A neighbor without a NAT name sees that address in any case."""
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            lan: Lan = {}
+            await start_nodes(stack, office := LoopbackNode("hub"))
+            await start_nodes(stack, BranchNode(lan, SECOND, "", office.peer))
+            async with AsyncExitStack() as earlier:
+                laptop = BranchNode({}, FIRST, "198.51.100.1", office.peer, data_dir=tmp_path)
+                await start_nodes(earlier, laptop)
+                await until_async(lambda: alive_count(laptop) == 3 and laptop.is_ready)
+            router = "192.0.2.12" if uplink == "direct" else "198.51.100.1"
+            laptop = BranchNode(lan, "192.0.2.12", router, office.peer, data_dir=tmp_path)
+            laptop.has_uplink = uplink != "down"
+            await start_nodes(stack, laptop)
+            await until_async(lambda: laptop._network.transport.has_link(lan[SECOND].peer))
+            if uplink == "direct":
+                await until_async(lambda: laptop.peer == "192.0.2.12:7701")
+            else:
+                await until_async(lambda: laptop._network.advertiser._review.done())
+                assert NatName.parse(laptop.peer)
 
     run(main())
 
