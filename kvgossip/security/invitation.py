@@ -2,19 +2,22 @@
 
 An operator copies the invitation from the inviting node to the new host::
 
-    cf3841cc93bbdcba7d96bf2a58df87b1543f1a95@n1:7701,10.0.0.1:7701
-    |- ID -||- key ------------------------| |- addresses -------|
+    cf3841cc93bbdcba7d96bf2a58df87b1543f1a95@n1:7701,10.0.0.1:7701,9f3a61c2.invalid:7701
+    |- ID -||- key ------------------------| |- addresses -------| |- fingerprint -----|
 
-It contains nothing derived from the secret. Both sides authenticate their messages with a MAC under the key,
-which is never sent. The connection uses TLS, but the client cannot validate the certificate. Each side
+The *fingerprint* is a part of the cluster ID, which is public and outlasts a change of the secret. It lets a
+member notice an invitation to another cluster by itself, and authenticates nothing. It is optional, and has
+the form of an address that never resolves, so that 0.17.0 reads the text and recognizes it as a secret.
+
+The text contains nothing derived from the secret. Both sides authenticate their messages with a MAC under the
+key, which is never sent. The connection uses TLS, but the client cannot validate the certificate. Each side
 therefore includes the certificate's hash in its messages, which exposes a man in the middle to both. The
 client also includes the TLS channel binding, so the server detects even a man in the middle who has the
 server's certificate and private key.
 
 The protocol has two requests on one connection:
 
-* **Identify.** The response authenticates the inviting node and names its cluster. While the invitation is
-  open, it also has a MAC under each secret, by which a member recognizes its own cluster.
+* **Identify.** The response authenticates the inviting node and names its cluster.
 * **Redeem.** The client sends a random *applicant ID*, which it has saved beforehand. The response contains
   the secret. If the response is lost, only the same applicant can retry.
 
@@ -22,10 +25,8 @@ The applicant ID is sent only after the server is authenticated, because togethe
 would let an attacker impersonate the new node.
 """
 
-import hmac
 import json
 import re
-from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from secrets import token_bytes, token_hex
@@ -36,6 +37,7 @@ from kvgossip.errors import LocalError
 ID_BYTES = 4
 KEY_BYTES = 16
 APPLICANT_ID_BYTES = 16
+FINGERPRINT_BYTES = 4
 ADDRESSES_MAX = 8
 RETENTION_S = 86_400
 """How long an invitation is kept after its use and expiry, so that its state can be reported."""
@@ -45,6 +47,10 @@ CHANGE_THE_SECRET = "change the secret (docs/operations/security.md#changing-the
 
 _TEXT = re.compile(rf"(?<!\w)([0-9a-f]{{{2 * ID_BYTES}}})([0-9a-f]{{{2 * KEY_BYTES}}})@(\S+)", re.IGNORECASE)
 _ID = re.compile(rf"[0-9a-f]{{{2 * ID_BYTES}}}")
+_FINGERPRINT_SUFFIX = ".invalid:7701"
+_FINGERPRINT = re.compile(
+    rf",([0-9a-f]{{{2 * FINGERPRINT_BYTES}}}){re.escape(_FINGERPRINT_SUFFIX)}", re.IGNORECASE
+)
 _APPLICANT = re.compile(rf"[0-9a-f]{{{2 * APPLICANT_ID_BYTES}}}")
 
 
@@ -66,6 +72,7 @@ class Invitation:
     id: str
     key: bytes = field(repr=False)
     addresses: tuple[str, ...]
+    fingerprint: str | None = None
 
     @staticmethod
     def parse(text: str) -> Invitation:
@@ -75,15 +82,22 @@ class Invitation:
             raise InvitationError(
                 "this is not an invitation: copy the whole line that `kvgossip invite` printed"
             )
-        addresses = tuple(filter(None, match[3].strip("'\"").split(",")))[:ADDRESSES_MAX]
+        listed, fingerprint = _FINGERPRINT.sub("", match[3]), _FINGERPRINT.search(match[3])
+        addresses = tuple(filter(None, listed.strip("'\"").split(",")))[:ADDRESSES_MAX]
         if not addresses:
             raise InvitationError("the invitation has no node address: add HOST:7701 after its @")
-        return Invitation(match[1].lower(), bytes.fromhex(match[2]), addresses)
+        return Invitation(
+            match[1].lower(),
+            bytes.fromhex(match[2]),
+            addresses,
+            fingerprint[1].lower() if fingerprint else None,
+        )
 
     @property
     def text(self) -> str:
         """The full invitation, including its key. Show it only to the operator who created it."""
-        return f"{self.id}{self.key.hex()}@{','.join(self.addresses)}"
+        ending = f",{self.fingerprint}{_FINGERPRINT_SUFFIX}" if self.fingerprint else ""
+        return f"{self.id}{self.key.hex()}@{','.join(self.addresses)}{ending}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,11 +213,8 @@ def response_mac_input(request_mac: bytes, body: bytes) -> bytes:
     return b"answer:" + request_mac + body
 
 
-def secret_marks(secrets: Iterable[bytes], id_: str) -> set[str]:
-    """Return values by which two nodes find out whether they share a secret. They differ by invitation."""
-    return {
-        hmac.new(secret, b"invitation:" + id_.encode(), "sha256").hexdigest() for secret in secrets if secret
-    }
+def fingerprint_of(cluster_id: bytes) -> str:
+    return cluster_id[-FINGERPRINT_BYTES:].hex()  # the ID begins with a time, and ends with random bits
 
 
 def format_utc(at_s: float) -> str:

@@ -28,6 +28,15 @@ def test_invitation_text_round_trips(id_: bytes, key: bytes, addresses: list[str
     assert Invitation.parse(invitation.text) == invitation
 
 
+@pytest.mark.parametrize("count", [1, 8])
+def test_a_fingerprint_follows_the_addresses_and_is_not_one_of_them(count: int) -> None:
+    invitation = Invitation("cf3841cc", KEY, ("n1:7701",) * count, "9f3a61c2")
+    assert invitation.text == f"cf3841cc{KEY.hex()}@{'n1:7701,' * count}9f3a61c2.invalid:7701"
+    assert Invitation.parse(invitation.text) == Invitation.parse(invitation.text.upper().replace("N1", "n1"))
+    assert Invitation.parse(invitation.text) == invitation
+    assert Invitation.parse(TEXT).fingerprint is None
+
+
 @pytest.mark.parametrize(
     "pasted",
     [

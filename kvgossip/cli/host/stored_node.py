@@ -26,28 +26,30 @@ class StoredNode(NamedTuple):
     has_rows: bool = False
     has_members: bool = False
     has_replicated_accounts: bool = False
+    cluster_id: bytes = b""
 
 
 def inspect_directory(path: Path) -> StoredNode:
     """Raises ``StoreError``, also if a node is running there."""
     if not has_database(path):
         return StoredNode()
-    names: list[str] = []
+    records: list[ClusterRecord] = []
 
     def find_digest_seed(store: SqliteStore) -> int:
-        """Return the hash seed that the store needs in order to open, and note the cluster name."""
+        """Return the hash seed that the store needs in order to open, and keep the cluster record."""
         stored = store.get_meta(META_CLUSTER)
         if stored is None:
             return ClusterSecret.derive("").digest_seed
         record = ClusterRecord.decode(stored)
-        names.append(record.name)
+        records.append(record)
         return record.identity.digest_seed
 
     # If rows were lost, the node must still learn of that at its next start, so keep the marker.
     store = open_directory(path, find_digest_seed, keeps_data_loss_marker=True)
     try:
         return StoredNode(
-            names[0] if names else None,
+            records[0].name if records else None,
+            cluster_id=records[0].identity.id if records else b"",
             has_rows=store.tree.root.row_count > 0,
             has_members=next(iter(store.scan_meta(META_MEMBERS)), None) is not None,
             has_replicated_accounts=bool(

@@ -82,9 +82,6 @@ class InvitationClient:
             self.close()
             raise
         self.node, self.cluster = str(document.get("node")), str(document.get("cluster"))
-        marks = document.get("marks")
-        self.secret_marks = set(map(str, marks)) if isinstance(marks, list) else set()
-        """Empty unless the invitation is open, and also if the node's release is 0.17.0."""
 
     def redeem(self, applicant_id: str, node: str) -> JoinCredentials:
         """Exchange the invitation for the secret, on behalf of the new node named ``node``.

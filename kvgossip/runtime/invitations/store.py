@@ -3,7 +3,7 @@
     ID                not redeemed, but possibly expired
     ID.APPLICANT      redeemed by the node with this applicant ID
     ID.taken-back     revoked by the operator
-    own               the IDs of the invitations that are known to lead to this node's own cluster
+    own               the fingerprints that this node's cluster has had, with the current one last
 
 Redeeming or revoking an invitation renames its file. Only one rename can succeed, so an invitation is used at
 most once despite concurrent requests and crashes. The rename is durable before the secret is sent.
@@ -32,6 +32,7 @@ from kvgossip.store.directory.files import INVITATIONS
 OPEN_MAX = 256
 _REVOKED_SUFFIX = "taken-back"
 _OWN = "own"
+_FINGERPRINTS_MAX = 64
 _READ_ATTEMPTS = 5
 """A file may be renamed between listing and reading it, but at most twice."""
 
@@ -109,14 +110,19 @@ class InvitationStore:
                     invitations.append(issued)
         return sorted(invitations, key=lambda issued: (-issued.created_s, issued.id))
 
-    def own_ids(self) -> list[str]:
+    def fingerprints(self) -> list[str]:
+        """Return those of the node's cluster, oldest first. A merge or a rename gives it a new one."""
         with suppress(FileNotFoundError):
             return (self._path / _OWN).read_text(errors="replace").split()
         return []
 
-    def add_own_id(self, id_: str) -> None:
-        create_private_directory(self._path)
-        write_atomically(self._path / _OWN, "\n".join((*self.own_ids(), id_)[-OPEN_MAX:]).encode())
+    def record_fingerprint(self, fingerprint: str) -> None:
+        """Make ``fingerprint`` the current one."""
+        known = self.fingerprints()
+        if known[-1:] != [fingerprint]:
+            kept = [*(other for other in known if other != fingerprint), fingerprint][-_FINGERPRINTS_MAX:]
+            create_private_directory(self._path)
+            write_atomically(self._path / _OWN, "\n".join(kept).encode())
 
     def _delete_stale(self, now_s: float) -> None:
         for name in self._file_names():

@@ -209,37 +209,64 @@ def test_invitation_is_ignored_by_a_member_or_a_node_with_a_secret(
     assert json.loads(n2.run("status", "-o", "json").stdout)["cluster"] == "staging"
 
 
+def stop(process: subprocess.Popen[str]) -> None:
+    assert signal_and_wait(process, signal.SIGTERM) == 0
+
+
+def as_of_last_release(invitation: str) -> str:
+    """Remove the fingerprint."""
+    return invitation.rpartition(",")[0]
+
+
 @pytest.mark.parametrize("is_recorded", [True, False], ids=["recorded", "joined-under-0.17.0"])
-@pytest.mark.parametrize("differs_by", ["secret", "name"])
 @pytest.mark.every_case
-def test_a_member_refuses_an_invitation_to_another_cluster_but_not_to_its_own(
-    nodes: list[NodeSpec], start: Start, tmp_path: Path, is_recorded: bool, differs_by: str
+def test_a_member_refuses_only_an_invitation_that_is_known_to_be_for_another_cluster(
+    nodes: list[NodeSpec], start: Start, tmp_path: Path, is_recorded: bool
 ) -> None:
     n1, n2, n3 = nodes
-    first = start(n1, "--secret-file", write_secret(tmp_path))
-    assert n1.run("set", "a", "b").returncode == 0  # an empty node would wait for its stopped seed
-    used, fresh = n1.invite(), n1.invite()
-    assert signal_and_wait(start(n2, "--invitation", used), signal.SIGTERM) == 0
-    if not is_recorded:
-        shutil.rmtree(n2.data_dir / "invitations")
-    secret = write_secret(n1.data_dir, "the secret of production") if differs_by == "secret" else None
-    start(
-        n3,
-        "--secret-file",
-        secret or write_secret(tmp_path),
-        *(() if secret else ("--cluster", "production")),
-    )
+    secret = write_secret(tmp_path)
+    first = start(n1, "--secret-file", secret)
+    assert n1.run("set", "a", "b").returncode == 0
+    used, expired = n1.invite(), n1.invite("--ttl", "0.001s")
+    stop(start(n2, "--invitation", used))
+    other = start(n3, "--secret-file", secret)  # even the name and the secret are the same
     foreign = n3.invite()
-    assert "this invitation is for another one" in rejected_start(n2, "--invitation", foreign)
-    assert n3.run("invite", "--list").stdout.split()[4] == "open"
-    if is_recorded:
-        assert "not an invitation" in rejected_start(n2, "--invitation", foreign[:30])
-        unreachable = f"{foreign.partition('@')[0]}@127.0.0.1:1"
-        assert "not the one that it joined with" in rejected_start(n2, "--invitation", unreachable)
-        assert signal_and_wait(start(n2, "--invitation", fresh), signal.SIGTERM) == 0
-    assert signal_and_wait(first, signal.SIGTERM) == 0
-    start(n2, "--invitation", used)
-    assert used[:8] in InvitationStore(n2.data_dir).own_ids(), "later starts do not dial the inviter"
+    stop(first)
+    stop(other)
+
+    def forget() -> None:
+        if not is_recorded:
+            shutil.rmtree(n2.data_dir / "invitations")
+
+    forget()
+    for _ in range(2):
+        assert "this invitation is for another one" in rejected_start(n2, "--invitation", foreign)
+    write_secret(n2.data_dir, "the secret after a rotation").replace(n2.data_dir / "secret")
+    for invitation in (expired, as_of_last_release(expired), "truncated"):
+        stop(start(n2, "--invitation", invitation))
+        forget()
+
+
+def test_an_invitation_stays_a_nodes_own_when_the_cluster_id_changes(
+    nodes: list[NodeSpec], start: Start, tmp_path: Path
+) -> None:
+    n1, secret = nodes[0], write_secret(tmp_path)
+    first = start(n1, "--secret-file", secret)
+    assert n1.run("set", "a", "b").returncode == 0
+    earlier = n1.invite()
+    stop(first)
+    assert n1.run("rename", "staging", "--data-dir", n1.data_dir).returncode == 0
+    start(n1, "--secret-file", secret, "--invitation", earlier)
+    assert n1.invite().rpartition(",")[2] != earlier.rpartition(",")[2]
+
+
+def test_the_founder_ignores_its_own_invitation(nodes: list[NodeSpec], start: Start) -> None:
+    n1 = nodes[0]
+    assert n1.run("init", "--data-dir", n1.data_dir).returncode == 0
+    first = start(n1)
+    invitation = n1.invite("--data-dir", n1.data_dir)
+    stop(first)
+    start(n1, "--invitation", invitation)
 
 
 def test_restored_node_joins_after_the_secret_is_copied(
@@ -351,7 +378,7 @@ def test_invite_and_join_work_with_environment_variables_only(nodes: list[NodeSp
         created = n1.run("invite", "--at", n1.peer, KVGOSSIP_URL="", **environment(n1))
         assert created.returncode == 0, created.stderr
         text = created.stdout.split()[-1]
-        assert text.endswith(f"@{n1.peer}")
+        assert as_of_last_release(text).endswith(f"@{n1.peer}")
         assert n1.run("set", "a", "b").returncode == 0
         with command("serve", env={**environment(n2), "KVGOSSIP_INVITATION": text}) as second:
             assert read_until(second, "is a member").endswith("From now on, start it with: kvgossip serve\n")
@@ -458,7 +485,7 @@ def test_invite_mentions_required_tls_and_account_flags(
     start(n1, *security_flags, "--accounts", accounts)
     created = n1.run("invite", "--at", f"{n1.peer},kv.example", KVGOSSIP_TOKEN=result.stdout.strip())
     assert created.returncode == 0, created.stderr
-    assert created.stdout.strip().endswith(f"@{n1.peer},kv.example:7701")
+    assert f"@{n1.peer},kv.example:7701," in created.stdout
     assert "add --tls-cert and --tls-ca" in created.stderr
     assert "n1 uses accounts: add --accounts with the same file" in created.stderr
     text = created.stdout.split()[-1]
