@@ -60,6 +60,8 @@ def choose_data_dir(
     if data_dir.value is not COMPUTED_DEFAULT or re.search(r":0+\s*$", getattr(arguments, "listen", "")):
         return {}
     arguments.data_dir = default_data_dir(getattr(arguments, "node", None))
+    if not any(getattr(arguments, key, None) for key in ("node", "seeds", "invitation", "invitation_file")):
+        _check_no_named_node(arguments.data_dir)
     return {settings["data_dir"]: ResolvedSetting(arguments.data_dir, "default")}
 
 
@@ -111,6 +113,22 @@ def directory_error(path: Path | None, error: KvGossipError) -> CommandError:
     """Report a failed start, with the alternatives if ``path`` is in use or could not be created."""
     is_unavailable = isinstance(error, DirectoryInUseError) or (path is not None and not os.path.isdir(path))
     return CommandError(f"{error}; {ALTERNATIVES}" if is_unavailable else str(error))
+
+
+def _check_no_named_node(path: Path) -> None:
+    """Refuse to create an empty, open node where the user probably means to restart one that has a secret."""
+    if os.path.exists(path):
+        return
+    from shlex import quote
+    from urllib.parse import unquote
+
+    names = [unquote(secret.parent.name) for secret in sorted(path.parent.glob(f"*/{SECRET}"))]
+    if names:
+        raise usage_error(
+            f"{path.parent} already has a node with a cluster secret: restart it with"
+            f" {' or '.join(f'--node {quote(name)}' for name in names)}, or start a new, empty node with"
+            f" --data-dir {path}"
+        )
 
 
 def _file_name(node: str) -> str:

@@ -207,3 +207,20 @@ def test_a_directory_that_cannot_be_created_gets_both_flags(flags: tuple[str, ..
     PARENT.touch()
     message = refusal(*flags)
     assert all(part in message for part in ("kvgossip-data/default", "--data-dir", "--in-memory"))
+
+
+def test_a_plain_start_does_not_create_a_node_beside_one_that_has_a_secret(capsys: Captured) -> None:
+    def code(*flags: str) -> int:
+        return main(["serve", *flags, "--print-config"])
+
+    (PARENT / "a").mkdir(parents=True)
+    assert code() == ExitCode.OK
+    assert main(["init", "--node", "n/1"]) == ExitCode.OK
+    capsys.readouterr()
+    assert code() == ExitCode.USAGE
+    assert "restart it with --node n/1" in capsys.readouterr().err
+    invitation = f"cf3841cc{'00' * 16}@127.0.0.1:1"
+    for flags in ("--node=b", "--seeds=127.0.0.1:1", f"--invitation={invitation}", "--data-dir=given"):
+        assert code(flags) == ExitCode.OK
+    (PARENT / "default").mkdir()
+    assert code() == ExitCode.OK
