@@ -3,6 +3,7 @@
 import shutil
 import signal
 import tomllib
+from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from kvgossip.cli.flags import remembered
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.runtime.addresses import address_discovery
 from tests.cli.in_process import run_in_process
 from tests.cli.processes import command, read_until, signal_and_wait
 
@@ -53,6 +55,65 @@ def test_a_directory_that_is_moved_or_put_back_keeps_its_place_but_a_copy_only_i
 def test_another_host_gets_only_the_zone(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(remembered, "gethostname", lambda: "a-new-container")
     assert kept(data) == {"zone"}
+
+
+@pytest.mark.parametrize(
+    ("peer_listen", "expected"),
+    [
+        ("10.50.0.1:7701", {*PLACE, "peer_listen"}),
+        ("10.50.0.2:7701", {"zone"}),
+        ("10.50.0.0/24:7701", {"zone", "peer_listen"}),
+        ("10.60.0.0/24:7701", {"zone"}),
+        ("127.0.0.1:7701", {"zone", "peer_listen"}),
+        (":7801", {"zone", "peer_listen"}),
+    ],
+)
+def test_under_a_new_host_name_a_node_keeps_what_still_applies(
+    data: Path, monkeypatch: pytest.MonkeyPatch, peer_listen: str, expected: set[str]
+) -> None:
+    remembered.write_flags(data, remembered.read_flags(data) | {("peer_listen",): peer_listen})
+    monkeypatch.setattr(remembered, "gethostname", lambda: "renamed")
+    monkeypatch.setattr(address_discovery, "interface_addresses", lambda: [("back", ip_address("10.50.0.1"))])
+    assert {key for (key,) in remembered.read_flags(data)} == expected
+    assert kept(shutil.copytree(data, data.with_name("copy"))) == {"zone"}
+
+
+@pytest.mark.parametrize(
+    ("listen", "advertise"),
+    [("listen", "advertise_api"), ("peer_listen", "advertise_peer"), ("redis_listen", "advertise_redis")],
+)
+def test_an_advertised_address_stays_only_with_its_listening_address(
+    data: Path, listen: str, advertise: str
+) -> None:
+    flag, variable = f"--{listen.replace('_', '-')}", f"KVGOSSIP_{listen.upper()}"
+    address = ("n1.example:7801",) if advertise == "advertise_redis" else "n1.example:7801"
+
+    def is_kept(*flags: str, **env: str) -> bool:
+        result = run_in_process("serve", "--data-dir", data, "--print-config", *flags, env=env)
+        return advertise in tomllib.loads(result.stdout)
+
+    remembered.write_flags(data, {(advertise,): address})
+    assert not is_kept(flag, ":7802")
+    assert is_kept(**{variable: ":7801"}), "a variable is there at every start, as in a container"
+    remembered.write_flags(data, {(advertise,): address, (listen,): ":7801"})
+    assert is_kept()
+    assert is_kept(flag, ":7801")
+    assert not is_kept(flag, ":7802")
+    assert not is_kept(**{variable: ":7802"})
+
+
+@pytest.mark.long
+def test_a_start_names_the_flags_that_it_drops_and_why(data: Path) -> None:
+    api, peer = free_addresses(2)
+    flags = ("--listen", api, "--peer-listen", peer)
+    assert "dropping --advertise-peer n1.example:7701" in (notes := run_node(data, *flags))
+    assert "because --peer-listen has changed" in notes
+    assert "dropping" not in run_node(data)
+    file = data / "flags.toml"
+    file.write_text(file.read_text().replace('host = "', 'host = "former-'))
+    assert "dropping --node n1 from" in (notes := run_node(data))
+    assert "because the host name has changed from former-" in notes
+    assert config_of(data)["peer_listen"] == peer
 
 
 def test_a_flag_overrides_and_a_deleted_line_clears(data: Path) -> None:
