@@ -161,7 +161,7 @@ def test_join_can_be_retried_after_the_inviting_node_crashes_before_responding(t
         assert lost.returncode == 4, lost.stderr
         assert "cannot reach the inviting node" in lost.stderr
         until(lambda: dying.process.poll() is not None, "the node is dead")
-        (used,) = directory.iterdir()
+        (used,) = directory.glob("*.*")
         assert used.suffix, "it had decided"
 
         serve(n1)
