@@ -5,8 +5,6 @@ instead of being taken for a minute.
 """
 
 import re
-from fractions import Fraction
-from math import ceil
 from typing import NamedTuple
 
 
@@ -54,7 +52,12 @@ def parse_parameter_ms(text: str) -> int | None:
     if duration_ms is not None or (match := _FLOAT.fullmatch(text)) is None:
         return duration_ms
     integer, fraction, sign, exponent = match.groups("")
-    return ceil(Fraction(f"{integer}.{fraction}e{sign}{exponent or 0}") * SECOND.ms)
+    zeros = "0" * (shift := int(exponent or 0))
+    if sign:
+        digits, point = zeros + integer + fraction, len(integer)
+    else:
+        digits, point = integer + fraction + zeros, len(integer) + shift
+    return _to_ms(f"{digits[:point]}.{digits[point:]}", SECOND)
 
 
 def lacks_unit(text: str) -> bool:
