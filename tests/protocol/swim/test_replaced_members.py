@@ -112,11 +112,10 @@ def test_chosen_name_identifies_a_successor_only_behind_the_same_router(site: st
     assert is_replaced(old, replace(new, name=old.name)) == (site == "aaaaaa")
 
 
-@pytest.mark.parametrize("zone", ["north", "south"])
 @pytest.mark.parametrize("address", ["n3:1", "elsewhere:1"])
-def test_successor_must_be_in_the_same_zone(address: str, zone: str) -> None:
+def test_successor_may_be_in_another_zone(address: str) -> None:
     old = replace(member(3), zone="north")
-    assert is_replaced(old, replace(member(4, at=address), name=old.name, zone=zone)) == (zone == "north")
+    assert is_replaced(old, replace(member(4, at=address), name=old.name, zone="south"))
 
 
 def test_branch_does_not_replace_the_host_that_has_its_private_address_in_the_head_office() -> None:
