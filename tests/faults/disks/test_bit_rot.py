@@ -143,7 +143,11 @@ def batch(node: NodeProcess, lines: list[dict[str, str]]) -> list[dict[str, obje
 def flip(directory: Path, rng: Random) -> str:
     """Flip one bit. Returns its place."""
     kind = rng.choices(list(KINDS), WEIGHTS)[0]
-    files = [path for path in sorted(directory.iterdir()) if KINDS[kind](path.name) and path.stat().st_size]
+    files = [
+        path
+        for path in sorted(filter(Path.is_file, directory.iterdir()))
+        if KINDS[kind](path.name) and path.stat().st_size
+    ]
     file = rng.choices(files, [path.stat().st_size for path in files])[0]
     data = bytearray(file.read_bytes())
     at, bit = rng.randrange(len(data)), rng.randrange(8)

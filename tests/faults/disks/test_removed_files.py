@@ -17,7 +17,7 @@ def test_a_running_node_saves_removed_files_again(make_cluster: MakeCluster, pat
     node.wait_ready(DEADLINE_S)
     with WriteLoad(node, "load", value="x" * 100_000, pause_s=0.02) as load:
         until(lambda: (node.data_dir / DATABASE).stat().st_size > 1 << 20, "some rows are folded")
-        files = list(node.data_dir.glob(pattern))
+        files = [file for file in node.data_dir.glob(pattern) if file.is_file()]
         for file in files:
             file.unlink(missing_ok=True)
         until(lambda: "data-file-lost" in node.log.read_text(), "the loss is logged")
