@@ -5,6 +5,7 @@ raises ``Violation``.
 """
 
 from functools import partial
+from unittest.mock import patch
 
 from kvgossip.config import CHUNK_BYTES, Tuning
 from kvgossip.model.crdt.value import Value
@@ -129,10 +130,11 @@ def fast_clock(seed: int) -> None:
     harness.run_and_check(SETTLE_MS)
 
 
+@patch("kvgossip.protocol.peer_selection.CROSS_ZONE_SHARE", 0.001)
 def outvoted_clock(seed: int) -> None:
     """A node shares its zone with two slow clocks, and seldom probes the accurate majority elsewhere."""
     zones = ("a", "a", "a", "b", "b")
-    harness = Harness(len(zones), seed, Tuning(cross_zone_share=0.001), zones=zones, warmup_ms=0)
+    harness = Harness(len(zones), seed, zones=zones, warmup_ms=0)
     cluster = harness.cluster
     cluster.checkers.append(WrongClocksAreCorrected(cluster.history, cluster.oracle))
     for slow in harness.nodes[:2]:

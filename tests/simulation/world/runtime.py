@@ -95,8 +95,8 @@ class SimRuntime:
         self._scheduler.after(self._rng.randrange(SECOND), partial(self._tick, node, state))
 
     def handle_sent(self, node: SimNode, address: Address, *, is_connected: bool) -> None:
-        """As in the transport, a frame for a stopped member causes no redials."""
-        if is_connected or not node.running.is_stopped_address(address):
+        """As in the transport, a frame for a stopped or unwatched member causes no redials."""
+        if is_connected or not node.running.is_dial_optional(address):
             self._states[node].needed_until_us[address] = self._scheduler.now_us + REDIAL_WINDOW_US
 
     def announce_stop(self, node: SimNode) -> None:

@@ -66,6 +66,8 @@ class Host(Protocol):
 
     def handle_send_failed(self, peer: Address) -> None: ...
 
+    def is_dial_optional(self, peer: Address) -> bool: ...
+
 
 class SimulatedLink(EmulatedLink):
     """An emulated link without relays, whose losses follow from ``rng``."""
@@ -107,6 +109,8 @@ class _Stream:
     last_arrival_us: int = 0
     used_us: int = 0
     """When the connection opened, or the source last had a frame for it."""
+    needed_until_us: int = 0
+    """Until then, a lost connection is redialed."""
 
     @property
     def needs_dial(self) -> bool:
@@ -166,6 +170,8 @@ class Network:
     def send(self, source: Address, send: Send) -> None:
         stream = self._streams[source][send.to]
         stream.used_us = self._scheduler.now_us
+        if stream.is_open or not stream.source.is_dial_optional(send.to):
+            stream.needed_until_us = stream.used_us + round(REDIAL_WINDOW_S * SECOND)
         is_cross_zone = send.lane is handling.Lane.WRITES and self._has_zones and stream.is_crossing
         write_bytes = len(send.data) if is_cross_zone else 0
         self._pacers[source].record_frame(send.to, self._now_s, write_bytes=write_bytes)
@@ -204,7 +210,7 @@ class Network:
         streams = [stream for by_target in self._streams.values() for stream in by_target.values()]
         for stream in streams:
             stream.is_stuck, stream.is_silent = stream.is_silent and stream.is_open, False
-            if self._scheduler.now_us >= stream.used_us + REDIAL_WINDOW_S * SECOND:
+            if self._scheduler.now_us >= stream.needed_until_us:
                 stream.is_lost = False
             if stream.is_stuck or stream.is_lost or (stream.queue and not stream.is_open):
                 self._scheduler.after(self._redial_delay_us(stream), partial(self._dial, stream))

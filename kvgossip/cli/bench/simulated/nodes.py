@@ -183,6 +183,9 @@ class SimulatedNode:
         self.replica.handle_send_failed(peer, self._now())
         self._perform_effects()
 
+    def is_dial_optional(self, peer: Address) -> bool:
+        return self.replica.is_dial_optional(peer)
+
     def _commit(self, batch: Batch) -> None:
         self.is_committing = True
         _, durable_us, reported_us = draw_commit_delays_us(self._rng)
