@@ -20,6 +20,7 @@ from tests.protocol.border.zones import (
     states,
     two_zones,
     views,
+    write_copies,
 )
 
 BORDERS = {"a1", "a2", "a3", "b1", "b2", "b3"}
@@ -180,3 +181,21 @@ def test_an_inner_node_that_loses_its_zone_turns_to_the_others():
     sites["a7"].write(kv("alone"), b"value")
     sites.wait(sites.have_converged, 15_000)
     assert "a7" in border(sites)
+
+
+@pytest.mark.long
+def test_a_far_inner_member_is_not_replaced_by_a_namesake_during_a_partition():
+    """Two sites name their nodes from one template. No frame of the far namesake shows that it still runs."""
+    sites = start(f"{names('a', 5)} b1 b2 b3")
+    sites.display_names.update(a6="kv-3", b4="kv-3")
+    sites.start("b4")
+    sites.wait(sites.are_all_alive)
+    far = sites["b4"].replica.members(sites["b4"].now)[0].member.replica
+    write_copies(sites, "a5")
+    sites.start("a6")
+    sites.run(20_000)
+    sites.isolate_zones()
+    sites.run(70_000)
+    assert [
+        view.state for view in sites["a5"].replica.members(sites["a5"].now) if view.member.replica == far
+    ] == ["down"]

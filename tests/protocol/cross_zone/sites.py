@@ -35,6 +35,8 @@ class Sites:
         self.nodes: dict[str, ManualReplica] = {}
         self.blocked_links: set[tuple[str, str]] = set(blocked_links)
         self.delay_ms = delay_ms
+        self.display_names: dict[str, str] = {}
+        """The node names that differ from the host names."""
         self.drops: Callable[[str, str, str], bool] = lambda sender, receiver, name: False
         """Whether a message, given by the name of its type, is lost."""
         self.entries: Counter[str] = Counter()
@@ -142,6 +144,7 @@ class Sites:
             wall_ms=WALL_MS,
             zone=name[0].replace("n", ""),
             ms=self.ms,
+            display_name=self.display_names.get(name, ""),
         )
 
     def _send(self, sender: str, send: Send) -> int:
