@@ -79,6 +79,8 @@ class BorderRoles:
         self._position = 0
         """How many neighbors that are up rank ahead of this node."""
         self._borderless_since_ms: dict[str, int] = {}
+        self.is_isolated = False
+        """True while no peer responds. The node then joins the border, since a far node may be within reach."""
         self.has_taken_over = False
         """Set for the caller, which then syncs with the other zones and clears it."""
         self._last_tick_ms = now_ms
@@ -151,7 +153,8 @@ class BorderRoles:
         self._position = len(ahead)
         # A node leaves only once its replacement has arrived, but only the next in rank fill a vacancy.
         count = len(ahead) if local.is_inner else sum(not member.is_inner for member in ahead)
-        is_needed = now_ms < self._held_until_ms or self._membership.hears_no_peer(now_ms)
+        self.is_isolated = self._membership.hears_no_peer(now_ms)
+        is_needed = now_ms < self._held_until_ms or self.is_isolated
         has_room = local.is_inner or len(local.tags) < TAGS_MAX
         is_inner = count >= BORDER_SIZE and layout.has_other_zones and layout.can_forward and not is_needed
         if is_inner != local.is_inner and has_room:
@@ -225,7 +228,10 @@ class BorderRoles:
         if not candidates:
             self._next_exploration_ms, self._unexplored = None, []
             return
-        period_ms = (len(table.same_zone) + 1) * self._interval_ms
+        # Neighbors that seem down count too, because they may be cut off from this node and exploring.
+        period_ms = (
+            1 + sum(peer.claim.is_counted for peer in table.layout.near.values())
+        ) * self._interval_ms
         if self._next_exploration_ms is None:
             self._next_exploration_ms = now_ms + self._rng.randrange(period_ms)
         if now_ms < self._next_exploration_ms:
@@ -247,7 +253,7 @@ class BorderRoles:
         worst = MemberState.ALIVE if table.local_member.nat_site is not None else MemberState.SUSPECT
         far = table.layout.far.values()
         reached = {peer.member.zone for peer in far if peer.claim.state <= worst and not peer.member.is_inner}
-        lost = (peer for peer in far if peer.member.zone not in reached)
+        lost = (peer for peer in far if self.is_isolated or peer.member.zone not in reached)
         return {peer.member.replica: peer for peer in lost if peer.claim.state < MemberState.LEFT}
 
     def _check_border(self, contact: TrackedMember, attempts_left: int, now_ms: int) -> None:
