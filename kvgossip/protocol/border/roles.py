@@ -80,7 +80,7 @@ class BorderRoles:
         """How many neighbors that are up rank ahead of this node."""
         self._borderless_since_ms: dict[str, int] = {}
         self.is_isolated = False
-        """True while no peer responds. The node then joins the border, since a far node may be within reach."""
+        """True while no peer responds. The node then joins the border, as a far node may be in reach."""
         self.has_taken_over = False
         """Set for the caller, which then syncs with the other zones and clears it."""
         self._last_tick_ms = now_ms
