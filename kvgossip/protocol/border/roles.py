@@ -1,8 +1,8 @@
 """Decides whether this node is inner, and which far members are cut off.
 
 A node leaves the border once three better-ranked neighbors are in it, and joins it once fewer than three of
-them are up. A *standby*, one of the next in rank, does not wait for that: it pings the border, and *takes
-over* after about a second of silence.
+them are up. Inner nodes do not wait for that: they ping the border, and *take over* if it stays silent. The
+first in rank, the *standby*, does so after about a second, and each further one half a second later.
 
 Nobody suspects an inner member of another zone. It is *cut off*, and counts as down, while its zone has no
 live border. That follows from the table and is never gossiped, so a partition costs three suspicions and
@@ -12,6 +12,7 @@ One working link between two zones is enough, even if its ends are inner. While 
 each other zone *explore*: together they ping about one of its unwatched members per probe interval. More
 would open hundreds of links at the heal. A node at either end of such a ping asks its own border to reach
 that zone, and joins the border as a *bridge* if that fails. It stays while its neighbors route through it.
+The standby explores as soon as a far border is suspected, in case it is its own that has lost the uplink.
 """
 
 from collections.abc import Callable
@@ -30,9 +31,8 @@ from kvgossip.protocol.swim.membership import Membership
 from kvgossip.wire.messages import MemberNews, Record
 
 BORDER_SIZE = 3
-STANDBY_COUNT = 3
 SILENT_TICKS = 2
-"""A standby takes over after this many of its ticks in a row without a frame from the border."""
+"""An inner node takes over after this many of its ticks in a row without a frame from the border."""
 CHECK_ATTEMPTS = 3
 """Right after a heal, some links of the border still wait for their handshakes."""
 # These are in probe intervals.
@@ -116,6 +116,8 @@ class BorderRoles:
         self.review(now_ms)
         if self._table.layout.large_zones:
             self._explore(now_ms)
+            if self._position == BORDER_SIZE and self._table.local_member.is_inner:
+                self._ping_far_suspect(now_ms)
             if not self._position and self._table.local_member.zone in self._table.layout.large_zones:
                 self._continue_roll_call(now_ms)
 
@@ -162,7 +164,7 @@ class BorderRoles:
             if is_inner:
                 self._bridged = None
                 self._quiet_until_ms = now_ms + HOLD_PROBES * self._interval_ms // 3
-        if not table.local_member.is_inner or self._position >= BORDER_SIZE + STANDBY_COUNT:
+        if not table.local_member.is_inner:
             self._next_tick_ms = None
         elif self._next_tick_ms is None:
             self._silent_tick_count = -STARTUP_PROBES if is_starting else -1
@@ -172,14 +174,14 @@ class BorderRoles:
         self._held_until_ms = now_ms + HOLD_PROBES * self._interval_ms
 
     def _watch_border(self, now_ms: int) -> None:
-        """Ping the border as a standby. A later standby ticks more slowly, so that only one takes over."""
+        """Ping the border. A node that ranks later ticks more slowly, so that only one takes over."""
         table = self._table
         neighbors = table.layout.near.values()
         border = [peer for peer in neighbors if peer.claim.is_present and not peer.member.is_inner]
         heard = [peer for peer in border if peer.heard_ms is not None and peer.heard_ms >= self._last_tick_ms]
         self._silent_tick_count = 0 if heard else self._silent_tick_count + 1
-        slowness = (max(self._position - BORDER_SIZE, 0) + 1) * self._membership.health.multiplier
-        self._last_tick_ms, self._next_tick_ms = now_ms, now_ms + slowness * self._tuning.probe_timeout_ms
+        tick_ms = (max(self._position - BORDER_SIZE, 0) + 2) * self._tuning.probe_timeout_ms // 2
+        self._last_tick_ms, self._next_tick_ms = now_ms, now_ms + tick_ms * self._membership.health.multiplier
         if self._silent_tick_count < SILENT_TICKS:
             for peer in heard[:1] or border:
                 self._failure_detector.ping_timed(peer, now_ms)
@@ -244,6 +246,12 @@ class BorderRoles:
             self._unexplored.sort(key=lambda r: (candidates[r].heard_ms or 0, candidates[r].address in seeds))
         self._ping_directly(candidates[self._unexplored.pop()], now_ms)
 
+    def _ping_far_suspect(self, now_ms: int) -> None:
+        suspects = (self._table.peers[replica] for replica in self._table.suspects)
+        far = [peer for peer in suspects if self._table.is_in_other_zone(peer) and not peer.member.is_inner]
+        if far and self._check is None:
+            self._ping_directly(min(far, key=lambda peer: peer.address), now_ms)
+
     def _find_lost(self) -> dict[ReplicaId, TrackedMember]:
         """Return the members of the zones that have no border left, unless they have departed.
 
@@ -269,7 +277,7 @@ class BorderRoles:
         self._check = _BorderCheck(contact, probe, attempts_left - 1)
 
     def _become_bridge(self, contact: TrackedMember, now_ms: int) -> None:
-        self._bridged = contact
+        self._bridged, self.has_taken_over = contact, True
         self._hold(now_ms)
         self._review_role(now_ms)
         self._send_own_record([contact], now_ms)

@@ -37,6 +37,26 @@ def test_only_the_borders_send_frames_to_other_zones():
     assert sites.entries == {"a": 5, "b": 5}
 
 
+@pytest.mark.parametrize("size", [5_000, 100_000, 300_000])
+def test_a_large_value_of_an_inner_node_is_pushed_across(size):
+    sites = start("a1 a2 a3 a4 b1", tuning=with_tuning(exchange_interval_ms=600_000))
+    for _ in range(2):
+        sites.write("a4", ["large"], size)
+        sites.wait(sites.have_converged, 1_000)
+    assert sites.entries["b"] + sites.chunk_bytes["b"] // size == 2
+
+
+@pytest.mark.long
+def test_a_standby_becomes_a_bridge_when_only_the_border_loses_its_uplink():
+    sites = two_zones()
+    sites.partition("a1 a2 a3", names("b", 6))
+    replicate(sites, "a6", 13_000)
+    sites.run(20_000)
+    assert not reported(sites, "a6", "member-down") | (reported(sites, "b6", "member-down") - BORDERS)
+    replicate(sites, "a6", 200)
+    replicate(sites, "b6", 200)
+
+
 @pytest.mark.parametrize("layout", ["a1 a2 a3 b1 b2 b3", "n1 n2 n3 n4 n5", "a1 a2 a3 a4 a5"])
 def test_small_zones_and_single_zones_have_no_inner_nodes(layout):
     sites = start(layout)
@@ -69,7 +89,7 @@ def test_the_role_is_no_event_and_survives_a_change_of_tags():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("dead", ["a1", "a1 a2 a3", "a1 a2 a3 a4", "a1 a2 a3 b1 b2 b3"])
+@pytest.mark.parametrize("dead", ["a1", "a1 a2 a3", names("a", 6), "a1 a2 a3 b1 b2 b3"])
 def test_writes_cross_within_three_seconds_when_a_border_dies(dead):
     sites = two_zones(7)
     for name in dead.split():
@@ -77,7 +97,9 @@ def test_writes_cross_within_three_seconds_when_a_border_dies(dead):
     sites.write("a7", ["from a"])
     sites.write("b7", ["from b"])
     sites.wait(sites.have_converged, 3_400)
-    sites.run(20_000)
+    sites.wait(
+        lambda: all(reported(sites, name, "member-down") >= set(dead.split()) for name in ("a7", "b7"))
+    )
     assert reported(sites, "a7", "member-down") == reported(sites, "b7", "member-down") == set(dead.split())
     replicate(sites, "a7", 150)
 
