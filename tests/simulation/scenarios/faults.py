@@ -214,6 +214,20 @@ def broken_zone_link(seed: int) -> None:
         raise Violation("Shape", "no write was forwarded as a rumor")
 
 
+def spoke_leads_gc(seed: int) -> None:
+    """The member whose turn it is to lead tombstone GC reaches only one other node of its zone, the hub."""
+    harness = Harness(NODE_COUNT, seed, Tuning(frontier_interval_ms=6_000))
+    spoke, hub, other = sorted(harness.nodes, key=lambda node: node.running.status().replica)
+    key = harness.write(hub, "k")
+    harness.run(1_000)
+    harness.partition([spoke], [other])
+    harness.network.quality.delay_us = (300 * MS, 310 * MS)  # a round then outlasts the spoke's next poll
+    harness.cluster.requests.write(hub, key, None, None, lambda _: None)
+    harness.run(2_000)
+    if harness.wait(lambda: not any(node.running.get(key) for node in harness.nodes), 20_000, 100) is None:
+        raise Violation("SpaceComesBack", "the hub has not completed a round in its turn")
+
+
 def make_operator(harness: Harness) -> Operator:
     """Return an operator whose new nodes have all current nodes as their seeds."""
     seeds = [node.address for node in harness.nodes]
