@@ -284,6 +284,8 @@ class TwoHosts:
         self.scheduler, self.sides = Scheduler(), Split().sides(2)
         hosts = [Mock(address=address_of(n), frame_bytes_sent=0, frame_bytes_saved=0) for n in range(2)]
         self.source, self.target = hosts
+        for host in hosts:
+            host.is_dial_optional.return_value = False
         self.network = Network(self.scheduler, Random(1), None, has_zones=False)
         self.network.attach(hosts, self.sides)
 
@@ -345,3 +347,10 @@ def test_nodes_publish_their_merkle_roots_in_their_member_records() -> None:
             assert [each.member.entries for each in other.replica.members(other._now())] == [1, 1]
 
     run_simulated(write_and_wait(), Scheduler())
+
+
+def test_an_optional_dial_is_not_repeated_after_a_partition() -> None:
+    hosts = TwoHosts()
+    hosts.source.is_dial_optional.return_value = True
+    hosts.send_during_partition(b"anyone there?", 10.0)
+    assert not hosts.target.handle_connected.call_count
