@@ -124,7 +124,10 @@ def test_a_partition_is_one_fact_about_a_zone():
     sites = two_zones()
     sites.isolate_zones()
     sites.write("a6", ["from a"])
-    sites.wait(lambda: states(sites, "a6", "b") == states(sites, "b6", "a") == {"down"}, 30_000)
+    far_zone = {"a": "b", "b": "a"}
+    sites.wait(
+        lambda: all(states(sites, name, far_zone[name[0]]) == {"down"} for name in sites.nodes), 30_000
+    )
     assert reported(sites, "a6", "member-down") == set(names("b", 6).split())
     assert not any(node.replica.has_majority for node in sites.nodes.values())
     sites.write("b6", ["from b"])
