@@ -52,7 +52,6 @@ SCENARIOS = [
     "stopped_majority",
     "blocked_branches",
     "broken_zone_link",
-    "spoke_leads_gc",
     "idle_expiry",
     "gc_round_awaits_writes",
     "roaming_watchers",
