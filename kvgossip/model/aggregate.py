@@ -114,6 +114,8 @@ class Estimate:
     seen: tuple[Mass, ...]
     member_count: int
     changed_count: int
+    value_error: float = 0.0
+    """The relative error of the values themselves."""
 
     @property
     def missing(self) -> float:
@@ -138,7 +140,9 @@ class Estimate:
             average=_ratio(mass.sums[index], mass.count),
             minimum=mass.least[index],
             maximum=mass.greatest[index],
-            error=min(self._convergence_error(index) + self._membership_error(index), ERROR_MAX),
+            error=min(
+                self._convergence_error(index) + self._membership_error(index) + self.value_error, ERROR_MAX
+            ),
             epoch=self.epoch,
             age_ms=max(now_ms - self.read_ms, 0),
         )

@@ -10,7 +10,7 @@ from kvgossip.node.interface.effects import Now
 
 def build_registry(node: Components) -> ComponentRegistry:
     """Register the hooks of each component, in the order in which they are called."""
-    membership, scheduler = node.peers.membership, node.exchanges.scheduler
+    scheduler = node.exchanges.scheduler
     seed_discovery = node.peers.cluster_check.seed_discovery
     # The nodes that were rejected because they belong to another cluster. The timer logs them.
     foreign_nodes = node.peers.cluster_check.foreign_nodes
@@ -22,7 +22,7 @@ def build_registry(node: Components) -> ComponentRegistry:
         ComponentHooks(node.clock, stage=node.clock.stage),
         ComponentHooks(
             node.peers,
-            next_deadline_ms=membership.next_deadline_ms,
+            next_deadline_ms=node.peers.roles.next_deadline_ms,
             handle_timer=node.peers.handle_timer,
             has_work=_reader(node.peer_events, "has_work"),
             react=node.peer_events.react,

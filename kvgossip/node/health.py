@@ -11,6 +11,7 @@ fluctuating value is published only when it changes by a threshold, so an idle c
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+from kvgossip.model.aggregate import Estimate, initial_mass
 from kvgossip.model.health import HealthProblem, Reaction, causes
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.member import METRIC_VALUE_MAX, Load
@@ -59,7 +60,9 @@ class HealthReporter:
         effects: EffectQueue,
         read_staleness: Callable[[Now], int | None],
         read_stalls: Callable[[], list[Stall]],
+        probe_interval_ms: int,
     ) -> None:
+        self._probe_interval_ms = probe_interval_ms
         self._table = table
         self._store = store
         self._group_commit = group_commit
@@ -112,6 +115,21 @@ class HealthReporter:
             measured.cpu_permille,
             measured.memory_bytes,
             measured.disk_free_bytes,
+        )
+
+    def add_up_loads(self, now_ms: int) -> Estimate | None:
+        """Return the totals of the live members, if the cluster has a large zone."""
+        layout = self._table.layout
+        if not layout.large_zones:
+            return None
+        mass = initial_mass(self.read_load(), is_starter=True)
+        for peer in self._table.live():
+            mass = mass.plus(initial_mass(peer.member.load, is_starter=False))
+        # A border sends the records of its inner neighbors in turn, about one per probe interval.
+        far_count = sum(peer.is_live for peer in layout.far.values())
+        read_ms = now_ms - far_count * self._probe_interval_ms
+        return Estimate(
+            0, read_ms, mass, (), round(mass.count), changed_count=0, value_error=CHANGE_THRESHOLD
         )
 
     def _log_stalls(self) -> None:

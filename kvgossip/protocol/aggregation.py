@@ -19,6 +19,9 @@ does not say when that epoch ends. The node then only abandons its own epoch, an
 
 Epochs are periodic rather than started by a request, so that a request is answered immediately and cannot
 generate cluster traffic.
+
+Too little mass would pass between the borders of large zones (``protocol/border``). Such a cluster runs no
+epochs, and adds up the loads that its members have published.
 """
 
 from collections import deque
@@ -206,9 +209,14 @@ class Aggregation:
         count_members: Callable[[], int],
         choose_peers: ChooseAddresses,
         read_load: Callable[[], Load],
+        read_published: Callable[[int], Estimate | None] = lambda now_ms: None,
         now_ms: int,
     ) -> None:
-        """``read_live`` returns the reachable peers. ``count_members`` includes this node."""
+        """``read_live`` returns the reachable peers. ``count_members`` includes this node.
+
+        ``read_published`` returns the sum of the published loads if that replaces the epochs.
+        """
+        self._read_published = read_published
         self._interval_ms = tuning.aggregate_interval_ms
         self._outbox = outbox
         self._read_local_id = read_local_id
@@ -232,7 +240,8 @@ class Aggregation:
 
     def aggregate(self, metric: str, now_ms: int) -> Aggregate | None:
         """The last estimate; None before the first. Raises ``ValueError`` for an unknown metric."""
-        return None if self._estimate is None else self._estimate.aggregate(metric, now_ms)
+        estimate = self._read_published(now_ms) or self._estimate
+        return None if estimate is None else estimate.aggregate(metric, now_ms)
 
     # -- inputs
 
@@ -273,7 +282,9 @@ class Aggregation:
         local_id, live = self._read_local_id(), self._read_live()
         lower_ids = [replica for replica in live if replica < local_id]
         is_cut_off = not live and self._count_members() > 1
-        if is_cut_off:
+        if self._read_published(now_ms) is not None:
+            self._next_epoch_ms = now_ms + self._interval_ms
+        elif is_cut_off:
             self._next_epoch_ms = now_ms + START_DELAY_MS  # an epoch would count only this node
         elif lower_ids and not self._has_yielded_to_lower_ids:
             self._has_yielded_to_lower_ids = True

@@ -24,17 +24,22 @@ that the others accept.
 All participants must have the same member list, which the leader checks by a hash in each ClockTold.
 Otherwise a member that was overlooked could resurrect deleted data. A leader that leaves out members on
 purpose must limit the result (``node/gc/partial_rounds.py``).
+
+A large zone other than the leader's takes part through one of its members (``gc_delegate.py``).
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
+
+from msgspec import structs
 
 from kvgossip.config import FRAME_BYTES_MAX
 from kvgossip.model.causality.hlc import STAMP_MAX, Stamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_clock, encode_clock
 from kvgossip.model.ids import Address
+from kvgossip.protocol.gc_delegate import GcDelegate, hash_group
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import ClockAsk, ClockTold, FrontierCovered, FrontierDraft
 
@@ -46,6 +51,9 @@ MS_PER_ROUND_NUMBER = 5_000
 Members start rounds less often than this, so the numbers do not outrun wall time, and 32 bits last for
 centuries.
 """
+
+Groups = Mapping[Address, tuple[Address, ...]]
+"""The participants for which each delegate answers, besides itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +122,7 @@ class GcAgreement:
         self._read_clock_hash = read_clock_hash
         self._peers_to_sync: list[Address] = []
         self.leader = GcLeader(outbox, read_report, read_clock_hash, self._peers_to_sync)
+        self.delegate = GcDelegate(outbox, read_clock, self._peers_to_sync)
         self._joined = _JoinedRound(number=0, leader=None)  # real rounds are numbered from 1
 
     @property
@@ -133,10 +142,12 @@ class GcAgreement:
         """Return a round number above the latest known horizon and round."""
         return max(horizon_number, self._joined.number, wall_ms // MS_PER_ROUND_NUMBER) + 1
 
-    def begin(self, number: int, participants: Sequence[Address], now_ms: int) -> None:
+    def begin(
+        self, number: int, participants: Sequence[Address], now_ms: int, groups: Groups = frozendict()
+    ) -> None:
         """Start a round with ``participants``. ``number`` becomes the number of the new horizon."""
         self._joined = _JoinedRound(number, leader=None)
-        self.leader.begin(number, participants, now_ms)
+        self.leader.begin(number, participants, groups, now_ms)
 
     # -- taking part in a round
 
@@ -152,6 +163,7 @@ class GcAgreement:
         elif not self._joined.matches(request.number, sender):
             return
         self._send_report(sender, with_clock=request.clock_hash != self._read_clock_hash())
+        self.delegate.handle_request(sender, request)
 
     def handle_draft(self, sender: Address, draft: FrontierDraft, *, is_catching_up: bool = False) -> None:
         """Store a proposal, and confirm it as soon as this node has committed all of its writes.
@@ -162,6 +174,7 @@ class GcAgreement:
         clock = decode_clock(draft.clock)
         if not self._joined.matches(draft.number, sender):
             return
+        self.delegate.handle_request(sender, draft)
         self._joined.proposal = clock
         if not self._read_clock().includes(clock):
             self._peers_to_sync.append(sender)
@@ -220,6 +233,7 @@ RETRY_MS = 3_000
 class Round:
     number: int
     participants: Sequence[Address]
+    groups: Groups
     awaited: set[Address]
     """The participants that have yet to respond in the current phase."""
     request: ClockAsk | FrontierDraft
@@ -238,6 +252,15 @@ class Round:
     @property
     def is_first_phase(self) -> bool:
         return isinstance(self.request, ClockAsk)
+
+    def responders(self, sender: Address, response: ClockTold | FrontierCovered) -> set[Address]:
+        """Return the awaited participants that a response of this round stands for."""
+        if not response.group_hash:
+            return self.awaited & {sender}
+        group = self.groups.get(sender, ())
+        if response.group_hash != hash_group(group):
+            return set()
+        return self.awaited.intersection(group).difference(response.missing)
 
     def extend(self, now_ms: int) -> None:
         """Give the second phase more time, because a member is fetching the proposed writes."""
@@ -273,11 +296,12 @@ class GcLeader:
         taken, self.agreed = self.agreed, None
         return taken
 
-    def begin(self, number: int, participants: Sequence[Address], now_ms: int) -> None:
+    def begin(self, number: int, participants: Sequence[Address], groups: Groups, now_ms: int) -> None:
         report = self._read_report()
         self.round = Round(
             number=number,
             participants=participants,
+            groups=groups,
             own_report=report,
             request=ClockAsk(number, self._read_clock_hash()),
             awaited=set(participants),
@@ -300,7 +324,10 @@ class GcLeader:
         In the second phase, it means that ``sender`` is still fetching the proposed writes.
         """
         round_ = self.round
-        if round_ is None or response.number != round_.number or sender not in round_.awaited:
+        if round_ is None or response.number != round_.number:
+            return
+        responders = round_.responders(sender, response)
+        if not responders and not (response.group_hash and sender in round_.groups):
             return
         # If the member lists differ, this round might leave a member out.
         if response.members != round_.own_report.members:
@@ -314,8 +341,8 @@ class GcLeader:
         round_.seen = round_.seen.join(clock)
         round_.until = min(round_.until, Stamp(min(response.until, STAMP_MAX)))
         round_.cleared_ms = min(round_.cleared_ms, response.cleared_ms)
-        round_.awaited.discard(sender)
-        self.unresponsive -= {sender}
+        round_.awaited -= responders
+        self.unresponsive -= responders
         # The leader must obtain all proposed writes too, and the other members will fetch them from it.
         if not round_.own_report.clock.includes(clock):
             self._peers_to_sync.append(sender)
@@ -324,7 +351,7 @@ class GcLeader:
     def handle_covered(self, sender: Address, covered: FrontierCovered) -> None:
         round_ = self.round
         if round_ is not None and not round_.is_first_phase and covered.number == round_.number:
-            round_.awaited.discard(sender)
+            round_.awaited -= round_.responders(sender, covered)
             self.end_answered_phases()
 
     def handle_new_horizon(self) -> None:
@@ -387,6 +414,9 @@ class GcLeader:
 
     def _send_requests(self, round_: Round) -> None:
         """Members that have confirmed the proposal get it too, so that they start no competing round."""
+        grouped = {address for group in round_.groups.values() for address in group}
         for address in round_.participants:
-            if address in round_.awaited or not round_.is_first_phase:
-                self._outbox.send(address, round_.request)
+            group = round_.groups.get(address, ())
+            is_awaited = not round_.awaited.isdisjoint((address, *group))
+            if address not in grouped and (is_awaited or not round_.is_first_phase):
+                self._outbox.send(address, structs.replace(round_.request, group=group))

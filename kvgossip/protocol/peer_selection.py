@@ -1,6 +1,6 @@
 """Zone-aware random peer selection: mostly from the local zone, with a bounded share from others.
 
-Each pick goes to a random peer in another zone with probability ``cross_zone_share``, regardless of the
+Each pick goes to a random peer in another zone with probability ``CROSS_ZONE_SHARE``, regardless of the
 zones' sizes. This bounds the share of probes and membership messages that cross zones, while every zone is
 still reached by many paths. If the local zone has no eligible peer, one peer is picked from the others.
 Without zones, all peers count as local. Writes cross zones through one receiver per zone instead
@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from random import Random
 
+CROSS_ZONE_SHARE = 0.2
+
 
 def choose_by_zone[T](
     rng: Random,
@@ -20,13 +22,12 @@ def choose_by_zone[T](
     other_zone: Sequence[T],
     *,
     count: int,
-    cross_zone_share: float,
     is_eligible: Callable[[T], bool] = lambda _: True,
 ) -> list[T]:
     same_zone_picks = choose_at_random(rng, same_zone, count=count, is_eligible=is_eligible)
     if not other_zone:
         return same_zone_picks
-    other_zone_count = sum(rng.random() < cross_zone_share for _ in range(count)) if same_zone_picks else 1
+    other_zone_count = sum(rng.random() < CROSS_ZONE_SHARE for _ in range(count)) if same_zone_picks else 1
     other_zone_picks = choose_at_random(rng, other_zone, count=other_zone_count, is_eligible=is_eligible)
     return same_zone_picks[: count - len(other_zone_picks)] + other_zone_picks
 

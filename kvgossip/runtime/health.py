@@ -128,6 +128,8 @@ def _find_peer_problems(node: Node) -> Iterator[Finding]:
         yield _finding(HealthProblem.ISOLATED)._replace(waived=waived)
     if replica.stalls:
         yield _finding(HealthProblem.REPLICATION_STALLED)
+    if node.missing_zones.is_detected:
+        yield _finding(HealthProblem.ZONES_MISSING)
 
 
 def _describe_conflict(conflict: AddressConflict) -> str:

@@ -7,7 +7,7 @@ changes nothing. The API omits these tags.
 from contextlib import suppress
 from pathlib import Path
 
-from kvgossip.model.member import HOST_NAME_TAG, TAGS_MAX, TEXT_BYTES_MAX, Member
+from kvgossip.model.member import HOST_NAME_TAG, INNER_TAG, TAGS_MAX, TEXT_BYTES_MAX, Member
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.settings import default_node_name
 
@@ -53,7 +53,8 @@ def with_reserved(tags: Tags, profile: str | None, *, is_host_name: bool, is_dis
 
 
 def without_reserved(tags: Tags) -> Tags:
-    return tuple(tag for tag in tags if tag[0] != PROFILE_KEY and tag not in (SLOW_DISK_TAG, HOST_NAME_TAG))
+    reserved = (SLOW_DISK_TAG, HOST_NAME_TAG, INNER_TAG)
+    return tuple(tag for tag in tags if tag[0] != PROFILE_KEY and tag not in reserved)
 
 
 def profile_of(member: Member) -> str | None:

@@ -345,6 +345,23 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="KvgossipActivityFailing", alertstate="firing", severity="warning", instance="n2", kind="activity-failing"}'
             value: 1
+  - name: two nodes report missing zones, which raises one alert
+    interval: 1m
+    input_series:
+      - *scraped
+      - series: 'kvgossip_trouble{instance="n1",kind="zones-missing"}'
+        values: '1x20'
+      - series: 'kvgossip_trouble{instance="n2",kind="zones-missing"}'
+        values: '1x20'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 14m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 16m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipZonesMissing", alertstate="firing", severity="warning"}'
+            value: 1
   - name: the last backup is two days old, and its node was replaced
     interval: 1m
     # Time begins at 0 here, so both backups were taken before.

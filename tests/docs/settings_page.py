@@ -38,7 +38,7 @@ INTERNALS = """
 ## Internal settings and limits
 
 The flags for replication and failure detection set `mechanism`, `fanout`, `exchange_interval_ms`,
-`phi_threshold`, `cross_zone_share` and `repair_bytes_per_s`.
+`phi_threshold` and `repair_bytes_per_s`.
 
 The other tuning settings, such as `own_fanout`, control details of the protocol, and exist for
 experiments. `kvgossip serve --print-config` lists them with their values; add `--profile wan` to see that

@@ -120,12 +120,13 @@ def redis_port(name="n1", *, make_loop=uvloop.new_event_loop, **settings):
 
 
 @contextmanager
-def cluster(count, data_dirs=(), **settings):
+def cluster(count, data_dirs=(), zones=(), **settings):
     with ExitStack() as stack:
         ports = []
         for index in range(count):
             seeds = (str(ports[0].node.peer_bound),) if ports else ()
             data_dir = data_dirs[index] if index < len(data_dirs) else None
+            settings |= {"zone": zones[index]} if zones else {}
             port = redis_port(f"n{index}", seeds=seeds, allow_faults=True, data_dir=data_dir, **settings)
             ports.append(stack.enter_context(port))
 

@@ -99,6 +99,23 @@ def test_order_holds_when_a_link_fails_over_to_a_relay_and_back():
         assert hub.connect()("pubsub numsub news") == [b"news", 1]
 
 
+@pytest.mark.long
+def test_messages_of_an_inner_node_pass_through_its_border():
+    async def is_inner(node):
+        return node.replica.members(node.now())[0].member.is_inner
+
+    with cluster(5, zones="aaaab") as (*zone, far):
+        until(lambda: sum(port.run(is_inner(port.node)) for port in zone) == 1, "one node is inner")
+        (inner,) = (port for port in zone if port.run(is_inner(port.node)))
+        partition(inner, [far])
+        for source, target in ((inner, far), (far, inner)):
+            publisher, subscriber = source.connect(), target.connect()
+            subscriber("subscribe", target.port)
+            assert publisher("publish", target.port, "news") == 1
+            assert subscriber.read()[2] == b"news"
+        assert inner.node.counters()["forwarded_messages_received"]
+
+
 def test_a_message_does_not_overtake_the_confirmation_of_its_subscription():
     with cluster(2) as ports:
         publisher, subscriber = ports[0].connect(), ports[0].connect()

@@ -66,7 +66,7 @@ class LoopbackPeer:
                 self.faults,
                 tls,
                 policy=policy or LinkPolicy(),
-                is_stopped=stopped.__contains__,
+                is_optional=stopped.__contains__,
             ),
             TransportHandlers(
                 receive=lambda sender, data: self.on_frame(sender, data),

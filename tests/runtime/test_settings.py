@@ -166,7 +166,6 @@ def test_secret_is_stripped_and_its_length_is_checked(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "tuning",
     [
-        Tuning(cross_zone_share=1.5),
         Tuning(phi_threshold=0.0),
         Tuning(fanout=0),
         Tuning(rumor_k=-1),

@@ -24,7 +24,7 @@ class Case:
     has_history: bool = False
     is_pinned: bool = False
     """True runs the seed as when the seeds of mutants were recorded: with the mechanism ``log``, and
-    without reads with ``copies``, checks during the workload, overlapping absences,
+    without reads with ``copies``, checks during the workload, overlapping absences, vitals, large zones,
     ``handle_reconnected`` and the final histories in new clusters."""
 
 

@@ -121,6 +121,7 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "rejecting_disk": faults.rejecting_disk,
     "blocked_branches": faults.blocked_branches,
     "broken_zone_link": faults.broken_zone_link,
+    "spoke_leads_gc": faults.spoke_leads_gc,
     "idle_expiry": deletes.idle_expiry,
     "gc_round_awaits_writes": deletes.gc_round_awaits_writes,
     "roaming_watchers": deletes.roaming_watchers,

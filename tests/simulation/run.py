@@ -102,10 +102,11 @@ from tests.simulation.world.checker import Checker, Violation
 from tests.simulation.world.cluster import Cluster, Trace
 from tests.simulation.world.fault import Fault, FaultCounts
 from tests.simulation.world.history import ClientWrite, WriteOutcome
-from tests.simulation.world.network import draw_hub_layout, draw_layout
+from tests.simulation.world.network import HUB, draw_hub_layout, draw_large_layout, draw_layout
 from tests.simulation.world.node import SimClock, SimNode
 from tests.simulation.world.oracle.disk_view import DiskView
 from tests.simulation.world.registers import Register
+from tests.simulation.world.runtime import feed_periodic_inputs
 
 CHECKERS: tuple[type[Checker], ...] = (
     Convergence,
@@ -137,8 +138,10 @@ CHECKERS: tuple[type[Checker], ...] = (
     HorizonsCoverDeletes,
 )
 
-NODE_COUNTS = (*(3,) * 25, *(4,) * 8, *(5,) * 3, 6, 7, 9, 15)
+NODE_COUNTS = (*(3,) * 25, *(4,) * 8, *(5,) * 3, 6, 7, 9, 3)
 """Mostly small clusters, which find as many bugs as large ones in a fraction of the time."""
+PINNED_NODE_COUNTS = (*NODE_COUNTS[:-1], 15)
+"""Other seeds spend the time of the largest clusters on large zones (``draw_large_layout``)."""
 DELTA_SEEDS = (5, 9, 11, 15)
 """In the runs with these seeds, modulo 20, nodes use a delta transfer for all but the smallest repairs."""
 LOW_DELTA_DOTS_MIN = 2
@@ -172,6 +175,8 @@ CLEANUP_STEP_US = 5 * SECOND
 """How often to poll for the end of history cleanup. Each poll scans all history records."""
 INVARIANTS_US = 10 * SECOND
 """How often the invariants of every node and its store are checked."""
+COMPONENTS_US = 3 * SECOND
+"""How often the nodes' in-memory invariants are checked. Pinned seeds do that every second."""
 
 
 def run_seed(seed: int, write_trace: Callable[[str], None] | None = None) -> Report:
@@ -212,7 +217,7 @@ class Simulation:
         self._operator_step_count = 0
 
     def _set_up_nodes(self, case: Case, rng: Random) -> None:
-        count = rng.choice(NODE_COUNTS)
+        count = rng.choice(PINNED_NODE_COUNTS if case.is_pinned else NODE_COUNTS)
         self._wide_writers = (True,) if case.is_pinned else wide_writers_of(case.seed)
         if not all(self._wide_writers):
             count = max(count, self._rng("rumor nodes").choice(RUMOR_NODE_COUNTS_MIN))
@@ -225,10 +230,11 @@ class Simulation:
             self._tuning = replace(self._tuning, history_walk_interval_ms=WALK_INTERVAL_MS)
         self._wall_tick_ms = rng.choice((1, 16, 1_000))
         self._layout = draw_layout(self._rng("regions"), case.nodes or count, case.zones)
-        hub = draw_hub_layout(self._rng("spokes")) if case.nodes is None and case.zones is None else None
-        self._has_hub = hub is not None
-        if hub is not None:
-            self._layout, count = hub, len(hub.zones)
+        if case.nodes is None and case.zones is None:
+            large = None if case.is_pinned else draw_large_layout(self._rng("large zones"), case.seed)
+            if layout := large or draw_hub_layout(self._rng("spokes")):
+                self._layout, count = layout, len(layout.zones)
+        self._has_hub = self._layout is not None and HUB in self._layout.zones
         self.cluster.network.wan_link = None if self._layout is None else self._layout.wan_link
         self.cluster.checkers += [checker(self.cluster.history, self.cluster.oracle) for checker in CHECKERS]
         for _ in range(case.nodes or count):
@@ -321,6 +327,8 @@ class Simulation:
         node.snapshot_rows_min = 1 if uses_snapshots(self._case.seed) else 0
         if self._case.seed % 20 in DELTA_SEEDS:
             node.delta_dots_min = LOW_DELTA_DOTS_MIN
+        if not self._case.is_pinned:
+            feed_periodic_inputs(node, self._scheduler, self._rng(f"vitals {i}"), self.cluster.feed)
         return node
 
     def _run_workload(self) -> None:
@@ -566,10 +574,11 @@ class Simulation:
 
     def _step(self) -> None:
         before_us = self._scheduler.now_us
+        components_us = SECOND if self._case.is_pinned else COMPONENTS_US
         self._scheduler.run_until(before_us + STEP_US)
         if before_us // INVARIANTS_US != self._scheduler.now_us // INVARIANTS_US:
             self.cluster.check_invariants()
-        elif before_us // SECOND != self._scheduler.now_us // SECOND:
+        elif before_us // components_us != self._scheduler.now_us // components_us:
             self.cluster.check_components()
 
     def _has_converged(self, nodes: Sequence[SimNode]) -> bool:

@@ -28,8 +28,8 @@ A run goes through several bursts of writes and faults. A connected core of node
 converge while the rest stays broken. Finally everything is healed, and all nodes must converge.
 Invariant checkers verify the store's guarantees throughout (`docs/internals/testing.md`).
 
-Each run has 3 to 15 nodes, at least 500 writes to at most 50 keys, at least three kinds of fault, and at
-least five simulated minutes. A run that falls short of these minimums fails.
+Each run starts with 3 to 10 nodes. It has at least 500 writes to at most 50 keys, at least three kinds of
+fault, and at least five simulated minutes. A run that falls short of these minimums fails.
 """
 
 _LABELS = {

@@ -31,6 +31,8 @@ from kvgossip.protocol.swim.member_rows import TrackedMember
 
 SYNC_POLLS, SYNC_MS_MIN = 6, 5_000
 """Without an exchange, nodes in contact for this long are assumed to have each other's earlier writes."""
+SPARE_POLLS = 6
+"""Checkpoints are kept this much longer, because the contact with an unwatched member is reported late."""
 HOLD_INTERVALS = 2
 """The age, in round intervals, that garbage reaches even while all members are up."""
 
@@ -70,7 +72,9 @@ class PartialRounds:
         self._cluster_time = cluster_time
         self._poll_interval_ms = poll_interval_ms
         self._sync_ms = max(SYNC_POLLS * poll_interval_ms, SYNC_MS_MIN)
-        self._recent: deque[_Checkpoint] = deque(maxlen=self._sync_ms // max(poll_interval_ms, 1) + 3)
+        self._recent: deque[_Checkpoint] = deque(
+            maxlen=self._sync_ms // max(poll_interval_ms, 1) + SPARE_POLLS
+        )
         self._contacts: dict[ReplicaId, _Contact] = {}
         self._no_garbage_ms: int | None = None
         """When this node last had no garbage. An expired value's tombstone is younger than its timestamp."""
@@ -142,11 +146,12 @@ class PartialRounds:
         )
         announced = self._address_book.announced_write(peer.address)
         lacks_writes = announced is not None and not clock.covers(announced)
+        contact_ms = peer.heard_ms if self._table.watches(peer) else peer.last_run_ms
         if not _is_up(peer) or lacks_writes:
             contact.since_ms = None
         elif contact.since_ms is None or was_paused:
             contact.since_ms = now_ms
-        elif (synced := self._synced_by(peer.heard_ms)) and synced.at_ms >= contact.since_ms:
+        elif (synced := self._synced_by(contact_ms)) and synced.at_ms >= contact.since_ms:
             contact.share(synced)
         return contact
 

@@ -1,5 +1,8 @@
 """Drives this node's pub/sub streams over its links, and relays those of other nodes.
 
+Between zones, the replica's routes forward these frames like any other (``protocol/border/routes.py``). The
+relays here serve only where it has none: within a zone, and in a cluster with a node of 0.17.0.
+
 Suppose that spokes A and B are both connected to hub H, but not to each other. A's frames to B are lost, so A
 sends a loss probe. Having no link to B, A also hands the probe to the nodes to which it does have a link. H
 forwards it and is the first to return B's response. H thereby becomes the stream's ``working_hop``, and
@@ -45,6 +48,7 @@ class Links:
         local: ProcessId,
         send: Callable[[Address, ChannelMessage], None],
         has_link: Callable[[Address], bool],
+        is_forwarded: Callable[[Address], bool],
         drops: Counter[str],
         rng: Random,
     ) -> None:
@@ -53,6 +57,7 @@ class Links:
         self.live_peers: Mapping[ProcessId, Address] = {}
         self.send = send
         self._has_link = has_link
+        self._is_forwarded = is_forwarded
         self._drops = drops
         self._rng = rng
         self.streams: dict[ProcessId, OutgoingStream] = {}
@@ -137,11 +142,14 @@ class Links:
         probes_ms = [stream.next_probe_ms for stream in streams if stream.next_probe_ms is not None]
         return min(probes_ms, default=None)
 
+    def _reaches(self, address: Address) -> bool:
+        return self._has_link(address) or self._is_forwarded(address)
+
     def _next_hop(self, stream: OutgoingStream) -> Address:
         """Return the stream's target or, without a link to it, the relay that last worked."""
         target = self.live_peers[stream.id.target]
         relay = stream.working_hop
-        if relay is None or self._has_link(target):
+        if relay is None or self._reaches(target):
             return target
         is_relay_live = relay in self.live_peers.values()
         return relay if is_relay_live else target
@@ -150,7 +158,7 @@ class Links:
         """Send a probe to its target and, without a link to it, also through possible relays."""
         target = self.live_peers[probe.stream.target]
         self.send(target, probe)
-        if not self._has_link(target):
+        if not self._reaches(target):
             linked = [address for address in self.live_peers.values() if self._has_link(address)]
             for candidate in self._rng.sample(linked, min(len(linked), RELAY_CANDIDATES)):
                 self.send(candidate, probe)
@@ -173,7 +181,7 @@ class Links:
         if target not in self.live_peers or is_loop or is_path_full:
             return
         next_hop = self.live_peers[target]
-        if not self._has_link(next_hop):
+        if not self._reaches(next_hop):
             # This node needs a relay too, so it uses the route of its own stream to the target. That stream
             # may be idle, and would not notice a broken route without a check.
             own_stream = self.ensure_stream(target, now_ms)

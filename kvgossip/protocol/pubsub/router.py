@@ -44,13 +44,14 @@ class PubSubRouter:
         *,
         send: Callable[[Address, ChannelMessage], None],
         has_link: Callable[[Address], bool],
+        is_forwarded: Callable[[Address], bool] = lambda address: False,
         drops: Counter[str],
         rng: Random,
     ) -> None:
         self.remote = RemoteSubscriptions(limits.table_bytes)
         self._limits = limits
         self._drops = drops
-        self._links = Links(local, send, has_link, drops, rng)
+        self._links = Links(local, send, has_link, is_forwarded, drops, rng)
         self._receiver = StreamReceiver(self._links, self.remote)
 
     # -- membership

@@ -23,7 +23,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.peer_selection import choose_by_zone
-from kvgossip.protocol.swim.member_rows import TrackedMember, claim_about
+from kvgossip.protocol.swim.member_rows import TrackedMember, claim_about, watch_each_other
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.wire.messages import Ack, MemberNews, Nack, Ping, PingReq
 
@@ -54,6 +54,7 @@ class Probe:
     helpers: tuple[Address, ...] = ()
     """The members asked in the first round. Empty if none was available."""
     nack_count: int = 0
+    is_answered: bool = False
 
     def next_step_ms(self) -> int:
         steps_ms = (self.first_round_ms, self.second_round_ms, self.deadline_ms)
@@ -77,13 +78,17 @@ class Pinger:
         self._outbox = outbox
         self._sequence = rng.getrandbits(31)
 
+    def next_sequence(self) -> int:
+        self._sequence = (self._sequence + 1) & SEQUENCE_MASK
+        return self._sequence
+
     def ping(self, target: TrackedMember) -> int:
         """Send a ping, and return its sequence number."""
-        self._sequence = (self._sequence + 1) & SEQUENCE_MASK
+        sequence = self.next_sequence()
         if target.suspicion is not None:  # inform the suspect, so that it can refute
             self._outbox.send(target.address, MemberNews(records=(), claims=(claim_about(target),)))
-        self._outbox.send(target.address, Ping(self._sequence, target.member.replica, wall_ms=0))
-        return self._sequence
+        self._outbox.send(target.address, Ping(sequence, target.member.replica, wall_ms=0))
+        return sequence
 
     def timeout_ms(self, target: TrackedMember) -> int:
         if self._table.is_in_other_zone(target):
@@ -152,7 +157,7 @@ class IndirectProber:
     def live_bridges(self, excluded: Collection[Address]) -> list[Address]:
         if not self._bridges:
             return []
-        live = (peer.address for peer in self._table.live())
+        live = (peer.address for peer in self._table.watched())
         return [address for address in live if address in self._bridges and address not in excluded]
 
     def _choose_helpers(self, target: ReplicaId) -> list[TrackedMember]:
@@ -160,11 +165,16 @@ class IndirectProber:
         same_zone: list[TrackedMember] = []
         other_zone: list[TrackedMember] = []
         zone = self._table.local_member.zone
-        for peer in self._table.live():
-            if peer.suspicion is None and peer.member.replica != target:
+        for peer in self._possible_helpers(target):
+            if peer.member.replica != target:
                 (same_zone if peer.member.zone == zone else other_zone).append(peer)
-        count, share = self._tuning.probe_helpers, self._tuning.cross_zone_share
-        return choose_by_zone(self._rng, same_zone, other_zone, count=count, cross_zone_share=share)
+        return choose_by_zone(self._rng, same_zone, other_zone, count=self._tuning.probe_helpers)
+
+    def _possible_helpers(self, target: ReplicaId) -> list[TrackedMember]:
+        """Return the unsuspected members that have links to both this node and the target."""
+        member = self._table.find(target)
+        peers = (peer for peer in self._table.watched() if peer.suspicion is None)
+        return [peer for peer in peers if member is None or watch_each_other(peer.member, member)]
 
     def _ask(self, helpers: Sequence[Address], probe: Probe) -> None:
         for address in helpers:
@@ -178,9 +188,7 @@ class IndirectProber:
         goes to the few members from which a frame arrived most recently.
         """
         excluded = (probe.address, *probe.helpers)
-        peers = [
-            peer for peer in self._table.live() if peer.suspicion is None and peer.address not in excluded
-        ]
+        peers = [peer for peer in self._possible_helpers(probe.target) if peer.address not in excluded]
         # A large cluster asks only members that this node has heard from, to avoid opening connections.
         if self._table.present_count > LARGE_CLUSTER:
             peers = [peer for peer in peers if peer.heard_ms is not None]
@@ -231,7 +239,8 @@ class PingRelay:
         """Pass the ack on, and return True, if this node sent its ping as a helper."""
         relayed = self._relayed.pop(ack.sequence, None)
         if relayed is not None:
-            self._outbox.send(relayed.requester, Ack(relayed.sequence, self._table.fingerprint, wall_ms=0))
+            fingerprint = self._table.fingerprint_for(relayed.requester)
+            self._outbox.send(relayed.requester, Ack(relayed.sequence, fingerprint, wall_ms=0))
         return relayed is not None
 
     def send_due_nacks(self, now_ms: int) -> None:

@@ -35,13 +35,27 @@ class Suspicion:
         "_ping_timeout_ms",
         "accusers",
         "final_ping_count",
+        "has_verdict",
         "next_step_ms",
         "started_ms",
     )
 
-    def __init__(self, accuser: ReplicaId, *, member_count: int, tuning: Tuning, now_ms: int) -> None:
-        """``member_count`` is the number of present members, including this node."""
+    def __init__(
+        self,
+        accuser: ReplicaId,
+        *,
+        member_count: int,
+        watcher_count: int | None = None,
+        tuning: Tuning,
+        now_ms: int,
+    ) -> None:
+        """``member_count`` is the number of present members, including this node.
+
+        ``watcher_count`` is how many of them can be expected to probe the suspect, if not all others.
+        """
         self.accusers = {accuser}
+        self.has_verdict = False
+        """True once another node has declared the suspect down."""
         self.started_ms = now_ms
         self.final_ping_count = 0
         """The number of direct pings sent to the suspect as its timeout runs out."""
@@ -50,7 +64,8 @@ class Suspicion:
         scale = max(1.0, log10(max(member_count, 1)))
         self._min_ms = round(tuning.suspicion_mult * tuning.probe_interval_ms * scale)
         self._max_ms = tuning.suspicion_max_mult * self._min_ms
-        possible_confirmations = member_count - 2  # all but the suspect and the first accuser
+        # All but the suspect and the first accuser.
+        possible_confirmations = member_count - 2 if watcher_count is None else watcher_count - 1
         self._expected_confirmations = max(min(tuning.probe_helpers, possible_confirmations), 0)
         """The number of confirmations that reduces the timeout to ``min``."""
         self._ping_timeout_ms = tuning.probe_timeout_ms
@@ -67,7 +82,7 @@ class Suspicion:
         return True
 
     def shorten_to_minimum(self) -> None:
-        self._max_ms = self._min_ms
+        self._max_ms, self.has_verdict = self._min_ms, True
         self.next_step_ms = self._schedule_next_step()
 
     def discount_stall(self, stall_ms: int) -> None:

@@ -32,8 +32,8 @@ class TransportConfig:
     policy: LinkPolicy = field(default_factory=LinkPolicy)
     must_keep_link: Callable[[Address], bool] = lambda peer: False
     """Tells whether losing a frame would cost more than waiting for TCP, as during a snapshot transfer."""
-    is_stopped: Callable[[Address], bool] = lambda peer: False
-    """Tells whether nobody is expected at an address. It is dialed once, and a failure is not logged."""
+    is_optional: Callable[[Address], bool] = lambda peer: False
+    """Tells whether no link to an address is expected. It is dialed once, and a failure is not logged."""
 
 
 class Route(NamedTuple):

@@ -110,6 +110,8 @@ class LinkState:
     congestion_control: str | None = None
     bbr_error: str = ""
     """Why the kernel refused BBR although the link is slow."""
+    min_round_trip_s: float = 0.0
+    """The kernel's recent minimum, or 0 if it is unknown."""
 
     @staticmethod
     def from_peer(peer: PeerState) -> LinkState:
@@ -123,6 +125,7 @@ class LinkState:
             is_compressed=tuner.is_compressing,
             congestion_control=tuner.congestion_control,
             bbr_error=tuner.bbr_error,
+            min_round_trip_s=tuner.min_round_trip_s,
         )
 
 

@@ -53,6 +53,7 @@ Message = (
     | HandoverTold
     | GatewayAsk
     | GatewayAnswer
+    | Via
     | RouteAsk
     | RouteAnswer
     | WriterAsk
@@ -74,7 +75,7 @@ CONTROL_ROW_BYTES_MAX = 16 << 10
 
 
 def lane_of(message: Message) -> Lane:
-    """Return the lane of the message's type, or the next one for a large polled row."""
+    """Return the lane of the message's type or of a forwarded frame, or the next one for a large row."""
     if type(message) is RowTold and any(len(entry.data) > CONTROL_ROW_BYTES_MAX for entry in message.entries):
         return Lane.WRITES
-    return message.lane
+    return message.frame_lane if type(message) is Via else message.lane

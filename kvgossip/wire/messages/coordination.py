@@ -32,6 +32,7 @@ from kvgossip.wire.fields import (
 from kvgossip.wire.handling import (
     Aggregate,
     AntiEntropy,
+    Forwarding,
     GcAgreement,
     Gossip,
     Lane,
@@ -180,10 +181,15 @@ class ClockAsk(GcAgreement, tag=64):
     This is the first step in agreeing on a GC horizon. The requester proposes the union of all members'
     clocks (``FrontierDraft``), waits until every member has applied those writes (``FrontierCovered``), and
     then announces the new horizon (``FrontierShare``).
+
+    With a ``group``, here and in ``FrontierDraft``, the receiver also asks those members of its zone. It
+    combines their responses into a second one of its own, which has the ``group_hash`` of that list, and
+    covers all of them but the ``missing`` (``protocol/gc_delegate.py``).
     """
 
     number: U32
     clock_hash: U128
+    group: Items[AddressText] = ()
 
 
 class ClockTold(GcAgreement, tag=65):
@@ -201,6 +207,8 @@ class ClockTold(GcAgreement, tag=65):
     until: U64
     clock: bytes
     cleared_ms: WallMs = 0
+    group_hash: U64 = 0
+    missing: Items[AddressText] = ()
 
 
 class FrontierDraft(GcAgreement, tag=66):
@@ -208,18 +216,23 @@ class FrontierDraft(GcAgreement, tag=66):
 
     number: U32
     clock: bytes
+    group: Items[AddressText] = ()
 
 
 class FrontierCovered(GcAgreement, tag=67):
     """The response to ``FrontierDraft``."""
 
     number: U32
+    group_hash: U64 = 0
+    missing: Items[AddressText] = ()
 
 
 class FrontierShare(GcAgreement, tag=68):
     """Announces the sender's current GC horizon, in encoded form."""
 
     gc_horizon: bytes
+    is_for_zone: bool = False
+    """The receiver passes it on to the members of its zone."""
 
 
 # -- leaving ---------------------------------------------------------------------------------------------
@@ -283,6 +296,23 @@ class GatewayAnswer(AntiEntropy, tag=85):
 
     zone: Zone
     outcome: GatewayOutcome
+
+
+VIA_PATH_MAX = 8
+
+
+class Via(Forwarding, tag=103):
+    """A frame for a member of another zone, to which its origin has no link (``protocol/border/routes.py``).
+
+    ``path`` begins with the origin, and each node that forwards the frame appends itself. Only with
+    ``may_transit`` may the frame pass through a zone other than those of its origin and its target.
+    """
+
+    path: Annotated[tuple[AddressText, ...], Meta(min_length=1, max_length=VIA_PATH_MAX)]
+    target: AddressText
+    frame: bytes
+    frame_lane: Lane
+    may_transit: bool
 
 
 class RouteAsk(Gossip, tag=87):

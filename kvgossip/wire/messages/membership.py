@@ -30,6 +30,7 @@ from kvgossip.model.redis_offer import (
 from kvgossip.wire.adapters import Adapter, Positional, array_of, or_empty, sent_as
 from kvgossip.wire.fields import (
     U16,
+    U32,
     U64,
     U128,
     AddressText,
@@ -40,6 +41,7 @@ from kvgossip.wire.fields import (
     StartNumber,
     WallMs,
     Zone,
+    packed,
 )
 from kvgossip.wire.handling import (
     Handshake,
@@ -167,6 +169,35 @@ class Hello(Handshake, tag=1):
 # -- failure detection (SWIM: Das, Gupta, Motivala 2002; nack: Dadgar, Phillips, Currey 2017) -------------
 
 
+MEMBER_ITEMS_MAX = 1_024
+"""The limit on each list in a membership message.
+
+It is lower than that of other lists, because the receiver may send a message to every node that is listed.
+"""
+_Item = TypeVar("_Item")
+PerMember = Annotated[tuple[_Item, ...], Meta(max_length=MEMBER_ITEMS_MAX)]
+
+
+class MemberTime(Positional):
+    replica: ReplicaId
+    wall_ms: WallMs
+
+
+class ZoneSummary(Positional):
+    """What the sender knows of the live members of a zone (``protocol/border/summaries.py``).
+
+    Apart from the ``unknown``, all of them have run within the last ``age_ms``. Their clocks show
+    ``wall_ms``, unless they are among the ``outliers``.
+    """
+
+    zone: Zone
+    members_hash: U32
+    age_ms: U32
+    wall_ms: WallMs
+    outliers: PerMember[MemberTime] = ()
+    unknown: PerMember[ReplicaId] = ()
+
+
 class Ping(Probe, tag=2):
     """A liveness probe of ``target``.
 
@@ -189,6 +220,7 @@ class Ack(Probe, tag=3):
     sequence: U64
     table: U64
     wall_ms: WallMs
+    zones: PerMember[ZoneSummary] = ()
 
 
 class PingReq(Probe, tag=4):
@@ -207,13 +239,6 @@ class Nack(Probe, tag=5):
 # -- members (SYN, ACK, ACK2: van Renesse et al. 2008) ---------------------------------------------------
 
 
-MEMBER_ITEMS_MAX = 1_024
-"""The limit on each list in a membership message.
-
-It is lower than that of other lists, because the receiver may send a message to every node that is listed.
-"""
-_Item = TypeVar("_Item")
-PerMember = Annotated[tuple[_Item, ...], Meta(max_length=MEMBER_ITEMS_MAX)]
 _Incarnation = Annotated[int, Meta(ge=0, le=INCARNATION_MAX)]
 _Claim = Annotated[MemberClaim, array_of(MemberClaim, Generation, _Incarnation, MemberState)]
 
@@ -309,14 +334,19 @@ class MemberDigest(Positional):
     claim: _Claim
 
 
+BUCKET_BYTES = 4
+
+
 class MemberSyn(Membership, tag=10):
     """Digests of the sender's membership table, for the receiver to compare with its own.
 
-    ``is_complete`` means that they list every member that the sender knows.
+    ``is_complete`` means that they list every member that the sender knows. ``buckets`` are hashes of
+    parts of the table, and ask for the digests of only those parts that differ.
     """
 
     digests: PerMember[MemberDigest]
     is_complete: bool
+    buckets: Annotated[bytes, packed(BUCKET_BYTES)] = b""
 
 
 class MemberAck(Membership, tag=11):

@@ -56,7 +56,8 @@ class RumorPush(Gossip, tag=20):
 
     Batches, single-key rumors and cross-zone replication share this message. ``sequence`` tells them apart
     (``wire/push_kinds.py``). ``relay_to`` lists the zones to which the receiver should forward the updates on
-    the sender's behalf. The two unused fields keep the positions of the later ones.
+    the sender's behalf. The receiver's own zone stands for all others there. The two unused fields keep the
+    positions of the later ones.
 
     In a batch, ``arc_end`` is the point on the ring up to which the receiver
     passes it on. A nonzero ``wait_ms`` asks it to allow that long for the first round.

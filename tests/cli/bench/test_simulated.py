@@ -5,6 +5,7 @@ import csv
 import json
 import multiprocessing
 from collections import Counter
+from collections.abc import Coroutine
 from concurrent.futures import Future
 from dataclasses import replace
 from random import Random
@@ -34,6 +35,8 @@ from kvgossip.cli.main import main
 from kvgossip.config import Mechanism, Tuning
 from kvgossip.model.ids import make_key
 from kvgossip.node.interface.effects import Send
+from kvgossip.runtime.transport.link import IDLE_TIMEOUT_S
+from kvgossip.runtime.transport.peer_state import REDIAL_WINDOW_S
 from kvgossip.sim.hosts import address_of
 from kvgossip.sim.scheduler import SECOND, Scheduler
 from kvgossip.wire.handling import Lane
@@ -269,26 +272,85 @@ def test_a_heal_waits_for_the_next_dial_but_for_no_timeout(duration_s: float, li
     assert 0.02 < outcome.reconnect_s < outcome.converged_s < limit_s
 
 
-@pytest.mark.parametrize(("cut_s", "expected"), [(0.5, [b"held"]), (10.0, [])])
-def test_tcp_delivers_what_a_partition_held_up_unless_the_connection_timed_out(
-    cut_s: float, expected: list[bytes], monkeypatch: pytest.MonkeyPatch
+def run_simulated(coroutine: Coroutine[Any, Any, None], scheduler: Scheduler) -> None:
+    with asyncio.Runner(loop_factory=lambda: SimulatedLoop(scheduler)) as runner:
+        runner.run(coroutine)
+
+
+class TwoHosts:
+    """A network on which one mock host sends to another."""
+
+    def __init__(self) -> None:
+        self.scheduler, self.sides = Scheduler(), Split().sides(2)
+        hosts = [Mock(address=address_of(n), frame_bytes_sent=0, frame_bytes_saved=0) for n in range(2)]
+        self.source, self.target = hosts
+        for host in hosts:
+            host.is_dial_optional.return_value = False
+        self.network = Network(self.scheduler, Random(1), None, has_zones=False)
+        self.network.attach(hosts, self.sides)
+
+    @property
+    def received(self) -> list[bytes]:
+        return [call.args[1] for call in self.target.receive.call_args_list]
+
+    def send(self, frame: bytes, *, then_wait_s: float = 0) -> None:
+        self.network.send(self.source.address, Send(self.target.address, frame, Lane.WRITES))
+        self.scheduler.run_until(self.scheduler.now_us + round(then_wait_s * SECOND))
+
+    def send_during_partition(self, frame: bytes, cut_s: float) -> None:
+        async def partition_and_heal() -> None:
+            await self.network.cut(self.sides)
+            self.send(frame, then_wait_s=cut_s)
+            assert frame not in self.received
+            assert not self.network.has_crossed()
+            await self.network.heal()
+            await asyncio.sleep(10)
+
+        run_simulated(partition_and_heal(), self.scheduler)
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+@pytest.mark.parametrize(("cut_s", "is_delivered"), [(0.5, True), (10.0, False)])
+def test_a_frame_that_a_partition_held_up_is_delivered_unless_it_timed_out(
+    cut_s: float, is_delivered: bool, is_open: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Network, "_redial_delay_us", lambda *_: 5 * SECOND)  # no side dial comes first
-    scheduler, received = Scheduler(), []
-    hosts = [Mock(address=address_of(n), frame_bytes_sent=0, frame_bytes_saved=0) for n in range(2)]
-    hosts[1].receive = lambda sender, frame: received.append(frame)
-    network, sides = Network(scheduler, Random(1), None, has_zones=False), Split().sides(2)
-    network.attach(hosts, sides)
-    network.connect_all()
+    hosts = TwoHosts()
+    if is_open:
+        hosts.send(b"first", then_wait_s=1)
+    hosts.send_during_partition(b"held", cut_s)
+    assert (b"held" in hosts.received) == hosts.network.has_crossed() == is_delivered
 
-    async def partition_and_heal() -> None:
-        await network.cut(sides)
-        network.send(hosts[0].address, Send(hosts[1].address, b"held", Lane.WRITES))
-        await asyncio.sleep(cut_s)
-        assert not received
-        await network.heal()
-        await asyncio.sleep(10)
 
-    with asyncio.Runner(loop_factory=lambda: SimulatedLoop(scheduler)) as runner:
-        runner.run(partition_and_heal())
-    assert received == expected
+@pytest.mark.parametrize(("cut_s", "connection_count"), [(REDIAL_WINDOW_S - 1, 1), (REDIAL_WINDOW_S + 1, 0)])
+def test_a_lost_peer_is_redialed_only_while_it_is_needed(cut_s: float, connection_count: int) -> None:
+    hosts = TwoHosts()
+    hosts.send_during_partition(b"lost", cut_s)
+    assert hosts.target.handle_connected.call_count == connection_count
+
+
+@pytest.mark.parametrize(("pause_s", "connection_count"), [(IDLE_TIMEOUT_S - 1, 1), (IDLE_TIMEOUT_S + 1, 3)])
+def test_an_idle_connection_is_closed_and_reopens_on_demand(pause_s: float, connection_count: int) -> None:
+    hosts = TwoHosts()
+    for frame in (b"1", b"2", b"3"):
+        hosts.send(frame, then_wait_s=pause_s)
+    assert hosts.received == [b"1", b"2", b"3"]
+    assert hosts.target.handle_connected.call_count == connection_count
+
+
+def test_nodes_publish_their_merkle_roots_in_their_member_records() -> None:
+    async def write_and_wait() -> None:
+        async with SimulatedTarget(2, None, 1, Tuning()).open(Progress()) as cluster:
+            writer, other = cluster.nodes
+            await writer.put("key", b"value")
+            await asyncio.sleep(15)
+            assert [each.member.entries for each in other.replica.members(other._now())] == [1, 1]
+
+    run_simulated(write_and_wait(), Scheduler())
+
+
+def test_an_optional_dial_is_not_repeated_after_a_partition() -> None:
+    hosts = TwoHosts()
+    hosts.source.is_dial_optional.return_value = True
+    hosts.send_during_partition(b"anyone there?", 10.0)
+    assert not hosts.target.handle_connected.call_count

@@ -1,6 +1,7 @@
 """End-to-end tests of ``kvgossip invite`` and ``serve --invitation`` against node processes."""
 
 import json
+import shlex
 import shutil
 import signal
 import stat
@@ -130,6 +131,23 @@ def test_first_invitation_creates_the_secret_and_admits_a_new_node(
     wait_for_value(n2, "greeting", "again")
     assert "Creating the cluster secret" not in n1.run("invite").stderr
     assert signal_and_wait(first, signal.SIGTERM) == 0, "a signal after the restart stops it in order"
+
+
+def test_the_printed_command_starts_the_node_in_the_given_zone(
+    nodes: list[NodeSpec], start: Start, tmp_path: Path
+) -> None:
+    n1, n2, _ = nodes
+    start(n1, "--secret-file", write_secret(tmp_path), "--zone", "berlin")
+    assert "--zone" not in n1.run("invite").stdout
+    zone = "-São Paulo's $HOME"
+    words = shlex.split(n1.run("invite", f"--zone={zone}").stdout)
+    assert words[:4] == ["kvgossip", "serve", "--data-dir", "data"]
+    for flags in (words[4:], ()):  # the second start has only the directory
+        process = start(n2, *flags)
+        members = json.loads(n2.run("members", "-o", "json").stdout)["members"]
+        assert [member["zone"] for member in members if member["is_self"]] == [zone]
+        assert signal_and_wait(process, signal.SIGTERM) == 0
+    assert " --zone paris --invitation " in n1.run("invite", "--zone", "paris").stdout
 
 
 def test_invitation_works_across_a_step_in_the_rotation_of_a_wrapped_secret(

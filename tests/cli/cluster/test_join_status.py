@@ -24,12 +24,12 @@ def test_seeds_are_grouped_by_failure_reason_excluding_the_node_itself() -> None
     )
 
 
-def test_check_at_a_branch_suggests_a_node_that_reaches_all_members() -> None:
+def test_check_names_the_links_that_a_silent_member_needs() -> None:
     members = [
         {"name": name, "root": root, "state": "alive", "link_trouble": "", **HEALTHY}
         for name, root in (("hub", "ab"), ("east", "ab"), ("west", None))
     ]
-    assert "a node that reaches all members" in convergence_summary(members, None)
+    assert "the nodes of each zone can reach each other" in convergence_summary(members, None)
 
 
 @pytest.mark.long

@@ -107,10 +107,10 @@ def test_tunable_with_a_flag_can_also_be_set_by_variable_and_file(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = write("[tuning]\nphi_threshold = 12.5\nforget_after_ms = 60000\n")
-    config = printed(capfd, "serve", "--config", file, "--forget-after", "36h", "--cross-zone-share", "0.5")
+    config = printed(capfd, "serve", "--config", file, "--forget-after", "36h", "--fanout", "5")
     assert config["phi_threshold"] == f"12.5  # file {file}"
     assert config["forget_after_ms"] == "129600000  # flag --forget-after"
-    assert config["cross_zone_share"] == "0.5  # flag --cross-zone-share"
+    assert config["fanout"] == "5  # flag --fanout"
     monkeypatch.setenv("KVGOSSIP_TUNING_PHI_THRESHOLD", "9")
     assert printed(capfd, "serve")["phi_threshold"] == "9.0  # environment KVGOSSIP_TUNING_PHI_THRESHOLD"
 
@@ -320,10 +320,10 @@ def test_every_flag_has_a_variable_and_key_of_the_same_name(path: str) -> None:
 def test_a_variable_named_after_a_flag_is_read_as_the_flag(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    file = write('forget_after = "2d"\ncross_zone_share = 0.5\n[sim.spread]\nout = "x"\n')
+    file = write('forget_after = "2d"\nphi_threshold = 0.5\n[sim.spread]\nout = "x"\n')
     config = printed(capfd, "serve", "--config", file)
     assert config["forget_after_ms"] == f"172800000  # file {file}"
-    assert config["cross_zone_share"] == f"0.5  # file {file}"
+    assert config["phi_threshold"] == f"0.5  # file {file}"
     assert printed(capfd, "sim", "spread", "--config", file)["out"] == f'"x"  # file {file}'
     monkeypatch.setenv("KVGOSSIP_FORGET_AFTER", "36h")
     monkeypatch.setenv("KVGOSSIP_SIM_SPREAD_OUT", "y")

@@ -14,6 +14,7 @@ from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import Load
 from kvgossip.protocol.aggregation import ROUND_MS, START_DELAY_MS, Aggregation, epoch_ms
 from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.peer_selection import CROSS_ZONE_SHARE
 from kvgossip.wire import codec
 from kvgossip.wire.messages import AggregateAnswer, AggregatePush
 
@@ -90,11 +91,11 @@ class Cluster:
         return [replica for replica in self._up if replica != number]
 
     def choose(self, node: Node, count: int) -> Sequence[Address]:
-        """Pick a random peer, if any. It is in another zone with probability ``cross_zone_share``."""
+        """Pick a random peer, if any. It is in another zone with probability ``CROSS_ZONE_SHARE``."""
         assert count == 1
         if len(self._up) == 1:
             return []
-        wants_other_zone = self._zone_count > 1 and self._rng.random() < self.tuning.cross_zone_share
+        wants_other_zone = self._zone_count > 1 and self._rng.random() < CROSS_ZONE_SHARE
         while True:
             number = self._rng.choice(self._up)
             is_other_zone = (number - node.number) % self._zone_count != 0

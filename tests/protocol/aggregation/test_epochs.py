@@ -130,7 +130,6 @@ def test_epoch_after_churn_is_accurate(seed: int) -> None:
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_zones_converge_with_little_cross_zone_traffic(seed: int) -> None:
-    """Uses the default ``cross_zone_share``."""
     node_loads = loads(20, seed)
     cluster = Cluster(node_loads, seed=seed, zone_count=2)
     run_epoch(cluster)

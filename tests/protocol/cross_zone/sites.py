@@ -35,6 +35,8 @@ class Sites:
         self.nodes: dict[str, ManualReplica] = {}
         self.blocked_links: set[tuple[str, str]] = set(blocked_links)
         self.delay_ms = delay_ms
+        self.display_names: dict[str, str] = {}
+        """The node names that differ from the host names."""
         self.drops: Callable[[str, str, str], bool] = lambda sender, receiver, name: False
         """Whether a message, given by the name of its type, is lost."""
         self.entries: Counter[str] = Counter()
@@ -42,6 +44,8 @@ class Sites:
         self.chunk_bytes: Counter[str] = Counter()
         self.messages: Counter[str] = Counter()
         """All messages that were delivered, by type."""
+        self.crossed: Counter[frozenset[str]] = Counter()
+        """The bytes that each pair of nodes in different zones has sent, even if they were lost."""
         self.bytes_per_ms = bytes_per_ms
         self.bytes_per_ms_by_zone: dict[str, int] = {}
         """Overrides ``bytes_per_ms`` for the links into a zone."""
@@ -58,10 +62,10 @@ class Sites:
     def __getitem__(self, name: str) -> ManualReplica:
         return self.nodes[name]
 
-    def start(self, names: str) -> None:
-        """Start empty nodes."""
+    def start(self, names: str, seed: str | None = None) -> None:
+        """Start empty nodes. Their seed is the cluster's first node by default."""
         for name in names.split():
-            self._open(name, None)
+            self._open(name, None, seed)
 
     def restart(self, name: str, stopped: ManualReplica) -> None:
         self._open(name, stopped)
@@ -130,22 +134,25 @@ class Sites:
             while self._frames and self._frames[0][0] <= self.ms:
                 self._deliver(*heapq.heappop(self._frames)[2:])
 
-    def _open(self, name: str, stopped: ManualReplica | None) -> None:
+    def _open(self, name: str, stopped: ManualReplica | None, seed: str | None = None) -> None:
         self.nodes[name] = ManualReplica(
             name,
             store=None if stopped is None else stopped.store.reopen(),
-            seeds=[self._seed] * (name != self._seed),
+            seeds=[seed or self._seed] * (name != self._seed),
             tuning=self._tuning,
             start=next(self._starts),
             wall_ms=WALL_MS,
             zone=name[0].replace("n", ""),
             ms=self.ms,
+            display_name=self.display_names.get(name, ""),
         )
 
     def _send(self, sender: str, send: Send) -> int:
         """Queue a frame on the link between two zones, ahead of frames with lower priority."""
         receiver = send.to.split(":")[0]
         at_ms, link = self.ms + 1, (sender[0], receiver[0])
+        if link[0] != link[1]:
+            self.crossed[frozenset((sender, receiver))] += len(send.data)
         if (sender, receiver) in self.blocked_links:
             return at_ms
         if link[0] != link[1]:
@@ -162,6 +169,9 @@ class Sites:
         if node is None or (sender, receiver) in self.blocked_links:
             return
         message = codec.decode(data)
+        if isinstance(message, messages.Via):
+            self.messages["Via"] += 1
+            message = codec.decode(message.frame)
         if self.drops(sender, receiver, type(message).__name__):
             return
         self.messages[type(message).__name__] += 1

@@ -91,9 +91,10 @@ def test_a_node_that_is_cut_off_from_its_own_zone_syncs_through_another() -> Non
 
 
 @pytest.mark.long
-def test_a_zone_that_is_split_in_two_syncs_through_another() -> None:
+def test_a_zone_that_is_split_in_two_syncs_through_another(monkeypatch: pytest.MonkeyPatch) -> None:
     """Random choices almost never fall on another zone here, and each node still reaches a neighbor."""
-    sites = Sites("a1 a2 a3 a4 b1", tuning=with_tuning(cross_zone_share=0.001, suspicion_mult=600))
+    monkeypatch.setattr("kvgossip.protocol.peer_selection.CROSS_ZONE_SHARE", 0.001)
+    sites = Sites("a1 a2 a3 a4 b1", tuning=with_tuning(suspicion_mult=600))
     sites.partition("a1 a2", "a3 a4")
     sites.write("a2", ["k"])
     sites.wait(sites.have_converged, 3 * INTERVAL_MS)

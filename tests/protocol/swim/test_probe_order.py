@@ -9,6 +9,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Member, MemberClaim, MemberRow, MemberState
 from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.peer_selection import CROSS_ZONE_SHARE
 from kvgossip.protocol.swim.membership import Membership
 from kvgossip.wire import messages
 
@@ -76,7 +77,7 @@ def test_other_zones_get_their_share_of_the_probes_and_each_member_a_turn() -> N
     members = [member(number, zone) for number, zone in enumerate(zones, 1)]
     pinged = Counter(Prober(*members).probe(500))
     cross_zone_count = sum(count for replica, count in pinged.items() if replica > 4)
-    assert abs(cross_zone_count / pinged.total() - Tuning().cross_zone_share) < 0.01
+    assert abs(cross_zone_count / pinged.total() - CROSS_ZONE_SHARE) < 0.01
     assert len(pinged) == 23
 
 

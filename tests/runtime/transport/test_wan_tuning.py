@@ -85,6 +85,7 @@ def test_open_link_adapts_when_its_path_changes(
                 first.send(second, bytes(1_000))
                 await until_async(lambda: second.frames == [bytes(1_000)])
                 link = first.transport.links()[second.address]
+                assert link.min_round_trip_s == path.min_round_trip_s
                 return link.is_compressed, link.congestion_control, link.bbr_error
 
             nonlocal path

@@ -52,6 +52,7 @@ SCENARIOS = [
     "stopped_majority",
     "blocked_branches",
     "broken_zone_link",
+    "spoke_leads_gc",
     "idle_expiry",
     "gc_round_awaits_writes",
     "roaming_watchers",

@@ -44,13 +44,15 @@ class ValuesArriveOnce(Checker):
     """First rounds alone deliver each value, once to each node, and none has more than ``fanout`` peers.
 
     The caller writes each key once, with a small value, and injects no fault. ``WritesReachZone`` checks that
-    no node is left out.
+    no node is left out. An inner node also hands each write to one border node, in place of its pushes to the
+    other zones, and that copy is counted apart.
     """
 
     def __init__(self, cluster: Cluster, fanout: int) -> None:
         super().__init__(cluster.history, cluster.oracle)
         self._fanout = fanout
         self._holders: dict[Key, set[str]] = {}
+        self._handed_over: set[Key] = set()
         self._peers: defaultdict[tuple[str, Key], set[str]] = defaultdict(set)
         """For each (node, key), the peers in its zone to which the node has pushed the value."""
 
@@ -59,6 +61,11 @@ class ValuesArriveOnce(Checker):
         if not isinstance(push, RumorPush):
             return
         for key, _ in contents.entries:
+            if push.relay_to and self._oracle.zones[node] == self._oracle.zones[to]:
+                if key in self._handed_over:
+                    raise self.fail(f"{node} hands {key!r} to its border a second time")
+                self._handed_over.add(key)
+                continue
             holders = self._holders.setdefault(key, {node})
             if to in holders:
                 raise self.fail(f"{node} sends {to} a second copy of {key!r}")

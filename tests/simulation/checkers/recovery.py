@@ -125,6 +125,7 @@ class NodesAreHealthy(Checker):
     """A majority reports no health problem, and serves majority reads. A check passes if no member is down.
 
     A node may report a refused merge only if a seed, or a member that is down, ties it to another cluster.
+    It may report a wrong clock only if it has one.
     """
 
     def on_recovered(self, groups: Sequence[Group]) -> None:
@@ -134,6 +135,9 @@ class NodesAreHealthy(Checker):
                 problems = set(condition.problems)
                 if any(_is_split(condition.process, other) for other in processes):
                     problems.discard(HealthProblem.MERGE_REFUSED)
+                # A correction lasts down to half of the limit, and its estimate can be a clock's tick off.
+                if condition.clock_error_ms > condition.process.tuning.clock_drift_ms_max // 4:
+                    problems.discard(HealthProblem.CLOCK_WRONG)
                 if problems:
                     table = condition.process.describe_table()
                     raise self.fail(

@@ -6,7 +6,7 @@ other zone may then send it twice, once in that round and once in a push.
 
 Under faults there is no bound, because a push is retried until it is acknowledged. Gossip must still stay
 within its zone: a node may push a key to another zone only if it wrote the key, received it by anti-entropy,
-or was asked to relay it to that zone.
+or was asked to relay it to that zone. An inner neighbor asks its border to relay it to all.
 """
 
 from collections import Counter
@@ -77,7 +77,7 @@ class WritesCrossOnce(Checker):
     def _allow_forwarding(self, receiver: str, contents: FrameContents, *, is_push: bool) -> None:
         """Note the zones to which ``receiver`` may push the keys of this frame."""
         for key, _ in (*contents.entries, *contents.digests):
-            if not is_push:
+            if not is_push or self._oracle.zones[receiver] in contents.relay_to:
                 self._may_push.add((receiver, key))
             for zone in contents.relay_to:
                 self._may_relay.add((receiver, key, zone))

@@ -7,6 +7,7 @@ The checkers of ``checkers/recovery.py`` judge what it finds.
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
+from statistics import median_high, median_low
 
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.health import HealthProblem
@@ -113,6 +114,8 @@ def _read_condition(cluster: Cluster, node: SimNode) -> Condition:
     """The problems are those of ``runtime/health.py`` that depend only on the replica."""
     replica, now = node.running, node.now(cluster.scheduler.now_us)
     process = cluster.read_process(node)
+    offsets_ms = {each: each.clock.offset_ms(cluster.scheduler.now_us) for each in cluster.up_nodes()}
+    medians_ms = median_low(offsets_ms.values()), median_high(offsets_ms.values())
     problems = {
         HealthProblem.NOT_SERVING: replica.is_bootstrapping,
         HealthProblem.DATA_INCOMPLETE: replica.is_incomplete,
@@ -131,6 +134,7 @@ def _read_condition(cluster: Cluster, node: SimNode) -> Condition:
         is_settled=node.has_settled_in_cluster,
         has_had_data=bool(replica.clock.ranges),
         expects_cluster=node.has_joined_empty or (bool(node.seeds) and not node.scans_local_ports),
+        clock_error_ms=max(abs(offsets_ms[node] - median_ms) for median_ms in medians_ms),
     )
 
 

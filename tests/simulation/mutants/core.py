@@ -704,15 +704,14 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
         "SpaceComesBack",
         experiment="anti_entropy",
     ),
-    # A branch whose GC round was aborted starts another at once, which aborts the round of the hub.
+    # A spoke whose GC round was aborted starts another at once, which aborts the round of the hub.
     Mutant(
         "aborted-gc-leader-restarts-at-once",
         "node/gc/coordinator.py",
         "self._next_round_ms = max(self._next_round_ms, now_ms + 5 * RETRY_MS)",
         "pass",
         "SpaceComesBack",
-        experiment="relays",
-        first_seed=1,
+        experiment="spoke_leads_gc",
     ),
     # Only the current version is served. If all nodes write the key, only a new node has to fetch it.
     Mutant(

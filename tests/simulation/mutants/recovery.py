@@ -7,8 +7,8 @@ RECOVERY_MUTANTS = (
     Mutant(
         "return-of-member-not-stored",
         "protocol/swim/member_rows.py",
-        "if _without_suspicion(claim) != _without_suspicion(peer.claim):",
-        "if not claim.is_present and claim != peer.claim:",
+        "if _without_suspicion(claim) != _without_suspicion(peer.claim) or",
+        "if (not claim.is_present and claim != peer.claim) or",
         "ForgettingWaits",
         "healed_member_survives_restart",
     ),
@@ -50,8 +50,8 @@ RECOVERY_MUTANTS = (
     Mutant(
         "older-record-hears-of-no-removal",
         "protocol/swim/state_sync.py",
-        "if row.claim.outranks(digest.claim) and not sends_record:",
-        "if row.claim.outranks(digest.claim) and remote_version >= local_version:",
+        "if row.shared_claim.outranks(digest.claim) and not sends_record:",
+        "if row.shared_claim.outranks(digest.claim) and remote_version >= local_version:",
         "MemberTablesAgree",
         "absent_node_learns_who_was_forgotten",
     ),
@@ -59,11 +59,11 @@ RECOVERY_MUTANTS = (
     Mutant(
         "removal-outranks-refutation",
         "protocol/swim/state_sync.py",
-        "        if row.claim.outranks(digest.claim) and not sends_record:\n",
+        "        if row.shared_claim.outranks(digest.claim) and not sends_record:\n",
         "        if row.is_forgotten:\n"
         "            forgotten = digest.claim.with_state(MemberState.FORGOTTEN)\n"
         "            differences.claims.append(Claim(digest.replica, forgotten, NO_REPLICA))\n"
-        "        elif row.claim.outranks(digest.claim) and not sends_record:\n",
+        "        elif row.shared_claim.outranks(digest.claim) and not sends_record:\n",
         "RefutedMembersStay",
         "refuted_member_stays",
     ),

@@ -5,6 +5,7 @@ raises ``Violation``.
 """
 
 from functools import partial
+from unittest.mock import patch
 
 from kvgossip.config import CHUNK_BYTES, Tuning
 from kvgossip.model.crdt.value import Value
@@ -129,10 +130,11 @@ def fast_clock(seed: int) -> None:
     harness.run_and_check(SETTLE_MS)
 
 
+@patch("kvgossip.protocol.peer_selection.CROSS_ZONE_SHARE", 0.001)
 def outvoted_clock(seed: int) -> None:
     """A node shares its zone with two slow clocks, and seldom probes the accurate majority elsewhere."""
     zones = ("a", "a", "a", "b", "b")
-    harness = Harness(len(zones), seed, Tuning(cross_zone_share=0.001), zones=zones, warmup_ms=0)
+    harness = Harness(len(zones), seed, zones=zones, warmup_ms=0)
     cluster = harness.cluster
     cluster.checkers.append(WrongClocksAreCorrected(cluster.history, cluster.oracle))
     for slow in harness.nodes[:2]:
@@ -210,6 +212,20 @@ def broken_zone_link(seed: int) -> None:
         harness.run(500)
     if not forwarded:
         raise Violation("Shape", "no write was forwarded as a rumor")
+
+
+def spoke_leads_gc(seed: int) -> None:
+    """The member whose turn it is to lead tombstone GC reaches only one other node of its zone, the hub."""
+    harness = Harness(NODE_COUNT, seed, Tuning(frontier_interval_ms=6_000))
+    spoke, hub, other = sorted(harness.nodes, key=lambda node: node.running.status().replica)
+    key = harness.write(hub, "k")
+    harness.run(1_000)
+    harness.partition([spoke], [other])
+    harness.network.quality.delay_us = (300 * MS, 310 * MS)  # a round then outlasts the spoke's next poll
+    harness.cluster.requests.write(hub, key, None, None, lambda _: None)
+    harness.run(2_000)
+    if harness.wait(lambda: not any(node.running.get(key) for node in harness.nodes), 20_000, 100) is None:
+        raise Violation("SpaceComesBack", "the hub has not completed a round in its turn")
 
 
 def make_operator(harness: Harness) -> Operator:

@@ -7,8 +7,7 @@ and all nodes have collected the tombstones. With L as the bound of ``KeysAdvanc
 
 * The new node must be ready within 2 L: it may just miss a round, and the next one copies every key.
 * The tombstones must be gone within ``GC_ROUNDS`` GC rounds after that. Each round starts within the GC
-  interval, and waits at most L for all nodes to have the writes that it proposes. Only a hub can lead a round
-  among branches, so it may first have to wait for its turn.
+  interval, and waits at most L for all nodes to have the writes that it proposes.
 """
 
 from collections import Counter
@@ -19,7 +18,6 @@ from random import Random
 
 from kvgossip.config import Mechanism, Profile, Tuning
 from kvgossip.model.ids import Key
-from kvgossip.node.gc.coordinator import TAKEOVER_INTERVALS
 from kvgossip.sim.scheduler import MS, SECOND
 from tests.simulation.checkers.progress import Path
 from tests.simulation.clients.hot_keys import HotKey, HotKeyClients, draw_hot_keys
@@ -184,8 +182,6 @@ class _Scenario:
 
         ready_us, advance_count = scheduler.now_us, checker.advance_count
         gc_us_max = GC_ROUNDS * (GC_INTERVAL_MS * MS + checker.lag_us_max)
-        if HUB in self._zones:
-            gc_us_max += TAKEOVER_INTERVALS * (len(harness.nodes) - 1) * GC_INTERVAL_MS * MS
         clients.run_until(lambda: self._are_collected(deleted, ready_us, gc_us_max))
         collected_us = scheduler.now_us
         clients.run_until(

@@ -150,7 +150,7 @@ SPREAD_MUTANTS = (
         "for address in ():",
         "WritesReachZone",
         "large_values",
-        first_seed=2,
+        first_seed=4,
     ),
     # Rumors have no ring, and go to random peers only.
     Mutant(

@@ -9,6 +9,7 @@ Each experiment builds a cluster, injects a fault, checks its invariants and ret
 
 from kvgossip.model.ids import Address
 from kvgossip.model.member import MemberState
+from kvgossip.protocol.peer_selection import CROSS_ZONE_SHARE
 from tests.simulation.swim.cluster import MemberCluster
 from tests.simulation.swim.node import MemberNode
 from tests.simulation.world.checker import Violation
@@ -237,7 +238,7 @@ def zones(seed: int, nodes: int = 24, far_ms: int = 40) -> Metrics:
     if any(change.kind in ("suspect", "down") for change in cluster.table_changes):
         raise Violation("NoFalseDown", f"a calm cluster of zones: {cluster.table_changes[0]}")
     idle_share = cluster.cross_zone_bytes / cluster.sent_bytes()
-    if idle_share > 1.5 * cluster.tuning.cross_zone_share:
+    if idle_share > 1.5 * CROSS_ZONE_SHARE:
         raise Violation("CrossZoneBounded", f"{idle_share:.0%} of an idle cluster's bytes cross zones")
     victim = cluster.nodes[-1]
     cluster.crash(victim)

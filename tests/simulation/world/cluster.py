@@ -430,8 +430,11 @@ class Cluster:
         if receiver is None:
             self._connections.refuse(node, send.to, None)
             return
+        addressee = (
+            receiver if contents.forwarded_to is None else self.node_at(contents.forwarded_to) or receiver
+        )
         for checker in self.checkers:
-            checker.on_sent(node.name, contents, receiver.name)
+            checker.on_sent(node.name, contents, addressee.name)
         source, target, is_write = node.address, receiver.address, send.lane is Lane.WRITES
         if not self.network.send(source, target, send.data, is_bulk=send.is_bulk, is_write=is_write):
             self._connections.time_out(node, receiver)

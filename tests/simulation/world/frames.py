@@ -4,12 +4,12 @@ The simulated cluster passes the result to the checkers for every frame sent, so
 message type.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_clock
-from kvgossip.model.ids import Key
+from kvgossip.model.ids import Address, Key
 from kvgossip.wire import messages
 from kvgossip.wire.codec import decode
 from tests.simulation.world.history import is_non_register
@@ -39,11 +39,17 @@ class FrameContents:
     """The zones to which the receiver is asked to forward the entries."""
     batch_ids: tuple[int, ...] = ()
     """The batches that the sender claims to have, other than by an acknowledgment."""
+    forwarded_to: Address | None = None
+    """The node for which the frame is meant, if it goes there through the receiver."""
 
 
 def read_frame(oracle: DiskOracle, data: bytes) -> FrameContents:
     """Decode a frame as a peer would. ``oracle`` only decodes the entries."""
     message = decode(data)
+    if isinstance(message, messages.Via):
+        # Only at its origin does a forwarded frame say anything about the sender's own data.
+        contents = read_frame(oracle, message.frame) if len(message.path) == 1 else FrameContents("Via")
+        return replace(contents, forwarded_to=Address(message.target))
     name = type(message).__name__
     match message:
         case (
@@ -82,7 +88,8 @@ def read_frame(oracle: DiskOracle, data: bytes) -> FrameContents:
             return FrameContents(name, clocks=clocks, roots=(message.root,))
         case messages.ExchangeOpen() | messages.ExchangeOpened() | messages.RootAnswer():
             return FrameContents(name, roots=(message.root,))
-        case messages.ClockTold():
+        # A delegate repeats the clocks of its group, each of which was checked when its member sent it.
+        case messages.ClockTold(group_hash=0):
             return FrameContents(name, clocks=(decode_clock(message.clock),) if message.clock else ())
         # The handshake names the latest dot that the sender knows for each end of the connection.
         case messages.Hello():

@@ -94,6 +94,8 @@ class Condition(NamedTuple):
     has_had_data: bool
     expects_cluster: bool
     """True if it has seeds other than local discovery ports, or got a ``join`` while it was empty."""
+    clock_error_ms: int
+    """How far its wall clock is from the median of the running nodes' clocks."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ The ``NARROW_LINK`` fault throttles each link, or each WAN link between zones, a
 wait too long. When the fault ends, the queued frames are sent immediately.
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -362,6 +362,20 @@ ZONED_SHARE = 1 / 3
 HUB = "hub"
 BRANCHES = (*ZONES, "d", "e", "f")
 HUB_SHARE = 0.1
+LARGE_PERIOD = 9
+"""One seed in this many has large zones. It shares no factor with the periods of the other choices."""
+LARGE_SHAPES = (
+    {"a": 5, "b": 1},
+    {"a": 5, "b": 5},
+    {HUB: 4, "a": 1, "b": 1},
+    {"a": 5, "b": 1, "c": 1},
+    {HUB: 1, "a": 4, "b": 1},
+    {"a": 5, "b": 2},
+    {"a": 5, "b": 5},
+    {"a": 4, "b": 4, "c": 1},
+    {HUB: 4, "a": 4, "b": 1},
+)
+"""The number of nodes by zone. Some zones are larger than their border, which has three nodes."""
 DELAYS_US = (1 * MS, 20 * MS, 75 * MS)
 """The one-way delays between zones to draw from."""
 BYTES_PER_S = (125_000, 1_250_000)
@@ -407,6 +421,19 @@ def draw_hub_layout(rng: Random) -> ZoneLayout | None:
     names = (HUB, *BRANCHES[: rng.choice((2, 2, 3, 3, len(BRANCHES)))])
     zones = (*names, *rng.choices(names, k=rng.randrange(4)))
     return ZoneLayout(zones, WanLink(rng.choice(DELAYS_US), rng.choice(BYTES_PER_S)))
+
+
+def draw_large_layout(rng: Random, seed: int) -> ZoneLayout | None:
+    """Draw large zones, or None. Seeds take the shapes in turn, so that even a short sweep has them all.
+
+    A hub has the first node, a seed of all others.
+    """
+    turn, phase = divmod(seed, LARGE_PERIOD)
+    if phase != 1:
+        return None
+    first, *others = Counter(LARGE_SHAPES[turn % len(LARGE_SHAPES)]).elements()
+    rng.shuffle(others)
+    return ZoneLayout((first, *others), WanLink(rng.choice(DELAYS_US), rng.choice(BYTES_PER_S)))
 
 
 def links_between_branches(zones: Mapping[Address, str]) -> list[Link]:

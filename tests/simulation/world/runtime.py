@@ -2,7 +2,8 @@
 
 A process begins a catch-up when it has started, reports its vitals, pings silent peers, samples its lag,
 announces that it is stopping, and redials the addresses that it has recently needed. Member records then
-change as often as on real nodes. Most runs omit this, because it costs time and does not affect their data.
+change as often as on real nodes. Most scenarios omit this, because it costs time and does not affect their
+data. The main cluster of a seed has only the vitals and the pings (``feed_periodic_inputs``).
 """
 
 from collections.abc import Callable
@@ -33,6 +34,40 @@ class _ProcessState:
     next_vitals_us: int = 0
     needed_until_us: dict[Address, int] = field(default_factory=dict)
 
+    def measure_if_due(self, node: SimNode, now_us: int, rng: Random, *, is_steady: bool = False) -> bool:
+        """Take a new measurement and return True, if the vitals are due."""
+        if now_us < self.next_vitals_us:
+            return False
+        self.next_vitals_us = now_us + node.tuning.vitals_interval_ms * MS
+        if not is_steady and rng.random() < LOAD_CHANGE_SHARE:
+            self.memory_bytes = rng.randrange(60, 120) << 20
+        return True
+
+    def vitals_input(self) -> Input:
+        """Return the input that reports the current measurements, even if it is applied later."""
+        problems = (HealthProblem.STOPPING.value,) if self.is_stopping else ()
+        vitals = Vitals(10, self.memory_bytes, 1 << 34, problems)
+        return lambda replica, now: replica.handle_vitals(vitals, now)
+
+
+def feed_periodic_inputs(
+    node: SimNode, scheduler: Scheduler, rng: Random, feed: Callable[[SimNode, Input], None]
+) -> None:
+    """Make every process of ``node`` report its vitals and ping silent peers, as often as a real one."""
+    state = _ProcessState(node.start_count)
+
+    def tick() -> None:
+        nonlocal state
+        scheduler.after(SECOND, tick)
+        if state.start_count != node.start_count:
+            state = _ProcessState(node.start_count)
+        if node.is_up and node.is_started and not node.is_frozen:
+            feed(node, Replica.ping_if_silent)
+            if state.measure_if_due(node, scheduler.now_us, rng):
+                feed(node, state.vitals_input())
+
+    scheduler.after(rng.randrange(SECOND), tick)
+
 
 class SimRuntime:
     def __init__(
@@ -60,13 +95,13 @@ class SimRuntime:
         self._scheduler.after(self._rng.randrange(SECOND), partial(self._tick, node, state))
 
     def handle_sent(self, node: SimNode, address: Address, *, is_connected: bool) -> None:
-        """As in the transport, a frame for a stopped member causes no redials."""
-        if is_connected or not node.running.is_stopped_address(address):
+        """As in the transport, a frame for a stopped or unwatched member causes no redials."""
+        if is_connected or not node.running.is_dial_optional(address):
             self._states[node].needed_until_us[address] = self._scheduler.now_us + REDIAL_WINDOW_US
 
     def announce_stop(self, node: SimNode) -> None:
         self._states[node].is_stopping = True
-        self._report_vitals(node, self._states[node])
+        self._feed(node, self._states[node].vitals_input())
 
     def exit_soon(self, end_process: Action) -> None:
         """A process outlives its leave briefly, so nodes that stop together hear of each other's stop."""
@@ -82,16 +117,8 @@ class SimRuntime:
                 self._dial(node, address)
         node.running.sample_lag(node.now(now_us))
         self._feed(node, Replica.ping_if_silent)
-        if now_us >= state.next_vitals_us:
-            state.next_vitals_us = now_us + node.tuning.vitals_interval_ms * MS
-            if not self.is_load_steady and self._rng.random() < LOAD_CHANGE_SHARE:
-                state.memory_bytes = self._rng.randrange(60, 120) << 20
-            self._report_vitals(node, state)
-
-    def _report_vitals(self, node: SimNode, state: _ProcessState) -> None:
-        problems = (HealthProblem.STOPPING.value,) if state.is_stopping else ()
-        vitals = Vitals(10, state.memory_bytes, 1 << 34, problems)
-        self._feed(node, lambda replica, now: replica.handle_vitals(vitals, now))
+        if state.measure_if_due(node, now_us, self._rng, is_steady=self.is_load_steady):
+            self._feed(node, state.vitals_input())
 
 
 def _begin_catch_up(replica: Replica, now: Now) -> None:

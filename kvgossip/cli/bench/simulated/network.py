@@ -2,11 +2,13 @@
 
 The real transport's behavior decides who repairs what after a heal, so this network follows it:
 
-* A connection opens on the first send, after a handshake, and delivers its frames in order.
+* A connection opens on the first send, after a handshake, and delivers its frames in order. It is closed
+  when it has been idle for minutes.
 * A partition drops packets silently. A connection that was used meanwhile is stuck, until TCP's next
   retransmission delivers its frames, or a side dial replaces it and they are lost. One that stays silent is
   closed, and is redialed less often. The timeout also ends what a one-way partition lets through, since a
   handshake needs both directions.
+* Frames wait briefly for a dial that the partition blocks. A lost peer is redialed only while it is needed.
 * A node that reaches one lost peer redials all the others, and both ends resend what was not acknowledged.
 * Every dial pays for its handshake, message by message. Those to far peers take turns, by the real rules.
 * Between the sides, frames wait in the transport's send queue, are compressed where a real link would
@@ -27,7 +29,8 @@ from kvgossip.node.interface.effects import Send
 from kvgossip.runtime.transport.compression import compress
 from kvgossip.runtime.transport.dial_scheduler import OVERLAP_INTERVAL_S
 from kvgossip.runtime.transport.handshake_pacer import HandshakePacer
-from kvgossip.runtime.transport.link import SILENCE_TIMEOUT_S
+from kvgossip.runtime.transport.link import IDLE_TIMEOUT_S, SILENCE_TIMEOUT_S
+from kvgossip.runtime.transport.peer_state import QUEUE_TIMEOUT_S, REDIAL_WINDOW_S
 from kvgossip.runtime.transport.send_queue import ByteBudget, SendQueue
 from kvgossip.runtime.transport.side_dials import side_dial_interval_s
 from kvgossip.runtime.transport.transport import TICK_S
@@ -62,6 +65,8 @@ class Host(Protocol):
     def handle_reconnected(self, peer: Address) -> None: ...
 
     def handle_send_failed(self, peer: Address) -> None: ...
+
+    def is_dial_optional(self, peer: Address) -> bool: ...
 
 
 class SimulatedLink(EmulatedLink):
@@ -102,6 +107,10 @@ class _Stream:
     unsent_bytes: int = 0
     """How much of ``frame`` has yet to enter the lane."""
     last_arrival_us: int = 0
+    used_us: int = 0
+    """When the connection opened, or the source last had a frame for it."""
+    needed_until_us: int = 0
+    """Until then, a lost connection is redialed."""
 
     @property
     def needs_dial(self) -> bool:
@@ -126,6 +135,7 @@ class Network:
         self._polled: set[Address] = set()
         """The hosts whose pacer has a timer."""
         self._is_cut = False
+        self._has_crossed = False
 
     def attach(self, hosts: Sequence[Host], sides: Sides) -> None:
         """Add all hosts, in the order of their indexes in ``sides``."""
@@ -150,26 +160,29 @@ class Network:
             for stream in streams.values():
                 stream.back = self._streams[stream.target.address][address]
 
-    def connect_all(self) -> None:
-        """Open all connections at once, as if the cluster had been running for long."""
-        for streams in self._streams.values():
-            for stream in streams.values():
-                if stream.source is not stream.target:
-                    self._open(stream)
+    def has_crossed(self) -> bool:
+        """Return True if a frame has taken a blocked direction since the last partition began."""
+        return self._has_crossed
 
     def is_awaiting_link(self, source: Address, target: Address) -> bool:
         return self._pacers[source].is_excused(target)
 
     def send(self, source: Address, send: Send) -> None:
         stream = self._streams[source][send.to]
+        stream.used_us = self._scheduler.now_us
+        if stream.is_open or not stream.source.is_dial_optional(send.to):
+            stream.needed_until_us = stream.used_us + round(REDIAL_WINDOW_S * SECOND)
         is_cross_zone = send.lane is handling.Lane.WRITES and self._has_zones and stream.is_crossing
         write_bytes = len(send.data) if is_cross_zone else 0
         self._pacers[source].record_frame(send.to, self._now_s, write_bytes=write_bytes)
         if stream.is_crossing and self._is_cut:
             if not stream.is_silent:
                 stream.is_silent, stream.silent_since_us = True, self._scheduler.now_us
-                self._scheduler.after(round(SILENCE_TIMEOUT_S * SECOND), partial(self._time_out, stream))
+                timeout_s = SILENCE_TIMEOUT_S if stream.is_open else QUEUE_TIMEOUT_S
+                self._scheduler.after(round(timeout_s * SECOND), partial(self._time_out, stream))
             if not stream.is_open:
+                if not stream.is_lost:
+                    stream.queue.push(send.data, send.lane)
                 return
         if self._is_held(stream):
             stream.queue.push(send.data, send.lane)
@@ -187,7 +200,7 @@ class Network:
 
     async def cut(self, sides: Sides) -> None:
         """Separate the sides that ``attach`` was given."""
-        self._is_cut = True
+        self._is_cut, self._has_crossed = True, False
 
     async def hold(self) -> None:
         """A simulated partition needs no renewal."""
@@ -196,10 +209,12 @@ class Network:
         self._is_cut = False
         streams = [stream for by_target in self._streams.values() for stream in by_target.values()]
         for stream in streams:
-            stream.is_stuck, stream.is_silent = stream.is_silent and not stream.is_lost, False
+            stream.is_stuck, stream.is_silent = stream.is_silent and stream.is_open, False
+            if self._scheduler.now_us >= stream.needed_until_us:
+                stream.is_lost = False
             if stream.is_stuck or stream.is_lost or (stream.queue and not stream.is_open):
                 self._scheduler.after(self._redial_delay_us(stream), partial(self._dial, stream))
-            if stream.is_stuck and stream.is_open:
+            if stream.is_stuck:
                 self._scheduler.at(self._next_retransmission_us(stream), partial(self._resume, stream))
         return now_s()
 
@@ -258,9 +273,11 @@ class Network:
     def _handle_tcp_connected(self, stream: _Stream, connect_s: float) -> None:
         source = stream.source.address
         is_possible = stream.needs_dial and not (stream.is_crossing and self._is_cut)
-        if is_possible and self._pacers[source].admit(
-            stream.target.address, self._now_s, connect_s=connect_s
-        ):
+        pacer, target = self._pacers[source], stream.target.address
+        if is_possible and connect_s >= LONG_ROUND_TRIP_S:  # a peer without an earlier link is paced too
+            pacer.record_round_trip(target, connect_s)
+            pacer.record_slow(target, True)
+        if is_possible and pacer.admit(target, self._now_s, connect_s=connect_s):
             self._shake_hands(stream, 0)
         else:
             stream.is_dialing = False
@@ -285,6 +302,8 @@ class Network:
             if stream.is_open:
                 stream.queue.clear()
             stream.is_open, stream.is_lost, stream.is_stuck = True, False, False
+            stream.used_us = self._scheduler.now_us
+        self._close_when_idle(dialed)
         for stream in (dialed, dialed.back):
             source, target = stream.source.address, stream.target.address
             pacer = self._pacers[source]
@@ -299,6 +318,13 @@ class Network:
                 stream.source.handle_reconnected(target)
             if not stream.is_throttled:
                 self._drain(stream)
+
+    def _close_when_idle(self, stream: _Stream) -> None:
+        idle_us = max(stream.used_us, stream.back.used_us) + round(IDLE_TIMEOUT_S * SECOND)
+        if self._scheduler.now_us >= idle_us:
+            stream.is_open = stream.back.is_open = False
+        elif stream.is_open:
+            self._scheduler.at(idle_us, partial(self._close_when_idle, stream))
 
     def _poll_later(self, source: Address) -> None:
         def poll() -> None:
@@ -344,6 +370,7 @@ class Network:
 
     def _arrive(self, stream: _Stream, frame: bytes) -> None:
         if not (stream.is_blocked and self._is_cut):
+            self._has_crossed |= stream.is_blocked
             stream.target.receive(stream.source.address, frame)
 
     @property

@@ -1,7 +1,7 @@
 """A simulated node: a complete replica on a simulated disk, and the requests that a benchmark sends it."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from functools import partial
 from random import Random
 from typing import Any
@@ -20,19 +20,22 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Address, Key, Kind, ReplicaId, StartNumber, format_id, make_key
+from kvgossip.node.health import Vitals
 from kvgossip.node.interface.effects import Commit, Done, Now, Send
 from kvgossip.node.interface.results import Rejected, Result, Ticket, WriteOutcomes, Written
 from kvgossip.node.replica import NodeProfile, Replica
 from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime.settings import reported_tuning
 from kvgossip.sim.hosts import EPOCH_MS, draw_commit_delays_us
-from kvgossip.sim.scheduler import MS
+from kvgossip.sim.scheduler import MS, SECOND
 from kvgossip.store.interface import Batch, RowChange
 from kvgossip.store.memory import MemoryStore
 
 SECRET = ClusterSecret.derive("bench", b"the secret of a simulated cluster")
 LOADER = ReplicaId(1)
 """The writer of the loaded keys."""
+VITALS = Vitals(cpu_permille=10, memory_bytes=64 << 20, disk_free_bytes=0)
+"""The host's load is constant, so a member record changes only with the node's data and write rate."""
 
 
 class SimulatedNode:
@@ -55,17 +58,22 @@ class SimulatedNode:
         """The keys that have become visible under each watched prefix."""
         self._timer_us: int | None = None
         self._deadline_ms: int | None = None
-        store = self.store = MemoryStore(SECRET.digest_seed)
-        self._disk_rng = Random(rng.random())
+        self.store = MemoryStore(SECRET.digest_seed)
+        self._profile = profile
+        self._rng = Random(rng.random())
+        self._has_committed = False
+
+    def start(self) -> None:
+        """Create the replica. Until then, no other node may know this one's address."""
         self.replica = Replica(
-            profile,
-            store=store,
+            self._profile,
+            store=self.store,
             secret=SECRET,
-            rng=Random(rng.random()),
-            start_number=StartNumber(rng.getrandbits(64)),
+            rng=Random(self._rng.random()),
+            start_number=StartNumber(self._rng.getrandbits(64)),
             now=self._now(),
         )
-        self.replica.set_awaited_link_source(partial(network.is_awaiting_link, self.address))
+        self.replica.set_awaited_link_source(partial(self._network.is_awaiting_link, self.address))
         self._perform_effects()
 
     # -- requests
@@ -159,9 +167,6 @@ class SimulatedNode:
 
     # -- the replica's other inputs, and its effects
 
-    def set_seeds(self, seeds: Sequence[Address]) -> None:
-        self.replica.handle_seeds(seeds, self._now())
-
     def receive(self, sender: Address, frame: bytes) -> None:
         self.replica.receive(sender, frame, self._now())
         self._perform_effects()
@@ -178,21 +183,43 @@ class SimulatedNode:
         self.replica.handle_send_failed(peer, self._now())
         self._perform_effects()
 
+    def is_dial_optional(self, peer: Address) -> bool:
+        return self.replica.is_dial_optional(peer)
+
     def _commit(self, batch: Batch) -> None:
         self.is_committing = True
-        _, durable_us, reported_us = draw_commit_delays_us(self._disk_rng)
+        _, durable_us, reported_us = draw_commit_delays_us(self._rng)
         self._scheduler.after(durable_us, partial(self.store.write, batch))
         self._scheduler.after(reported_us, partial(self._handle_committed, batch))
 
     def _handle_committed(self, batch: Batch) -> None:
         self.is_committing = False
         self.replica.handle_committed(batch, self._now())
+        if not self._has_committed:
+            self._has_committed = True
+            self._start_periodic_inputs()
         self._perform_effects()
         for prefix, keys in self._watches.items():
             for change in batch.changes:
                 if change.key.startswith(prefix):
                     keys.put_nowait(change.key)
                     self._loop.wake()
+
+    def _start_periodic_inputs(self) -> None:
+        """Do what the runtime does periodically, in random phases, because hosts start at different times."""
+
+        def report_vitals(now: Now) -> None:
+            self.replica.handle_vitals(VITALS, now)
+
+        def repeat(feed: Callable[[Now], None], interval_us: int) -> None:
+            self._scheduler.after(interval_us, partial(repeat, feed, interval_us))
+            feed(self._now())
+            self._perform_effects()
+
+        report_vitals(self._now())
+        vitals_us = self._profile.tuning.vitals_interval_ms * MS
+        for feed, interval_us in ((report_vitals, vitals_us), (self.replica.ping_if_silent, SECOND)):
+            self._scheduler.after(self._rng.randrange(interval_us), partial(repeat, feed, interval_us))
 
     def _handle_timer(self, due_us: int) -> None:
         if due_us == self._timer_us:  # else an earlier timer has replaced it

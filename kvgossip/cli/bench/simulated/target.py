@@ -27,6 +27,8 @@ HEAL_POLL_S = 0.005
 """Polling does not slow simulated nodes, so it is as frequent in a large cluster as in a small one."""
 SETTLE_S = 1.0
 """Time for the exchanges that follow new connections."""
+SEEDS_PER_SIDE = 2
+"""Every node has the first nodes of each side as its seeds, as the manual recommends for sites."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,17 +57,30 @@ class SimulatedTarget:
         )
         network = Network(loop.scheduler, Random(rng.random()), link, has_zones=self.zone_count > 1)
         addresses = [address_of(index) for index in range(self.node_count)]
+        all_seeds = [addresses[index] for side in sides.groups for index in side[:SEEDS_PER_SIDE]]
         nodes = []
         for index, address in enumerate(addresses):
-            seeds = (addresses[0],) if index else ()
+            seeds = tuple(seed for seed in all_seeds if seed != address)
             zone = sides.zone_of(index) if self.zone_count > 1 else ""
             profile = NodeProfile(f"n{index + 1}", address, f"node{index}:7700", seeds, self.tuning, zone)
             nodes.append(SimulatedNode(profile, loop, network, rng))
         for node in nodes:
             node.cluster = nodes
         network.attach(nodes, sides)
-        await _form_cluster(nodes, network, progress)
-        yield Cluster(nodes, sides, network, PREFIX, link, heal_poll_s=HEAL_POLL_S, backoff=SIMULATED_BACKOFF)
+        # Nodes that start with their seeds meet under rival cluster IDs, and then all greet each other again.
+        await _start([node for node in nodes if node.address in all_seeds], nodes[0], Progress())
+        await _start([node for node in nodes if node.address not in all_seeds], nodes[0], progress)
+        await asyncio.sleep(SETTLE_S)
+        yield Cluster(
+            nodes,
+            sides,
+            network,
+            PREFIX,
+            link,
+            heal_poll_s=HEAL_POLL_S,
+            backoff=SIMULATED_BACKOFF,
+            has_crossed=network.has_crossed,
+        )
 
 
 def simulate(
@@ -89,19 +104,13 @@ def simulate(
     return outcome
 
 
-async def _form_cluster(nodes: Sequence[SimulatedNode], network: Network, progress: Progress) -> None:
-    """Reach the state of local nodes, which all have each other as seeds and are connected.
-
-    Joining through one seed first is far cheaper than letting every pair agree on the cluster's ID.
-    """
+async def _start(nodes: Sequence[SimulatedNode], first: SimulatedNode, progress: Progress) -> None:
+    """Start ``nodes`` at once, and wait until they are ready members of the cluster of ``first``."""
+    for node in nodes:
+        node.start()
     for index, node in enumerate(nodes):
         progress.advance(index / len(nodes))
-        while node.replica.is_bootstrapping or node.replica.cluster_id != nodes[0].replica.cluster_id:
+        while node.replica.is_bootstrapping or node.replica.cluster_id != first.replica.cluster_id:
             if now_s() > READY_TIMEOUT_S:
                 raise CommandError(f"the nodes were not ready within {READY_TIMEOUT_S:.0f} s")
             await asyncio.sleep(POLL_S)
-    for node in nodes:
-        node.set_seeds([other.address for other in nodes if other is not node])
-    progress.begin("Connecting every pair of nodes")
-    network.connect_all()
-    await asyncio.sleep(SETTLE_S)

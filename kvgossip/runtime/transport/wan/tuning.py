@@ -82,6 +82,12 @@ class LinkTuner:
         """The algorithm in use; None where the platform does not report it."""
         return tcp.read_congestion_control(self._sock.get_extra_info("socket"))
 
+    @property
+    def min_round_trip_s(self) -> float:
+        """The kernel's minimum over about five minutes; 0 where the platform does not report it."""
+        sample = tcp.read_path(self._sock.get_extra_info("socket"))
+        return 0.0 if sample is None else sample.min_round_trip_s
+
     def measure_is_slow(self) -> bool:
         """Return True if the path is slow. A burst that queues in a router shows only after sampling ends."""
         round_trip_s = tcp.read_round_trip_s(self._sock.get_extra_info("socket"))
