@@ -1,7 +1,7 @@
 """Find conditions that no test needs: drop each operand of ``and`` and ``or`` in turn, and run the tests.
 
-    python scripts/drop_conditions.py kvgossip/protocol/gossip kvgossip/protocol/gc_agreement.py:292
-    python scripts/drop_conditions.py --changed main -- -m '' tests/node/replication
+    python scripts/drop_conditions.py kvgossip/replica/gossip kvgossip/replica/gc/agreement.py:292
+    python scripts/drop_conditions.py --changed main -- -m '' tests/replica/repair
 
 Arguments after ``--`` go to pytest. The exit code is 1 if an operand *survives*, which means that the tests
 pass without it. Assertions and ``check_invariants`` methods are not examined.
@@ -34,7 +34,7 @@ from typing import NamedTuple
 
 import pytest
 
-DEFAULT_TESTS = ["tests/protocol", "tests/node"]
+DEFAULT_TESTS = ["tests/replica", "tests/replica"]
 MEMORY_BYTES_MAX = 4 << 30
 """Without an operand, a loop may never end. This limit and the next two turn that into a failed test."""
 SLOWDOWN_MAX = 5

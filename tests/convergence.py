@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
 from kvgossip.model.ids import Key, Kind
-from kvgossip.node.replica import Replica
+from kvgossip.replica.replica import Replica
 
 KEYS_MAX = 5
 KEY_CHARS_MAX = 60

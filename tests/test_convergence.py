@@ -7,7 +7,7 @@ import pytest
 
 from tests.api.server import memory_node, serving
 from tests.convergence import differing_at, differing_keys
-from tests.protocol.stores import assert_converged, kv, synced_pair
+from tests.replica.stores import assert_converged, kv, synced_pair
 from tests.runtime.nodes import LoopbackNode, converged, start_nodes
 
 

@@ -20,9 +20,9 @@ from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_clock, encode_entry
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
-from kvgossip.node.gc.horizon_state import META_GC_HORIZON
-from kvgossip.node.membership.local_cluster import META_CLUSTER
-from kvgossip.node.write_path.metadata import META_CLOCK
+from kvgossip.replica.gc.horizon_state import META_GC_HORIZON
+from kvgossip.replica.membership.local_cluster import META_CLUSTER
+from kvgossip.replica.writes.metadata import META_CLOCK
 from kvgossip.store.interface import Batch, RowChange
 from kvgossip.store.sqlite.store import SqliteStore
 

@@ -18,10 +18,10 @@ from bench.lag.combinations import CLUSTERS, DISKS, LINKS, LOADS, Link, Load
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, Kind, make_key
-from kvgossip.node.interface.results import LeaveResult, WriteOutcomes, Written
-from kvgossip.node.interface.status import ConvergenceReport, WriteAckReport
-from kvgossip.node.replication.write_acks import AckGoal, Quorum
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.interface.results import LeaveResult, WriteOutcomes, Written
+from kvgossip.replica.interface.status import ConvergenceReport, WriteAckReport
+from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
+from kvgossip.replica.writes.operations import Write
 from kvgossip.sim.scheduler import MS, SECOND
 from tests.simulation.experiments.harness import Harness
 from tests.simulation.world.network import WanLink

@@ -14,7 +14,7 @@ from bench.harness.environment import Figures, write_result
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.writes.operations import Write
 from kvgossip.sim.instant_cluster import InstantCluster, InstantNode
 from kvgossip.wire import codec, messages
 

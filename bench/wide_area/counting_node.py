@@ -11,7 +11,7 @@ import sys
 
 from kvgossip.cli.main import main
 from kvgossip.model.ids import Address
-from kvgossip.node.replica import Replica
+from kvgossip.replica.replica import Replica
 
 
 def count_received(path: str, text: bytes) -> None:

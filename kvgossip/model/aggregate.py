@@ -1,8 +1,8 @@
 """Push-sum values: the mass that nodes exchange, and the cluster-wide estimates derived from it.
 
 Source: Kempe, Dobra, Gehrke, "Gossip-Based Computation of Aggregate Information" (2003).
-``protocol/aggregation.py`` describes the algorithm, in which count / weight converges to the number of nodes.
-The minimum and maximum of each metric are gossiped with the mass.
+``replica/health/aggregation.py`` describes the algorithm, in which count / weight converges to the number of
+nodes. The minimum and maximum of each metric are gossiped with the mass.
 
 Invariant: each sum lies between count * minimum and count * maximum. Mass that violates this is rejected. The
 same bounds limit the error that lost mass causes.

@@ -14,7 +14,7 @@ Under such a prefix, a zero byte and each byte that is not UTF-8 become U+FFFD a
 the bytes of U+FFFD itself. The mapping is one-to-one, and keys that share a text prefix still share one.
 
 The result is an ordinary name, so older releases replicate it. Those releases did not reserve the prefix,
-so databases stay unavailable while keys from that time use it (``node/write_dispatch.py``).
+so databases stay unavailable while keys from that time use it (``replica/write_dispatch.py``).
 """
 
 import re

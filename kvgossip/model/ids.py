@@ -20,7 +20,7 @@ ReplicaId = NewType("ReplicaId", int)
 
 The type serves two purposes. A *replica ID* identifies a data directory as a cluster member. A *writer ID*
 identifies the author in a dot. A node can change its writer ID and keep its replica ID
-(``node/write_path/writer_id.py``).
+(``replica/writes/writer_id.py``).
 """
 
 Generation = NewType("Generation", int)

@@ -32,8 +32,8 @@ from enum import Enum, auto
 from time import monotonic
 
 from kvgossip.errors import KvGossipError
-from kvgossip.node.interface.results import Rejected, RejectReason, Result
-from kvgossip.node.write_path.transaction import Transaction
+from kvgossip.replica.interface.results import Rejected, RejectReason, Result
+from kvgossip.replica.writes.transaction import Transaction
 from kvgossip.resp import cached_replies
 from kvgossip.resp.client_state import CommandMode, RedisClient, RedisCommand, as_steps
 from kvgossip.resp.command_reader import CommandReader

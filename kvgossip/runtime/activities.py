@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 from enum import StrEnum
 from time import monotonic
 
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 
 RESTART_DELAY_S = 1.0
 STABLE_S = 10.0

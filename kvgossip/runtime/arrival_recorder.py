@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from time import time
 
 from kvgossip.model.ids import Address, Key
-from kvgossip.node.interface.effects import ArrivalPath, Arrived
+from kvgossip.replica.interface.effects import ArrivalPath, Arrived
 from kvgossip.runtime.addresses.endpoint import is_loopback_address
 from kvgossip.runtime.addresses.origin import Origin, OriginError
 from kvgossip.runtime.transport.fault_injection import Faults

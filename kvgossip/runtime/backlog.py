@@ -1,7 +1,7 @@
 """Waits until a node's writes are replicated, while it keeps serving (``kvgossip leave --wait``).
 
 The *backlog* is the writes that this node would have to hand over to its peers if it left now
-(``node/lifecycle/graceful_leave.py``). Clients may keep writing, so the backlog may never be empty. Each pass
+(``replica/graceful_leave.py``). Clients may keep writing, so the backlog may never be empty. Each pass
 therefore waits only for the writes that existed when it started. The backlog counts as drained once a pass
 completes within ``PASS_S``. The few writes that arrived during that pass are left to the handover of a normal
 graceful leave.
@@ -12,7 +12,7 @@ from collections.abc import Callable
 from time import monotonic
 
 from kvgossip.model.member import STOPPING
-from kvgossip.node.lifecycle.graceful_leave import LEAVE_TIMEOUT_MS
+from kvgossip.replica.graceful_leave import LEAVE_TIMEOUT_MS
 from kvgossip.runtime.node import Node
 
 PASS_S = LEAVE_TIMEOUT_MS / 2_000

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from math import inf
 
-from kvgossip.node.interface.effects import Now
+from kvgossip.replica.interface.effects import Now
 
 STEP_MS_MIN = 2_000
 """A smaller step of the wall clock is taken for a routine adjustment, and not for a possible suspend."""

@@ -1,7 +1,7 @@
 """The waits of a graceful shutdown, between the last accepted write and closing the connections.
 
 The node first finishes the writes and pub/sub messages in flight. The replica then runs the handover
-(``node/lifecycle/graceful_leave.py``). Every wait has a timeout, so that neither a hung disk nor an
+(``replica/graceful_leave.py``). Every wait has a timeout, so that neither a hung disk nor an
 unreachable peer can block the shutdown.
 """
 
@@ -12,12 +12,12 @@ from functools import partial
 from pathlib import Path
 
 from kvgossip.errors import KvGossipError
-from kvgossip.node.interface.effects import Event
-from kvgossip.node.interface.results import (
+from kvgossip.replica.graceful_leave import GRACE_MS, LEAVE_TIMEOUT_MS
+from kvgossip.replica.interface.effects import Event
+from kvgossip.replica.interface.results import (
     LeaveResult,
 )
-from kvgossip.node.lifecycle.graceful_leave import GRACE_MS, LEAVE_TIMEOUT_MS
-from kvgossip.node.replica import Replica
+from kvgossip.replica.replica import Replica
 from kvgossip.runtime.client_writes import await_reply
 from kvgossip.runtime.clock import wait_until
 from kvgossip.runtime.engine import Engine

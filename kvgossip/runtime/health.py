@@ -15,7 +15,7 @@ from kvgossip.model.health import (
 )
 from kvgossip.model.ids import format_id
 from kvgossip.model.member import Member
-from kvgossip.protocol.swim.address_conflicts import AddressConflict
+from kvgossip.replica.membership.swim.address_conflicts import AddressConflict
 from kvgossip.runtime.node import Node
 
 STARTUP_PROBES = 10

@@ -26,9 +26,9 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Key
-from kvgossip.node.read_path.scan import STEP_BYTES, STEP_ROWS, Scan, stored_bytes
-from kvgossip.node.read_path.view import RowSource, View, view_of
-from kvgossip.node.watches.expiry import expiries
+from kvgossip.replica.reads.scan import STEP_BYTES, STEP_ROWS, Scan, stored_bytes
+from kvgossip.replica.reads.view import RowSource, View, view_of
+from kvgossip.replica.watches.expiry import expiries
 
 ROWS_MAX = 2_048
 DOTS_MAX = 2 * ROWS_MAX

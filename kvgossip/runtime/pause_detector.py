@@ -6,13 +6,13 @@ because timers do not count a suspend. Whatever must not act before a pause is n
 clock itself: the staging of writes, a peer's frame, a new client connection, a watch and the health verdict.
 
 A large forward step of the wall clock counts as a suspend, because a paused virtual machine shows no other
-sign. The peers then tell which of the two it was (``node/lifecycle/catch_up.py``).
+sign. The peers then tell which of the two it was (``replica/bootstrap/catch_up.py``).
 """
 
 from collections.abc import Callable
 from typing import NamedTuple
 
-from kvgossip.node.interface.effects import Now
+from kvgossip.replica.interface.effects import Now
 from kvgossip.runtime.clock import read_now
 
 PAUSE_MS = 2_000

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from kvgossip.model.ids import COLLECTIONS, Key, collection_of, is_element
 from kvgossip.model.member import AccountMode
 from kvgossip.model.permissions import ALL_PERMISSIONS, Action, Permission, Permissions
-from kvgossip.node.write_path.operations import Change, Purge, SetPolicy, Write
+from kvgossip.replica.writes.operations import Change, Purge, SetPolicy, Write
 from kvgossip.runtime.accounts.enforcement import SUSPENDED_REASON
 from kvgossip.runtime.node import Node
 from kvgossip.security.auth.accounts_file import Account

@@ -2,7 +2,7 @@
 
 from contextlib import nullcontext
 
-from kvgossip.node.interface.results import Rejected, RejectReason
+from kvgossip.replica.interface.results import Rejected, RejectReason
 from kvgossip.runtime.accounts.ledger_rows import ChangeId, id_of, write_of
 from kvgossip.runtime.clock import wait_until
 from kvgossip.runtime.health import explain_incomplete

@@ -15,8 +15,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.node.interface.status import WriteAckReport
-from kvgossip.node.replication.write_acks import AckGoal
+from kvgossip.replica.interface.status import WriteAckReport
+from kvgossip.replica.quorums.write_acks import AckGoal
 from kvgossip.runtime.node import Node
 from kvgossip.service.dependencies import DotRange
 

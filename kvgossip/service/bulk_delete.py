@@ -16,9 +16,9 @@ from kvgossip.model.ids import (
     name_of,
 )
 from kvgossip.model.permissions import Action
-from kvgossip.node.interface.results import Written
-from kvgossip.node.read_path.range_delete import CollectionDelete, PrefixDelete, RangeDelete
-from kvgossip.node.read_path.scan import Scan
+from kvgossip.replica.interface.results import Written
+from kvgossip.replica.reads.range_delete import CollectionDelete, PrefixDelete, RangeDelete
+from kvgossip.replica.reads.scan import Scan
 from kvgossip.runtime.writes.abandoned_writes import holding
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete

@@ -12,9 +12,9 @@ A node can become incomplete while it serves, so long operations check before ea
 
 from kvgossip.errors import KvGossipError
 from kvgossip.model.ids import Key, Kind, is_collection_key, is_element
-from kvgossip.node.read_path.view import RowSource, expiry_ms, read_collection_expiry, read_view
-from kvgossip.node.write_path.operations import NO_CONDITION, Change, Increment, Touch, Write
-from kvgossip.node.write_path.transaction import Transaction
+from kvgossip.replica.reads.view import RowSource, expiry_ms, read_collection_expiry, read_view
+from kvgossip.replica.writes.operations import NO_CONDITION, Change, Increment, Touch, Write
+from kvgossip.replica.writes.transaction import Transaction
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason
 

@@ -20,9 +20,9 @@ from kvgossip.model.causality.intervals import contains_all, union
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.tokens.session_token import DotSpans
-from kvgossip.node.interface.results import NoChange, Written
-from kvgossip.node.read_path.view import read_view
-from kvgossip.node.write_path.operations import Change, Increment, Write
+from kvgossip.replica.interface.results import NoChange, Written
+from kvgossip.replica.reads.view import read_view
+from kvgossip.replica.writes.operations import Change, Increment, Write
 from kvgossip.service.caller import Caller
 
 SPAN_PARTS_MAX = 64

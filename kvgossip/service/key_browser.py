@@ -14,8 +14,8 @@ from typing import NamedTuple
 from kvgossip.model.crdt.expiry import Expiry
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, collection_of, is_element, name_of
-from kvgossip.node.read_path.scan import STEP_ROWS, Scan, upper_bound
-from kvgossip.node.read_path.view import RowSource, expiry_ms, peek_element, read_collection_expiry, view_of
+from kvgossip.replica.reads.scan import STEP_ROWS, Scan, upper_bound
+from kvgossip.replica.reads.view import RowSource, expiry_ms, peek_element, read_collection_expiry, view_of
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason

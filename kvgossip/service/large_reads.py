@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 
 from kvgossip.model.ids import Key
-from kvgossip.node.read_path.view import View
+from kvgossip.replica.reads.view import View
 from kvgossip.runtime.streams.stream_budget import SMALL_BYTES_MAX
 from kvgossip.service import operations
 from kvgossip.service.cached_reads import stop_recording

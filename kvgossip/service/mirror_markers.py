@@ -14,8 +14,8 @@ import msgspec
 
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind
-from kvgossip.node.read_path.scan import Scan
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.reads.scan import Scan
+from kvgossip.replica.writes.operations import Write
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason
 

@@ -19,10 +19,10 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from kvgossip.model.ids import Key, collection_of, is_element
-from kvgossip.node.interface.results import NoChange, Written
-from kvgossip.node.interface.status import WriteAckReport
-from kvgossip.node.read_path.view import View
-from kvgossip.node.write_path.operations import Change, Write
+from kvgossip.replica.interface.results import NoChange, Written
+from kvgossip.replica.interface.status import WriteAckReport
+from kvgossip.replica.reads.view import View
+from kvgossip.replica.writes.operations import Change, Write
 from kvgossip.runtime.streams.stream_budget import SMALL_BYTES_MAX, BufferReservation
 from kvgossip.runtime.writes.abandoned_writes import CoroutineOrigin, holding
 from kvgossip.runtime.writes.write_batcher import STAGING_GROUP_SIZE

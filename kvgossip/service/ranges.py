@@ -17,8 +17,8 @@ from kvgossip.model.crdt.value import parse_integer
 from kvgossip.model.ids import Key, Kind, element_bounds, make_element_key
 from kvgossip.model.permissions import Action
 from kvgossip.model.tokens.envelope import NULL_WORDS
-from kvgossip.node.read_path.scan import STEP_ROWS, Scan
-from kvgossip.node.read_path.view import View, expiry_ms, read_collection_expiry
+from kvgossip.replica.reads.scan import STEP_ROWS, Scan
+from kvgossip.replica.reads.view import View, expiry_ms, read_collection_expiry
 from kvgossip.service import cached_reads
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete

@@ -6,7 +6,7 @@ from functools import reduce
 
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.tokens.session_token import Session, decode_session
-from kvgossip.node.replica import Replica
+from kvgossip.replica.replica import Replica
 from kvgossip.runtime.node import Node
 
 NEW = "new"

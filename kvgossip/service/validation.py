@@ -13,10 +13,10 @@ from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
 from kvgossip.model.idempotency_record import idempotency_record_key
 from kvgossip.model.ids import Key, Kind, is_collection_key
 from kvgossip.named_tuples import new_tuple
-from kvgossip.node.read_path.view import View, read_view
-from kvgossip.node.replication.write_acks import AckGoal, Quorum
-from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Increment, Touch, Write
-from kvgossip.node.write_path.transaction import Transaction
+from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
+from kvgossip.replica.reads.view import View, read_view
+from kvgossip.replica.writes.operations import NO_CONDITION, Change, Condition, Increment, Touch, Write
+from kvgossip.replica.writes.transaction import Transaction
 from kvgossip.service.errors import OperationError, Reason
 
 TTL_S_MAX = 10 * 365 * 86_400

@@ -11,11 +11,11 @@ from random import Random
 from kvgossip.config import Tuning
 from kvgossip.model.cluster_identity import ID_BYTES, ClusterIdentity, ClusterRecord, ClusterSecret
 from kvgossip.model.ids import Address, StartNumber
-from kvgossip.node.interface.effects import Commit, Done, Now, Send
-from kvgossip.node.interface.identity import NodeProfile
-from kvgossip.node.interface.results import Result, Ticket
-from kvgossip.node.membership.local_cluster import META_CLUSTER
-from kvgossip.node.replica import Replica
+from kvgossip.replica.interface.effects import Commit, Done, Now, Send
+from kvgossip.replica.interface.identity import NodeProfile
+from kvgossip.replica.interface.results import Result, Ticket
+from kvgossip.replica.membership.local_cluster import META_CLUSTER
+from kvgossip.replica.replica import Replica
 from kvgossip.sim.hosts import EPOCH_MS
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore

@@ -17,6 +17,6 @@ In reading order: ``interface`` has the ``Store`` protocol and its commit, ``mer
 ``merkle_leaves`` the tree and its layout, and ``memory`` and ``sqlite`` the two implementations.
 ``element_index`` caches the live elements of large sets and maps, and ``backup_format`` is the backup stream.
 
-This layer neither merges entries nor handles messages. ``node/write_path`` builds the batches, and
-``protocol/anti_entropy`` compares the trees.
+This layer neither merges entries nor handles messages. ``replica/writes`` builds the batches, and
+``replica/repair`` compares the trees.
 """

@@ -2,7 +2,7 @@
 
 A change is recorded as its key hash and the child's sum before it, truncated to 32 bits. Two nodes whose
 journals share a sum had the same rows at that point, so only the later changes can differ
-(``protocol/anti_entropy/journal_diff.py``). Each child has a journal of its own, so a hot key displaces only
+(``replica/repair/journal_diff.py``). Each child has a journal of its own, so a hot key displaces only
 a 256th of the history.
 
 Nothing relies on the journal being right. It is never persisted, and it omits corrections and very large

@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 from kvgossip.api.server import ApiServer, start_api
 from kvgossip.config import Tuning
-from kvgossip.node.interface.effects import Now
+from kvgossip.replica.interface.effects import Now
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.node import Node

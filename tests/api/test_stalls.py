@@ -9,7 +9,7 @@ from kvgossip.api.batches import line_parser
 from kvgossip.api.http_server.request_reader import _split_offsets
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Key
-from kvgossip.node.write_path.group_commit import GroupCommit
+from kvgossip.replica.writes.group_commit import GroupCommit
 from tests.api.server import RunningServer, memory_node, serving
 
 LARGE = b"x" * (1 << 20)

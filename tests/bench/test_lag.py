@@ -10,7 +10,7 @@ from bench.lag.regressions import CHECK_SEED_COUNT
 from bench.lag.simulation import Simulation
 from bench.lag.table import read_table
 from bench.lag.workers import measure_all
-from kvgossip.node.interface.status import ConvergenceReport
+from kvgossip.replica.interface.status import ConvergenceReport
 
 IMPORT = Combination("3", "lan", "400ms", "import")
 USUAL = {"lag_ms": 1_000, "latency_ms": 20, "stop_ms": 500, "kB": 100, "unconfirmed": 0, "lost": 0}

@@ -13,7 +13,7 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX, UNREACHED_SEEDS_WARNING
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.permissions import Action
-from kvgossip.node.replica import Replica
+from kvgossip.replica.replica import Replica
 from kvgossip.runtime.node import Node
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.in_process import run_in_process

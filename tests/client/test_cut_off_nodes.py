@@ -21,8 +21,8 @@ from kvgossip.client.following.node_search import NodeSearch
 from kvgossip.client.following.subscription import ReconnectPolicy, StreamSource
 from kvgossip.client.http.failover import NodeOrder
 from kvgossip.model.health import Finding, HealthProblem
-from kvgossip.node.watches.resume import RESET_TOKEN_UNKNOWN
-from kvgossip.protocol.swim.membership import Membership
+from kvgossip.replica.membership.swim.membership import Membership
+from kvgossip.replica.watches.resume import RESET_TOKEN_UNKNOWN
 from tests.api.server import url_of
 from tests.cli.bench.nodes import running_cluster
 from tests.client.blocking_adapter import values_of

@@ -9,7 +9,7 @@ import pytest
 
 from kvgossip import Client
 from kvgossip.client.following import live_mapping
-from kvgossip.node.watches import cursor
+from kvgossip.replica.watches import cursor
 from kvgossip.service import watch
 from tests.api.server import memory_node, serving, url_of
 from tests.client.blocking_adapter import values_of

@@ -14,7 +14,7 @@ import pytest
 from kvgossip import AsyncClient, Client, UnreachableError
 from kvgossip.client.following import live_mapping
 from kvgossip.client.http import failover
-from kvgossip.node.watches import cursor
+from kvgossip.replica.watches import cursor
 from tests.api.server import memory_node, serving, url_of
 from tests.api.stub_server import UNREACHABLE_URL
 from tests.client.blocking_adapter import values_of

@@ -12,7 +12,7 @@ from kvgossip.client.history import calls
 from kvgossip.client.http.async_pool import AsyncConnection
 from kvgossip.client.http.connection import Connection
 from kvgossip.errors import EncodingError
-from kvgossip.node.history.recorder import HistoryRecorder
+from kvgossip.replica.history.recorder import HistoryRecorder
 from kvgossip.service.history import revert, versions
 from tests.client.blocking_adapter import BlockingAdapter
 from tests.client.timestamps import moment

@@ -8,8 +8,8 @@ from openfeature.provider import ProviderStatus
 
 import kvgossip.openfeature
 from kvgossip import AsyncClient, Client, UnreachableError
-from kvgossip.node.watches import cursor
 from kvgossip.openfeature import Flags
+from kvgossip.replica.watches import cursor
 from tests.api.server import memory_node, serving
 from tests.waiting import until
 

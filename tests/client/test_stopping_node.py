@@ -4,7 +4,7 @@ import pytest
 
 from kvgossip.api.http.problem import Problem, problem_document
 from kvgossip.client.http.request import describe_problem
-from kvgossip.node.interface.results import Rejected
+from kvgossip.replica.interface.results import Rejected
 from kvgossip.runtime.client_writes import _STOPPING
 from kvgossip.runtime.engine import _STOPPED
 

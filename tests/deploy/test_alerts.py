@@ -11,7 +11,7 @@ from typing import cast
 import pytest
 import yaml
 
-from kvgossip.node.interface.results import RejectReason
+from kvgossip.replica.interface.results import RejectReason
 from kvgossip.runtime.settings import Settings
 from kvgossip.security.tls.contexts import WARN_DAYS, WARN_LIFETIME_DIVISOR
 from kvgossip.store.directory.limits import VALUES_BYTES_MIN

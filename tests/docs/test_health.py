@@ -4,7 +4,7 @@ import re
 
 from kvgossip.config import Tuning
 from kvgossip.model.health import REACTIONS
-from kvgossip.node.lifecycle.catch_up import CONTACT_MS
+from kvgossip.replica.bootstrap.catch_up import CONTACT_MS
 from kvgossip.runtime.pause_detector import PAUSE_MS
 from tests.docs.markdown import read, rows, section
 from tests.faults.health.table import TABLE

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.history.policy import POLICIES_MAX, VERSIONS_MAX
-from kvgossip.node.history.reader import VersionState
+from kvgossip.replica.history.reader import VersionState
 from kvgossip.service.history.revert_plan import RevertAction
 from tests.docs.markdown import read, rows, section
 from tests.docs.nodes import has_curl, run_section

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvgossip import Node, TooFewReplicasError, Unavailable
-from kvgossip.node.interface.status import ReadQuorumReport
+from kvgossip.replica.interface.status import ReadQuorumReport
 from tests.api.server import memory_node, serving
 from tests.service.three_nodes import peer_address
 from tests.waiting import until_async

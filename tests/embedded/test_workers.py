@@ -17,7 +17,7 @@ from kvgossip.embedded import node as embedded
 from kvgossip.embedded.node import EmbeddedLog
 from kvgossip.errors import KvGossipError
 from kvgossip.model.health import Reaction
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime import node as runtime
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError

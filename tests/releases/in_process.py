@@ -28,16 +28,16 @@ class Version:
     @staticmethod
     def _import(code: Code) -> ModuleType:
         def is_affected(name: str) -> bool:
-            return name.partition(".")[0] == "kvgossip" or name == "tests.node.manual_replica"
+            return name.partition(".")[0] == "kvgossip" or name == "tests.replica.manual_replica"
 
         saved = {name: sys.modules.pop(name) for name in list(sys.modules) if is_affected(name)}
         sys.path.insert(0, str(code.directory))
         try:
             assert importlib.import_module("kvgossip").__file__.startswith(str(code.directory))
-            return importlib.import_module("tests.node.manual_replica")
+            return importlib.import_module("tests.replica.manual_replica")
         finally:
             del sys.path[0]
             for name in [name for name in sys.modules if is_affected(name)]:
                 del sys.modules[name]
             sys.modules.update(saved)
-            vars(sys.modules["tests.node"]).pop("manual_replica", None)
+            vars(sys.modules["tests.replica"]).pop("manual_replica", None)

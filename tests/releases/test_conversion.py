@@ -17,7 +17,7 @@ from kvgossip.errors import StoreError, StoreFullError
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.gc.deadline import GC_DEADLINE_MAX
 from kvgossip.model.ids import Key
-from kvgossip.node.membership.local_cluster import stored_digest_seed
+from kvgossip.replica.membership.local_cluster import stored_digest_seed
 from kvgossip.store.directory.checks import has_database
 from kvgossip.store.directory.files import CONVERTING, DATABASE, is_engine_file
 from kvgossip.store.directory.progress import Step

@@ -152,7 +152,7 @@ def pubsub_transcript(publisher, subscriber, protocol):
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_pubsub_across_two_nodes_equals_that_of_one_redis(reference, protocol, monkeypatch):
-    monkeypatch.setattr("kvgossip.protocol.pubsub.stream.UNRESPONSIVE_MS", 30_000)
+    monkeypatch.setattr("kvgossip.replica.pubsub.stream.UNRESPONSIVE_MS", 30_000)
     reference.pipeline("reset", "flushall")
     with closing(Client(socket.create_connection(reference.sock.getpeername()))) as subscriber:
         expected = pubsub_transcript(reference, subscriber, protocol)
@@ -171,7 +171,7 @@ def test_a_string_deletes_the_hash_that_it_replaces():
 @pytest.mark.parametrize(
     ("name", "mutant"),
     [
-        ("kvgossip.node.read_path.staged_store.StagedStore.track", lambda *_: None),
+        ("kvgossip.replica.reads.staged_store.StagedStore.track", lambda *_: None),
         ("kvgossip.runtime.read_cache.ReadCache.invalidate", lambda *_: None),
         ("kvgossip.service.keyspace.collections.delete_collections", lambda *_: ()),
     ],

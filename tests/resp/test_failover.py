@@ -14,7 +14,7 @@ from kvgossip.model.health import HealthProblem
 from kvgossip.model.member import Member, MemberClaim
 from kvgossip.model.pubsub import ProcessId, Publication, Topic, TopicKind
 from kvgossip.model.redis_offer import RedisOffer, RedisRole
-from kvgossip.protocol.swim.dissemination import record_bytes
+from kvgossip.replica.membership.swim.dissemination import record_bytes
 from kvgossip.resp.failover import discoveries
 from kvgossip.resp.failover.announcements import REFUSED
 from kvgossip.resp.failover.discoveries import find_address
@@ -41,7 +41,7 @@ def no_pauses(monkeypatch):
 def make_unfit(monkeypatch):
     unfit = []
     problem = property(lambda replica: HealthProblem.DISK_FAILED if replica in unfit else None)
-    monkeypatch.setattr("kvgossip.node.replica.Replica.disk_problem", problem)
+    monkeypatch.setattr("kvgossip.replica.replica.Replica.disk_problem", problem)
 
     @contextmanager
     def make_unfit(port):

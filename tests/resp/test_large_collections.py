@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.node.write_path.committed_rows import RowReader
+from kvgossip.replica.writes.committed_rows import RowReader
 from kvgossip.resp import pipeline
 from kvgossip.resp.pipeline import Execution
 from kvgossip.runtime import startup

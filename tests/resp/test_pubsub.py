@@ -14,7 +14,7 @@ from tests.waiting import until
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
     """Keep a busy machine from running into the timeouts."""
-    monkeypatch.setattr("kvgossip.protocol.pubsub.stream.UNRESPONSIVE_MS", 30_000)
+    monkeypatch.setattr("kvgossip.replica.pubsub.stream.UNRESPONSIVE_MS", 30_000)
     monkeypatch.setattr("kvgossip.runtime.streams.pubsub.PAUSE_S_MAX", 30)
     monkeypatch.setattr("kvgossip.resp.broker.WRITES_WAIT_S", 30)
 

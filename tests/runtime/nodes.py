@@ -10,7 +10,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, Kind, make_key
-from kvgossip.node.interface.results import Written
+from kvgossip.replica.interface.results import Written
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log

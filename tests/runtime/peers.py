@@ -9,7 +9,7 @@ from types import TracebackType
 
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.event_loop import run

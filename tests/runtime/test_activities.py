@@ -21,7 +21,7 @@ import pytest
 from kvgossip.api.server import start_api
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
-from kvgossip.node.interface.results import Written
+from kvgossip.replica.interface.results import Written
 from kvgossip.resp.server import start_redis
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.health import assess

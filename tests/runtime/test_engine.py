@@ -17,8 +17,8 @@ from kvgossip.config import Tuning
 from kvgossip.errors import KvGossipError
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effects import Done, Effect, Now, Send
-from kvgossip.node.interface.results import (
+from kvgossip.replica.interface.effects import Done, Effect, Now, Send
+from kvgossip.replica.interface.results import (
     NoChange,
     Rejected,
     RejectReason,
@@ -27,9 +27,9 @@ from kvgossip.node.interface.results import (
     WriteOutcomes,
     Written,
 )
-from kvgossip.node.replica import Replica
-from kvgossip.node.replication.write_acks import AckGoal
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.quorums.write_acks import AckGoal
+from kvgossip.replica.replica import Replica
+from kvgossip.replica.writes.operations import Write
 from kvgossip.runtime import replica_timer
 from kvgossip.runtime.disk import commit_delay
 from kvgossip.runtime.engine import Engine

@@ -8,7 +8,7 @@ import pytest
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.config import Tuning
 from kvgossip.model.ids import format_id
-from kvgossip.node.interface.effects import MemberEvent
+from kvgossip.replica.interface.effects import MemberEvent
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.settings import SettingsError
 from kvgossip.runtime.streams.member_feed import MemberEventKind

@@ -10,9 +10,9 @@ import pytest
 from kvgossip.errors import CommitRefusedError, StoreFullError
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.value import Value
-from kvgossip.node.interface.results import Rejected, RejectReason, Written
-from kvgossip.node.interface.status import ConvergenceReport
-from kvgossip.node.write_path.operations import Increment
+from kvgossip.replica.interface.results import Rejected, RejectReason, Written
+from kvgossip.replica.interface.status import ConvergenceReport
+from kvgossip.replica.writes.operations import Increment
 from kvgossip.runtime import graceful_leave
 from kvgossip.runtime import node as node_module
 from kvgossip.runtime.event_loop import run

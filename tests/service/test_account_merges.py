@@ -12,7 +12,7 @@ import pytest
 
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.model.member import AccountMode
-from kvgossip.node.membership import cluster_check
+from kvgossip.replica.membership import cluster_check
 from kvgossip.runtime.accounts import enforcement as runtime_accounts
 from kvgossip.security.auth import authenticator
 from kvgossip.security.auth.ledger import AccountChange

@@ -14,8 +14,8 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.model.ledger_row import ROW_PREFIX
 from kvgossip.model.member import AccountMode
-from kvgossip.node.replica import Replica
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.replica import Replica
+from kvgossip.replica.writes.operations import Write
 from kvgossip.runtime.accounts.enforcement import DAMAGED_REASON
 from kvgossip.security.auth.ledger import AccountChange, Edit
 from kvgossip.service import operations

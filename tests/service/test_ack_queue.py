@@ -4,8 +4,8 @@ import asyncio
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.node.interface.status import WriteAckReport
-from kvgossip.node.replication.write_acks import AckGoal
+from kvgossip.replica.interface.status import WriteAckReport
+from kvgossip.replica.quorums.write_acks import AckGoal
 from kvgossip.service.ack_queue import RANGES_IN_FLIGHT_MAX, AckQueue
 from kvgossip.service.dependencies import DotRange, ranges_of_dots, ranges_of_spans
 

@@ -15,8 +15,8 @@ from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_element_key, make_key
 from kvgossip.model.tokens.session_token import decode_session
-from kvgossip.node.interface.effects import Now
-from kvgossip.node.write_path.operations import Increment, Touch, Write
+from kvgossip.replica.interface.effects import Now
+from kvgossip.replica.writes.operations import Increment, Touch, Write
 from kvgossip.resp import pipeline
 from kvgossip.resp.cached_replies import CACHEABLE_COMMANDS
 from kvgossip.resp.pipeline import Execution

@@ -15,8 +15,8 @@ from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.model.permissions import Action, Permission
 from kvgossip.model.tokens.session_token import Session, encode_session
-from kvgossip.node.interface.effects import Now
-from kvgossip.node.write_path.operations import Increment, Touch, Write
+from kvgossip.replica.interface.effects import Now
+from kvgossip.replica.writes.operations import Increment, Touch, Write
 from tests.api.fake_authenticator import TrustingAuthenticator
 from tests.api.fast_path_fuzzing import DATE, FakeTransport
 from tests.api.server import memory_node, serving

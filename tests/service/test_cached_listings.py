@@ -13,8 +13,8 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.model.permissions import Permission
 from kvgossip.model.tokens.session_token import decode_session
-from kvgossip.node.read_path import scan
-from kvgossip.node.write_path.operations import Increment, Touch, Write
+from kvgossip.replica.reads import scan
+from kvgossip.replica.writes.operations import Increment, Touch, Write
 from kvgossip.runtime import listing_index
 from kvgossip.runtime.read_cache import LISTING_BYTES_MAX, CachedResponse, PrefixTree
 from kvgossip.service import ranges, read_recorder

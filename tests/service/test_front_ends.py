@@ -16,8 +16,8 @@ from kvgossip.embedded.operations import STATUS_BY_REASON
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.tokens.session_token import Session, decode_session, encode_session
-from kvgossip.node.interface.effects import Now
-from kvgossip.node.interface.results import RejectReason
+from kvgossip.replica.interface.effects import Now
+from kvgossip.replica.interface.results import RejectReason
 from kvgossip.service.errors import Reason
 from tests.waiting import DEADLINE_S
 

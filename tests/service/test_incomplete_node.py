@@ -17,8 +17,8 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.watch.event_stream import follow
 from kvgossip.client.retry import remove
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.node.lifecycle import bootstrap, copy_progress
-from kvgossip.node.replica import Replica
+from kvgossip.replica.bootstrap import copy_progress, phases
+from kvgossip.replica.replica import Replica
 from kvgossip.service.keyspace import staging
 from tests.resp.port import Error, redis_port
 from tests.waiting import DEADLINE_S, until
@@ -39,7 +39,7 @@ def interrupted(data_dir, **settings):
         stage_meta = port.node.replica._group_commit.stage_meta
         redis = port.connect()
         redis.pipeline("SET k 1", "HSET h f 1", "SADD s m")
-        port.http.loop.call_soon_threadsafe(stage_meta, bootstrap.META_BOOTSTRAP, bootstrap._STORED_COPYING)
+        port.http.loop.call_soon_threadsafe(stage_meta, phases.META_BOOTSTRAP, phases._STORED_COPYING)
         assert redis("SET k 1") == "OK"
     with socket.socket() as silent, pytest.MonkeyPatch.context() as patch:
         silent.bind(("127.0.0.1", 0))

@@ -4,7 +4,7 @@ import pytest
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import ReplicaId
-from kvgossip.node.interface.status import MemberAckStatus, WriteAckReport
+from kvgossip.replica.interface.status import MemberAckStatus, WriteAckReport
 from kvgossip.service.replica_wait import describe_missing
 
 

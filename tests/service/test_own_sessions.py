@@ -5,7 +5,7 @@ import pytest
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.tokens.session_token import CommitPosition, Session
-from kvgossip.node.write_path.commit_positions import EARLIER_RUNS_MAX, CommitPositions
+from kvgossip.replica.writes.commit_positions import EARLIER_RUNS_MAX, CommitPositions
 from kvgossip.service.caller import Caller
 from kvgossip.service.sessions import SessionCache
 from kvgossip.store.interface import Batch

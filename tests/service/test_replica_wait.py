@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvgossip.node.interface.status import ReadQuorumReport
+from kvgossip.replica.interface.status import ReadQuorumReport
 from tests.node_fixtures import server_per_module, three_nodes_per_module
 from tests.service.three_nodes import MAJORITY, lose_acknowledgments, three_nodes, with_query
 from tests.waiting import until

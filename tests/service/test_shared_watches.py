@@ -13,9 +13,9 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_element_key, make_key
 from kvgossip.model.permissions import Action, Permission
 from kvgossip.model.tokens.watch_token import encode_token
-from kvgossip.node.read_path.view import read_collection_expiry, read_view
-from kvgossip.node.watches.shared_reads import SharedReads
-from kvgossip.node.write_path.operations import Increment, Touch, Write
+from kvgossip.replica.reads.view import read_collection_expiry, read_view
+from kvgossip.replica.watches.shared_reads import SharedReads
+from kvgossip.replica.writes.operations import Increment, Touch, Write
 from kvgossip.service.access import AccessControl
 from kvgossip.service.caller import Caller
 from kvgossip.service.watch import Watcher
@@ -136,11 +136,11 @@ def draw_change(rng, kind, wall_ms):
 def clock(monkeypatch):
     # No read suspends, so nothing happens between those of a client's two watches.
     monkeypatch.setattr("kvgossip.runtime.streams.stream_budget.SLICE_S", inf)
-    monkeypatch.setattr("kvgossip.node.watches.expiry.EXPIRY_POLL_MS", 10**9)
+    monkeypatch.setattr("kvgossip.replica.watches.expiry.EXPIRY_POLL_MS", 10**9)
     # Small limits make rounds take several steps, and the queues of slow clients overflow.
-    monkeypatch.setattr("kvgossip.node.watches.delivery.STEP_ROWS", 2)
-    monkeypatch.setattr("kvgossip.node.watches.delivery.READ_BATCH_ROWS", 1)
-    monkeypatch.setattr("kvgossip.node.watches.cursor.PENDING_KEYS_MAX", 5)
+    monkeypatch.setattr("kvgossip.replica.watches.delivery.STEP_ROWS", 2)
+    monkeypatch.setattr("kvgossip.replica.watches.delivery.READ_BATCH_ROWS", 1)
+    monkeypatch.setattr("kvgossip.replica.watches.cursor.PENDING_KEYS_MAX", 5)
     with stopped_wall_clock() as clock:
         yield clock
 
@@ -224,10 +224,10 @@ def find_for_any_queue(shared_reads, target, round_, offset):
 @pytest.mark.parametrize(
     ("name", "mutant"),
     [
-        ("kvgossip.node.watches.shared_reads.SharedReads.clear", lambda _: None),
-        ("kvgossip.node.watches.shared_reads.SharedReads.find", find_for_any_queue),
+        ("kvgossip.replica.watches.shared_reads.SharedReads.clear", lambda _: None),
+        ("kvgossip.replica.watches.shared_reads.SharedReads.find", find_for_any_queue),
         (
-            "kvgossip.node.watches.delivery.ClientPosition.try_adopt",
+            "kvgossip.replica.watches.delivery.ClientPosition.try_adopt",
             lambda self, token, _: not self.resume_from(token),
         ),
         ("kvgossip.service.watch._next_expiry_ms", lambda *_: inf),

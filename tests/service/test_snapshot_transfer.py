@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from kvgossip.model.member import AccountMode
-from kvgossip.node.replication.anti_entropy import ExchangeManager
-from kvgossip.node.snapshots.receiver import SnapshotReceiver
+from kvgossip.replica.bootstrap.snapshots.receiver import SnapshotReceiver
+from kvgossip.replica.repair.anti_entropy import AntiEntropy
 from kvgossip.runtime import startup
 from kvgossip.runtime.accounts.ledger_rows import other_members
 from kvgossip.runtime.engine import Engine
@@ -65,7 +65,7 @@ def test_a_joining_node_confirms_a_revocation_before_its_copy_ends(
         blocks: list[object] = []
         with monkeypatch.context() as stalled:
             stalled.setattr(SnapshotReceiver, "handle_block", lambda *args: blocks.append(args))
-            stalled.setattr(ExchangeManager, "receive", lambda *args: None)
+            stalled.setattr(AntiEntropy, "receive", lambda *args: None)
             joining = pool.submit(cluster.start, "new", source, is_on_disk=True)
             until(lambda: blocks, "the snapshot has begun")
             until(lambda: on_loop(source, lambda: other_members(source.node.replica)), "the node is a member")

@@ -12,7 +12,7 @@ from kvgossip.cli.watch.file_sync import MANIFEST, DirectoryMirror
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.tokens.watch_token import WatchToken, encode_token
-from kvgossip.node.replica import Replica
+from kvgossip.replica.replica import Replica
 from tests.api.server import memory_node, serving
 from tests.waiting import until
 

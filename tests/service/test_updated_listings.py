@@ -11,7 +11,7 @@ from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.model.tokens.session_token import decode_session
-from kvgossip.node.write_path.operations import Increment, Touch, Write
+from kvgossip.replica.writes.operations import Increment, Touch, Write
 from kvgossip.runtime import listing_index
 from kvgossip.runtime.listing_index import CHANGES_MAX, UPDATED_ROWS_MAX, ListingIndex
 from tests.service.test_cached_collections import HOUR_MS, SESSION, front_ends

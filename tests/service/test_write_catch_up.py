@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvgossip.node.interface.status import ReadQuorumReport
+from kvgossip.replica.interface.status import ReadQuorumReport
 from kvgossip.service import replica_wait
 from tests.node_fixtures import server_per_module
 

@@ -13,10 +13,10 @@ from itertools import count
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.model.tokens.watch_token import decode_token
-from kvgossip.node.interface.effects import Event
-from kvgossip.node.interface.status import MemberStatus
-from kvgossip.node.watches.resume import RESET_TOKEN_UNKNOWN
-from kvgossip.node.watches.target import WatchTarget
+from kvgossip.replica.interface.effects import Event
+from kvgossip.replica.interface.status import MemberStatus
+from kvgossip.replica.watches.resume import RESET_TOKEN_UNKNOWN
+from kvgossip.replica.watches.target import WatchTarget
 from tests.convergence import Convergence, Roots
 from tests.simulation.experiments.harness import Harness
 from tests.simulation.world.checker import Checker

@@ -14,7 +14,7 @@ from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_clock, encode_entry
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
-from kvgossip.node.interface.results import Rejected, RejectReason, Written
+from kvgossip.replica.interface.results import Rejected, RejectReason, Written
 from kvgossip.store.interface import Batch, RowChange
 from tests.simulation.world.checker import Checker, NodeState
 from tests.simulation.world.history import ClientWrite, History

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from kvgossip.model.ids import Key
-from kvgossip.node.scrubber import Scrubber
-from kvgossip.node.write_path.group_commit import GroupCommit
+from kvgossip.replica.health.scrubber import Scrubber
+from kvgossip.replica.writes.group_commit import GroupCommit
 from tests.simulation.case import Case
 from tests.simulation.run import run_case, run_seed
 from tests.simulation.world.cluster import Cluster

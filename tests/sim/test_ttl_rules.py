@@ -39,7 +39,7 @@ MUTANTS = (
     ),
     Mutant(
         "a-drop-resets-no-shards",
-        "node/read_path/range_delete.py",
+        "replica/reads/range_delete.py",
         "data[0] == COUNTER_FORMAT",
         "False",
         rules.DELETES_ARE_FINAL,

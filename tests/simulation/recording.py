@@ -15,7 +15,7 @@ from pathlib import Path
 
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import Address, Key
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.sim.scheduler import MS, SECOND
 from kvgossip.wire.codec import decode
 from tests.simulation.case import Case, Report

@@ -33,7 +33,7 @@ from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Key
-from kvgossip.node.interface.status import ConvergenceReport
+from kvgossip.replica.interface.status import ConvergenceReport
 from kvgossip.sim.hosts import EPOCH_MS, address_of
 from kvgossip.sim.scheduler import MS, SECOND, Action, Scheduler
 from tests.simulation import replay_command

@@ -15,10 +15,10 @@ from kvgossip.model.database_names import RESERVED_PREFIX
 from kvgossip.model.encoding.entries import decode_entry, encode_entry
 from kvgossip.model.ids import Kind, element_bounds, make_key
 from kvgossip.model.tokens.session_token import INTERVALS_MAX, Session
-from kvgossip.node.read_path.scan import Scan
-from kvgossip.node.read_path.view import view_of
-from kvgossip.node.write_dispatch import SEARCHED_ROWS_MAX, is_prefix_in_use
-from kvgossip.node.write_path.committed_rows import RowReader
+from kvgossip.replica.reads.scan import Scan
+from kvgossip.replica.reads.view import view_of
+from kvgossip.replica.write_dispatch import SEARCHED_ROWS_MAX, is_prefix_in_use
+from kvgossip.replica.writes.committed_rows import RowReader
 from kvgossip.store import element_index
 from kvgossip.store.element_index import ElementIndexes
 from kvgossip.store.interface import RowChange, StoredRow

@@ -10,7 +10,7 @@ from math import nan
 from kvgossip.api.http.response import Json
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import format_id
-from kvgossip.node.interface.status import Lag, LagReason, Stall
+from kvgossip.replica.interface.status import Lag, LagReason, Stall
 
 _NOT_BEHIND = Lag(LagReason.REPLICATION, 0, 0, 0, 0, 0.0, 0.0, 0, 0)
 

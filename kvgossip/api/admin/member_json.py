@@ -12,9 +12,9 @@ from kvgossip.model.aggregate import METRICS
 from kvgossip.model.health import BLOCKED_BY_FAULT_RULES, DESCRIPTIONS, Finding, HealthProblem
 from kvgossip.model.ids import Address, format_id
 from kvgossip.model.member import Member
-from kvgossip.node.interface.effects import MemberEvent
-from kvgossip.node.interface.status import MemberStatus
-from kvgossip.node.membership.outdated_peers import OUTDATED_RELEASE, UPGRADE_REMEDY, OutdatedPeer
+from kvgossip.replica.interface.effects import MemberEvent
+from kvgossip.replica.interface.status import MemberStatus
+from kvgossip.replica.membership.outdated_peers import OUTDATED_RELEASE, UPGRADE_REMEDY, OutdatedPeer
 from kvgossip.runtime.addresses.seeds import SeedStatus
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.reserved_tags import SLOW_DISK_TAG, profile_of, without_reserved

@@ -30,7 +30,7 @@ from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_key
 from kvgossip.model.tokens.causal_context import decode_context
-from kvgossip.node.write_path.operations import Change, Write
+from kvgossip.replica.writes.operations import Change, Write
 from kvgossip.service import validation
 from kvgossip.service.caller import Caller
 from kvgossip.service.context_hints import explain_context

@@ -15,8 +15,8 @@ from kvgossip.api.keys.items import (
 )
 from kvgossip.api.keys.listing import read_limit
 from kvgossip.model.ids import Key, Kind, collection_of, element_name, kind_of, name_of
-from kvgossip.node.read_path.scan import Scan
-from kvgossip.node.read_path.view import View
+from kvgossip.replica.reads.scan import Scan
+from kvgossip.replica.reads.view import View
 from kvgossip.service import large_reads, ranges
 from kvgossip.service.caller import Caller
 

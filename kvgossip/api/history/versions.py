@@ -20,8 +20,8 @@ from kvgossip.model.causality.hlc import format_stamp, stamp_ms
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.model.history.record import Source
 from kvgossip.model.ids import Key, Kind, kind_of, name_of
-from kvgossip.node.history.reader import INLINE_BYTES_MAX, Version
-from kvgossip.node.read_path.view import response_content_type
+from kvgossip.replica.history.reader import INLINE_BYTES_MAX, Version
+from kvgossip.replica.reads.view import response_content_type
 from kvgossip.service import large_reads
 from kvgossip.service.caller import Caller
 from kvgossip.service.history import policies, versions

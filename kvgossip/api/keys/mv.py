@@ -35,8 +35,8 @@ from kvgossip.model.crdt.mv_register import Sibling
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
 from kvgossip.model.ids import Key, format_id
 from kvgossip.model.tokens.causal_context import decode_context, encode_context
-from kvgossip.node.read_path.view import View, response_content_type
-from kvgossip.node.write_path.operations import NO_CONDITION, Condition
+from kvgossip.replica.reads.view import View, response_content_type
+from kvgossip.replica.writes.operations import NO_CONDITION, Condition
 from kvgossip.runtime.node import Node
 from kvgossip.service import large_reads
 from kvgossip.service.caller import Caller

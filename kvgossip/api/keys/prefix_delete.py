@@ -1,4 +1,4 @@
-"""``DELETE /v1/kv?prefix=`` and ``/v1/mv?prefix=``. See ``node/read_path/range_delete.py``.
+"""``DELETE /v1/kv?prefix=`` and ``/v1/mv?prefix=``. See ``replica/reads/range_delete.py``.
 
 The response counts the keys that were ``deleted``, those ``kept`` because they were written after the request
 began, and as ``unrecorded`` the deletes that could not be added to their key's version history.

@@ -35,11 +35,11 @@ from kvgossip.model.causality.hlc import Stamp, format_stamp
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.ids import Key, Kind, format_id
 from kvgossip.model.tokens.causal_context import encode_context
-from kvgossip.node.interface.results import Written
-from kvgossip.node.interface.status import MemberAckStatus
-from kvgossip.node.read_path.view import View
-from kvgossip.node.replication.write_acks import AckGoal
-from kvgossip.node.write_path.operations import NO_CONDITION, Condition, Write
+from kvgossip.replica.interface.results import Written
+from kvgossip.replica.interface.status import MemberAckStatus
+from kvgossip.replica.quorums.write_acks import AckGoal
+from kvgossip.replica.reads.view import View
+from kvgossip.replica.writes.operations import NO_CONDITION, Condition, Write
 from kvgossip.runtime.node import Node
 from kvgossip.service import operations, validation
 from kvgossip.service.caller import Caller, check_ready

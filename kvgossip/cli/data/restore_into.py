@@ -27,11 +27,11 @@ from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
 from kvgossip.model.encoding.members import decode_member, encode_member
 from kvgossip.model.ledger_row import ROW_PREFIX
 from kvgossip.model.member import AccountMode, MemberRow, MemberState, SuspensionCause
-from kvgossip.node.lifecycle.bootstrap import META_RESTORED
-from kvgossip.node.membership.handshake import META_ACCOUNTS, encode_account_mode
-from kvgossip.node.membership.local_cluster import META_CLUSTER, stored_digest_seed
-from kvgossip.node.membership.peer_registry import META_MEMBERS
-from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
+from kvgossip.replica.bootstrap.phases import META_RESTORED
+from kvgossip.replica.membership.handshake import META_ACCOUNTS, encode_account_mode
+from kvgossip.replica.membership.local_cluster import META_CLUSTER, stored_digest_seed
+from kvgossip.replica.membership.peer_registry import META_MEMBERS
+from kvgossip.replica.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.runtime.reserved_tags import profile_of
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.store.backup_format import BackupReader, BackupRow
@@ -139,7 +139,7 @@ def _new_cluster_metadata(reader: BackupReader, name: str) -> MetadataRecords:
     """Return the metadata for the first node of a new cluster called ``name``.
 
     ``SETTLED`` commits the node to this cluster. A new node would otherwise join the first cluster with data
-    that it finds at its seeds (``node/membership/seed_discovery.py``).
+    that it finds at its seeds (``replica/membership/seed_discovery.py``).
     """
     try:
         Settings(cluster=name)
@@ -167,7 +167,7 @@ def _member_metadata(reader: BackupReader, members: dict[str, MemberRow]) -> Met
 
     ``META_RESTORED`` makes the node catch up with a peer, if there is one, before it serves clients. The
     discovery state ``RESTORED`` keeps it from admitting its seeds as new members, in case the backup is only
-    being tested (``node/membership/seed_discovery.py``).
+    being tested (``replica/membership/seed_discovery.py``).
     """
     header = reader.about
     identity = ClusterIdentity.restored(bytes.fromhex(header.cluster_id), SystemRandom())

@@ -16,9 +16,9 @@ from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.members import decode_member
 from kvgossip.model.ids import CLIENT_KINDS, Key, Kind, collection_of, is_element, kind_of, name_of
-from kvgossip.node.membership.peer_registry import META_MEMBERS
-from kvgossip.node.read_path.view import view_of, with_own_ttl
-from kvgossip.node.write_path.metadata import read_clock
+from kvgossip.replica.membership.peer_registry import META_MEMBERS
+from kvgossip.replica.reads.view import view_of, with_own_ttl
+from kvgossip.replica.writes.metadata import read_clock
 from kvgossip.store.backup_format import About, BackupReader, BackupRow
 
 

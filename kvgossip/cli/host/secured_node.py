@@ -15,7 +15,7 @@ from threading import Thread
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvgossip.cli.flags.data_directory import is_secured
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.security.files import write_atomically

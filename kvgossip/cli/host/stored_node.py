@@ -10,8 +10,8 @@ from kvgossip.cli.flags.remembered import read_flags, write_flags
 from kvgossip.model.cluster_identity import ClusterRecord, ClusterSecret
 from kvgossip.model.ids import Key
 from kvgossip.model.ledger_row import ROW_PREFIX
-from kvgossip.node.membership.local_cluster import META_CLUSTER
-from kvgossip.node.membership.peer_registry import META_MEMBERS
+from kvgossip.replica.membership.local_cluster import META_CLUSTER
+from kvgossip.replica.membership.peer_registry import META_MEMBERS
 from kvgossip.security.files import write_atomically
 from kvgossip.store.directory.checks import has_database
 from kvgossip.store.directory.files import SETTINGS

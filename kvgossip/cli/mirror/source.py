@@ -40,7 +40,7 @@ from kvgossip.client.http.urls import FLAG, prefix_target, query_of
 from kvgossip.model import permissions
 from kvgossip.model.database_names import with_binary_prefix
 from kvgossip.model.ids import Key
-from kvgossip.node.watches.resume import RESET_OTHER_TARGET
+from kvgossip.replica.watches.resume import RESET_OTHER_TARGET
 from kvgossip.service.mirror_markers import Marker
 from kvgossip.service.prefixes import common_prefix
 

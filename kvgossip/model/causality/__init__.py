@@ -19,6 +19,6 @@ Eventually Consistent Stores" (2014), and Kulkarni, Demirbas, Madappa, Avva, Leo
 (2014).
 
 In reading order: ``dot``, ``hlc``, ``intervals`` (how both sets are stored), ``version_vector`` and
-``node_clock``. ``node/write_path`` issues dots and timestamps, and ``protocol/anti_entropy`` exchanges node
+``node_clock``. ``replica/writes`` issues dots and timestamps, and ``replica/repair`` exchanges node
 clocks.
 """

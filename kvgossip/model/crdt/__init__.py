@@ -26,5 +26,5 @@ In reading order, the types are in ``value``, ``lww_register``, ``mv_register``,
 ``counter_shards`` and ``counter``. ``entry`` merges and reads any of them. ``mutations`` applies a local PUT,
 DELETE or touch, and ``increment`` an increment.
 
-Local writes continue in ``node/write_path``, and remote merges in ``node/replication/merger.py``.
+Local writes continue in ``replica/writes``, and remote merges in ``replica/merging/merger.py``.
 """

@@ -18,5 +18,5 @@ examined. A node that missed a horizon, such as one restored from a backup, stil
 collected. ``resurrection`` keeps it from bringing back deleted data, and ``outdated_expiry`` from reapplying
 TTLs that were canceled.
 
-``protocol/gc_agreement.py`` agrees on each horizon, and ``node/gc`` removes the rows.
+``replica/gc/agreement.py`` agrees on each horizon, and ``replica/gc`` removes the rows.
 """

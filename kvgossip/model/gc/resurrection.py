@@ -3,7 +3,7 @@
 A node that was restored from an old backup may hold values whose tombstones all other nodes have collected.
 The receiver's node clock stands in for those tombstones: if it covers A:7, but the local entry neither
 contains nor supersedes that write, A:7 must have been deleted. A row that was lost to a disk fault looks
-deleted too, which the caller must rule out (``node/replication/stale_filter.py``).
+deleted too, which the caller must rule out (``replica/merging/stale_filter.py``).
 
 The sender must then lose its copies too, in one of two ways:
 
@@ -48,7 +48,7 @@ def find_deleted_dots(
 
     ``has_seen`` tests a dot against the node clock. A shard is *partly deleted* if, say, it sums increments
     1 (``first_dot``) to 6 (``dot``), and this node has deleted only 1 to 5. Merging it would restore all
-    six, so the caller must skip it or subtract the deleted total (``node/gc/counter_resets.py``).
+    six, so the caller must skip it or subtract the deleted total (``replica/gc/counter_resets.py``).
     """
     if isinstance(remote, LwwRegister) and (local is None or isinstance(local, LwwRegister)):
         return _deleted_lww_dots(local, remote, has_seen)

@@ -16,5 +16,5 @@ A *repeat* writes the value that the key already had, and at most renews its TTL
 
 In reading order: ``record`` and ``policy`` define the rows, and ``entry_versions`` derives records from an
 entry. ``conflicts`` finds the writes that lost to a concurrent one, and ``point_in_time`` the value at a
-given time. ``node/history`` writes, reads and trims the records.
+given time. ``replica/history`` writes, reads and trims the records.
 """

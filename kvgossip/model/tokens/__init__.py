@@ -8,5 +8,5 @@ rotated, a MAC made with any accepted secret is valid.
 * ``envelope``: the MAC and base64 wrapping of the two tokens below. Both stay short by omitting the writes
   within the GC horizon, which they name by its ID.
 * ``session_token``: read-your-writes and monotonic reads across nodes.
-* ``watch_token``: the position from which a watch resumes (see ``node/watches``).
+* ``watch_token``: the position from which a watch resumes (see ``replica/watches``).
 """

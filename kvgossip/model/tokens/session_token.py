@@ -15,7 +15,7 @@ restarted more than ``INTERVALS_MAX`` times, it drops dots, for which the guaran
 those that the client has only read, then those that it has written, and the oldest of each kind first.
 
 A node clock can omit writes that the node has. A token therefore also names the last commit of the node that
-issued it, which can then always serve it (``node/write_path/commit_positions.py``).
+issued it, which can then always serve it (``replica/writes/commit_positions.py``).
 
     body = msgpack([format, horizon ID, [run], [commit number], [writer, last, last - first, …]…])
 

@@ -8,7 +8,7 @@ from functools import partial
 
 from kvgossip.model.database_names import DatabaseKey
 from kvgossip.model.ids import Kind, kind_of
-from kvgossip.node.read_path.view import View
+from kvgossip.replica.reads.view import View
 from kvgossip.resp.arguments import (
     SYNTAX_ERROR,
     expiry_ms,

@@ -5,7 +5,7 @@ from random import choice, randrange
 from typing import NamedTuple
 
 from kvgossip.model.ids import ID_MAX, Key, Kind
-from kvgossip.node.read_path.view import View
+from kvgossip.replica.reads.view import View
 from kvgossip.resp.arguments import INT64_MAX, SYNTAX_ERROR, metered_glob, parse_integer
 from kvgossip.resp.replies import CommandError, Reply
 from kvgossip.service.keyspace import collections, listing

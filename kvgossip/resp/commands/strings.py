@@ -10,7 +10,7 @@ from typing import NamedTuple
 from kvgossip.config import STAMP_MS_MAX, VALUE_BYTES_MAX
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.permissions import Action
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.writes.operations import Write
 from kvgossip.resp.arguments import SYNTAX_ERROR, decimal_sum, expiry_ms, parse_decimal, parse_integer
 from kvgossip.resp.client_state import ALL_KEYS, CommandMode, CommandTable, RedisClient, wrong_arity
 from kvgossip.resp.replies import OK, CommandError, Reply

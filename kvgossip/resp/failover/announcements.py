@@ -7,7 +7,7 @@ from kvgossip.model.ids import Address
 from kvgossip.model.member import Member
 from kvgossip.model.pubsub import TopicKind
 from kvgossip.model.redis_offer import RedisRole
-from kvgossip.node.interface.status import MemberStatus
+from kvgossip.replica.interface.status import MemberStatus
 from kvgossip.resp.failover.client import Client
 from kvgossip.resp.replies import encode
 from kvgossip.runtime.addresses.endpoint import Endpoint

@@ -25,7 +25,7 @@ from kvgossip.model.ids import ReplicaId
 from kvgossip.model.master_election import Candidate, MasterElection, ZoneView, choose_master
 from kvgossip.model.member import STOPPING, Member
 from kvgossip.model.redis_offer import RedisOffer, RedisRole
-from kvgossip.node.interface.status import MemberStatus
+from kvgossip.replica.interface.status import MemberStatus
 from kvgossip.resp.failover.announcements import RepeatSchedule, announce, repeat, wants_repeats
 from kvgossip.resp.failover.client import Client
 from kvgossip.resp.failover.discoveries import (

@@ -16,7 +16,7 @@ from math import inf
 from kvgossip.model.ids import Generation, ReplicaId
 from kvgossip.model.member import Member
 from kvgossip.model.redis_offer import RedisRole
-from kvgossip.node.interface.status import MemberStatus
+from kvgossip.replica.interface.status import MemberStatus
 
 REMINDER_SERVICE = b"former master"
 """No other referral has it, because a name with a space is not announceable."""

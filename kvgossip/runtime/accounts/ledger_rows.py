@@ -26,10 +26,10 @@ from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Key
 from kvgossip.model.ledger_row import ROW_PREFIX
 from kvgossip.model.member import EPHEMERAL_TAG
-from kvgossip.node.history.history_rows import as_register
-from kvgossip.node.interface.status import MemberStatus
-from kvgossip.node.replica import Replica
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.history.history_rows import as_register
+from kvgossip.replica.interface.status import MemberStatus
+from kvgossip.replica.replica import Replica
+from kvgossip.replica.writes.operations import Write
 from kvgossip.runtime.clock import read_now
 from kvgossip.security.auth.ledger import AccountChange, Ledger
 from kvgossip.store.interface import RowChange

@@ -6,7 +6,7 @@ seeds.
 
 Until some name resolves, the names themselves serve as addresses, so that the replica knows it has seeds.
 With an empty list, a node on a restored data directory could take itself for the only member, and reuse its
-old writer ID before it has contacted its cluster (``node/lifecycle/writer_id_check.py``).
+old writer ID before it has contacted its cluster (``replica/bootstrap/writer_id_check.py``).
 
 A node that all its seeds reject still serves clients and looks healthy, but its writes are not replicated.
 To diagnose that, the transport records the result of each dial.
@@ -19,8 +19,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effects import Event
-from kvgossip.node.membership.seed_list import missing_addresses
+from kvgossip.replica.interface.effects import Event
+from kvgossip.replica.membership.seed_list import missing_addresses
 from kvgossip.runtime.addresses.address_discovery import is_local_address
 from kvgossip.runtime.addresses.canonical_name import first_label
 from kvgossip.runtime.addresses.endpoint import Endpoint

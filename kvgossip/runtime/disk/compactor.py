@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from kvgossip.config import Tuning
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.clock import aligned_delay_s
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.sqlite.store import SqliteStore

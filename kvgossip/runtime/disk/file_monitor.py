@@ -7,7 +7,7 @@ store that has repaired a loss accept writes again (``SqliteStore.check_files``)
 import asyncio
 from collections.abc import Callable
 
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.clock import aligned_delay_s
 from kvgossip.store.sqlite.store import SqliteStore
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from math import inf
 from time import monotonic
 
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 
 SLOW_S = 0.5
 REPORTED_S = 60.0

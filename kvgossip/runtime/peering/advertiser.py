@@ -23,8 +23,8 @@ from typing import NamedTuple
 
 from kvgossip.model.ids import Address
 from kvgossip.model.nat_name import NatName
-from kvgossip.node.interface.effects import Event
-from kvgossip.node.replica import Replica
+from kvgossip.replica.interface.effects import Event
+from kvgossip.replica.replica import Replica
 from kvgossip.runtime.addresses.address_discovery import (
     AddressDiscovery,
     IpAddress,

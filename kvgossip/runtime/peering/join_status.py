@@ -4,10 +4,10 @@ from dataclasses import replace
 from shlex import quote
 
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effects import MemberEvent
-from kvgossip.node.membership.outdated_peers import OUTDATED_RELEASE
-from kvgossip.node.membership.seed_list import missing_addresses
-from kvgossip.node.replica import Replica
+from kvgossip.replica.interface.effects import MemberEvent
+from kvgossip.replica.membership.outdated_peers import OUTDATED_RELEASE
+from kvgossip.replica.membership.seed_list import missing_addresses
+from kvgossip.replica.replica import Replica
 from kvgossip.runtime.addresses.seeds import DialResult, SeedResolver, SeedState, SeedStatus, seed_statuses
 from kvgossip.runtime.streams.member_feed import MemberEventKind, MemberFeed
 from kvgossip.runtime.transport.transport import Transport

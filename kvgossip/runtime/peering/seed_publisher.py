@@ -8,7 +8,7 @@ out, but a timeout does not.
 
 import asyncio
 
-from kvgossip.node.replica import Replica
+from kvgossip.replica.replica import Replica
 from kvgossip.runtime.addresses.seeds import SeedResolver
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.transport.transport import Transport

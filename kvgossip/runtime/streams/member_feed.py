@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from enum import StrEnum
 
-from kvgossip.node.interface.effects import Event, MemberEvent
+from kvgossip.replica.interface.effects import Event, MemberEvent
 
 QUEUED_EVENTS_MAX = 1_024
 """The queue limit per subscription: enough for several hundred members that restart at once."""

@@ -17,8 +17,8 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, latest_sibling
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.model.ids import Key
-from kvgossip.node.interface.effects import Event
-from kvgossip.node.write_path.pending_batch import StagedRow
+from kvgossip.replica.interface.effects import Event
+from kvgossip.replica.writes.pending_batch import StagedRow
 from kvgossip.store.interface import RowChange
 
 NX_CONTENT_TYPE = f"{DEFAULT_CONTENT_TYPE}; nx=1"

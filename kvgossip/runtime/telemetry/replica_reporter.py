@@ -9,8 +9,8 @@ from pathlib import Path
 from time import monotonic_ns
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.node.interface.effects import Arrived, Event, MemberEvent, Notify, Replicated, Visible
-from kvgossip.node.interface.results import Rejected, Result, WriteOutcomes, Written
+from kvgossip.replica.interface.effects import Arrived, Event, MemberEvent, Notify, Replicated, Visible
+from kvgossip.replica.interface.results import Rejected, Result, WriteOutcomes, Written
 from kvgossip.runtime.activities import Activities, Activity
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics

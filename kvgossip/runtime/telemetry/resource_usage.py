@@ -9,7 +9,7 @@ from math import inf
 from pathlib import Path
 
 from kvgossip.model.health import HealthProblem
-from kvgossip.node.health import Vitals
+from kvgossip.replica.health.reporter import Vitals
 from kvgossip.store.directory.limits import VALUES_BYTES_MIN, free_bytes, size_divisor
 
 STALL_REPORTED_S = 30.0

@@ -15,7 +15,7 @@ import traceback
 from collections.abc import Callable
 from time import monotonic, process_time
 
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.clock import aligned_delay_s
 from kvgossip.runtime.telemetry.metrics import Histogram
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from kvgossip.errors import REJECTED_BY_PREFIX
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.transport.handshake import HandshakeError, TlsMode, encryption_remedy
 from kvgossip.runtime.transport.link import Link
 from kvgossip.runtime.transport.peer_state import PEERS_MAX, PeerState

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.invitations.server import InvitationServer
 from kvgossip.runtime.transport.fault_injection import Faults

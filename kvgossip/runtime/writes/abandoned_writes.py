@@ -33,7 +33,7 @@ from math import inf
 from time import monotonic
 from typing import Any, NamedTuple, Protocol
 
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.pause_detector import Pause, PauseDetector
 from kvgossip.runtime.transport import tcp
 

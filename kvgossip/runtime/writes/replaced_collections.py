@@ -8,7 +8,7 @@ RENAME and COPY replace their target in the same way.
 
 The stored rows cannot decide this. Over HTTP, a key and a map with the same name are unrelated, and a row
 does not record which protocol wrote it. The node keeps a bounded log of its SETs instead
-(``node/replacement_log.py``). Once a SET has dropped out of that log, the elements are kept.
+(``replica/replacement_log.py``). Once a SET has dropped out of that log, the elements are kept.
 
 SET NX, INCR and APPEND replace nothing: they would have failed if their node had known of the hash. Nor does
 a SET replace elements that were written after it. Those are acknowledged writes, so they are only hidden.
@@ -21,11 +21,11 @@ from kvgossip.model.causality.hlc import Stamp, stamp_ms
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.database_names import string_key_of
 from kvgossip.model.ids import COLLECTIONS, Key, collection_of, is_element
-from kvgossip.node.replacement_log import ReplacementLog
-from kvgossip.node.replica import Replica
-from kvgossip.node.write_path.operations import Write
-from kvgossip.node.write_path.pending_batch import StagedRow
-from kvgossip.node.write_path.transaction import Transaction
+from kvgossip.replica.replacement_log import ReplacementLog
+from kvgossip.replica.replica import Replica
+from kvgossip.replica.writes.operations import Write
+from kvgossip.replica.writes.pending_batch import StagedRow
+from kvgossip.replica.writes.transaction import Transaction
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.writes.write_batcher import Reply, TransactionBody
 from kvgossip.store.interface import RowChange, Store

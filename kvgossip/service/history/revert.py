@@ -44,9 +44,9 @@ from kvgossip.model.ids import (
     name_of,
 )
 from kvgossip.model.permissions import Action
-from kvgossip.node.history.history_rows import as_register
-from kvgossip.node.read_path.range_delete import BYTES_PER_COMMIT
-from kvgossip.node.read_path.scan import STEP_BYTES, STEP_ROWS, Scan
+from kvgossip.replica.history.history_rows import as_register
+from kvgossip.replica.reads.range_delete import BYTES_PER_COMMIT
+from kvgossip.replica.reads.scan import STEP_BYTES, STEP_ROWS, Scan
 from kvgossip.runtime.writes.abandoned_writes import waiting
 from kvgossip.service import ranges
 from kvgossip.service.caller import Caller

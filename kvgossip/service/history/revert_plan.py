@@ -22,10 +22,10 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.point_in_time import UnknownReason
 from kvgossip.model.history.record import Record
 from kvgossip.model.ids import Key, Kind, kind_of, name_of
-from kvgossip.node.history.reader import Version, VersionState, read_value
-from kvgossip.node.interface.results import Written
-from kvgossip.node.read_path.view import View
-from kvgossip.node.write_path.operations import NO_CONDITION, Condition, Write
+from kvgossip.replica.history.reader import Version, VersionState, read_value
+from kvgossip.replica.interface.results import Written
+from kvgossip.replica.reads.view import View
+from kvgossip.replica.writes.operations import NO_CONDITION, Condition, Write
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason

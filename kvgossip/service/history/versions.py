@@ -10,9 +10,9 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.record import Record, key_of, record_bounds, record_bounds_for_prefix
 from kvgossip.model.ids import Key, Kind
 from kvgossip.model.permissions import Action
-from kvgossip.node.history.reader import HistoryReader, Version, VersionState, read_value
-from kvgossip.node.read_path.scan import STEP_BYTES
-from kvgossip.node.read_path.view import View
+from kvgossip.replica.history.reader import HistoryReader, Version, VersionState, read_value
+from kvgossip.replica.reads.scan import STEP_BYTES
+from kvgossip.replica.reads.view import View
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason

@@ -18,10 +18,10 @@ from kvgossip.model.ids import (
     make_element_key,
 )
 from kvgossip.model.permissions import Action
-from kvgossip.node.read_path.range_delete import CollectionDelete, PrefixDelete
-from kvgossip.node.read_path.scan import STEP_BYTES, Scan
-from kvgossip.node.read_path.view import read_collection_expiry, with_own_ttl
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.reads.range_delete import CollectionDelete, PrefixDelete
+from kvgossip.replica.reads.scan import STEP_BYTES, Scan
+from kvgossip.replica.reads.view import read_collection_expiry, with_own_ttl
+from kvgossip.replica.writes.operations import Write
 from kvgossip.service import validation
 from kvgossip.service.completeness import can_report_absence, check_complete, check_element_removal
 from kvgossip.service.keyspace import staging

@@ -18,9 +18,9 @@ from kvgossip.model.database_names import DATABASE_PREFIXES, RESERVED_PREFIX, pr
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Key, Kind, collection_of, element_bounds, is_element
 from kvgossip.model.permissions import Action
-from kvgossip.node.read_path.scan import STEP_ROWS, Scan, upper_bound
-from kvgossip.node.read_path.view import view_of
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.reads.scan import STEP_ROWS, Scan, upper_bound
+from kvgossip.replica.reads.view import view_of
+from kvgossip.replica.writes.operations import Write
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.keyspace import collections, staging
 from kvgossip.service.keyspace.key_types import TYPES

@@ -18,7 +18,7 @@ from kvgossip.model.ids import (
     kind_of,
 )
 from kvgossip.model.permissions import Action
-from kvgossip.node.watches.target import WatchTarget
+from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.keyspace.claims import is_claim

@@ -20,9 +20,9 @@ from xxhash import xxh3_128
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import element_bounds
-from kvgossip.node.read_path.scan import STEP_ROWS, Scan
-from kvgossip.node.read_path.view import View, read_collection_expiry, view_of
-from kvgossip.node.write_path.deletions import DeleteObserver
+from kvgossip.replica.reads.scan import STEP_ROWS, Scan
+from kvgossip.replica.reads.view import View, read_collection_expiry, view_of
+from kvgossip.replica.writes.deletions import DeleteObserver
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.keyspace.key_types import possible_collections
 from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, Keyspace, Steps

@@ -9,9 +9,9 @@ from typing import NamedTuple
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.model.ids import Key, Kind, element_bounds, kind_of
 from kvgossip.model.permissions import Action
-from kvgossip.node.read_path.scan import STEP_BYTES
-from kvgossip.node.read_path.view import expiry_ms, read_collection_expiry
-from kvgossip.node.write_path.operations import Touch, Write
+from kvgossip.replica.reads.scan import STEP_BYTES
+from kvgossip.replica.reads.view import expiry_ms, read_collection_expiry
+from kvgossip.replica.writes.operations import Touch, Write
 from kvgossip.runtime.telemetry.nx_conflicts import NX_CONTENT_TYPE
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from kvgossip.errors import KvGossipError
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, element_bounds
-from kvgossip.node.read_path.scan import INDEXED_ROWS_MIN, STEP_BYTES
-from kvgossip.node.read_path.view import peek_element, read_collection_expiry
+from kvgossip.replica.reads.scan import INDEXED_ROWS_MIN, STEP_BYTES
+from kvgossip.replica.reads.view import peek_element, read_collection_expiry
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
 from kvgossip.service.keyspace.naming import stored_key, stored_name, string_key, supports_databases

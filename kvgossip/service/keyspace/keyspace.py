@@ -22,10 +22,10 @@ from kvgossip.model.crdt.entry import visible_value
 from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.node.interface.results import Written
-from kvgossip.node.read_path.scan import Scan
-from kvgossip.node.read_path.view import RowSource, View, read_view
-from kvgossip.node.write_path.transaction import Transaction
+from kvgossip.replica.interface.results import Written
+from kvgossip.replica.reads.scan import Scan
+from kvgossip.replica.reads.view import RowSource, View, read_view
+from kvgossip.replica.writes.transaction import Transaction
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import can_report_absence, check_complete
 from kvgossip.service.errors import OperationError, Reason

@@ -21,7 +21,7 @@ from kvgossip.model.database_names import (
 )
 from kvgossip.model.ids import Key, Kind, collection_of, is_element, kind_of, make_key, name_of
 from kvgossip.model.permissions import Action
-from kvgossip.node.write_dispatch import MARKER_KEY, is_prefix_in_use
+from kvgossip.replica.write_dispatch import MARKER_KEY, is_prefix_in_use
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.keyspace.keyspace import Keyspace
@@ -113,8 +113,8 @@ def supports_databases(keyspace: Keyspace) -> bool:
 def has_used_databases(keyspace: Keyspace) -> bool:
     """Return True once any node has written to databases 1 to 15, or has written a binary name.
 
-    The first such write also stores a replicated marker row (``node/write_dispatch.py``). It proves that the
-    keys under the reserved prefix do not come from an older release.
+    The first such write also stores a replicated marker row (``replica/write_dispatch.py``). It proves that
+    the keys under the reserved prefix do not come from an older release.
     """
     if not keyspace.has_seen_database_marker:
         keyspace.has_seen_database_marker = keyspace.read(MARKER_KEY).value is not None

@@ -13,8 +13,8 @@ from heapq import heappush, heapreplace
 from random import randint
 
 from kvgossip.model.ids import Key, Kind, element_bounds
-from kvgossip.node.read_path.scan import COUNTED_ROWS, Scan
-from kvgossip.node.read_path.view import peek_element, read_collection_expiry
+from kvgossip.replica.reads.scan import COUNTED_ROWS, Scan
+from kvgossip.replica.reads.view import peek_element, read_collection_expiry
 from kvgossip.service import validation
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from kvgossip.errors import KvGossipError
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.ids import Key
-from kvgossip.node.interface.results import Rejected, RejectReason, Written
-from kvgossip.node.write_path.operations import Change
+from kvgossip.replica.interface.results import Rejected, RejectReason, Written
+from kvgossip.replica.writes.operations import Change
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
 from kvgossip.service.keyspace.naming import redis_key_of
 from kvgossip.service.operations import rejection_error

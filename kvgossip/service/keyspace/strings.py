@@ -14,7 +14,7 @@ from kvgossip.model.crdt.counter import COUNTER_VALUE_MAX
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.model.permissions import Action
-from kvgossip.node.write_path.operations import Increment, Write
+from kvgossip.replica.writes.operations import Increment, Write
 from kvgossip.runtime.telemetry.nx_conflicts import NX_CONTENT_TYPE
 from kvgossip.service import validation
 from kvgossip.service.errors import OperationError, Reason

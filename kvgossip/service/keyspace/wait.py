@@ -12,7 +12,7 @@ from math import inf
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import ReplicaId
-from kvgossip.node.replication.write_acks import AckGoal
+from kvgossip.replica.quorums.write_acks import AckGoal
 from kvgossip.service.caller import check_ready
 from kvgossip.service.keyspace.keyspace import Keyspace
 

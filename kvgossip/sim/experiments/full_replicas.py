@@ -15,7 +15,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.model.member import MemberClaim
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.writes.operations import Write
 from kvgossip.sim.epidemic import CYCLE_MS, CYCLES_MAX, in_cycles
 from kvgossip.sim.experiments.result import ResultRow
 from kvgossip.sim.experiments.sweep import Measurement, Task, make_row

@@ -116,7 +116,7 @@ class WriteTold(Query, tag=81):
     """As in ``RumorAnswer``."""
 
 
-# -- row polls (``node/replication/row_polls.py``) -------------------------------------------------------
+# -- row polls (``replica/quorums/row_polls.py``) -------------------------------------------------------
 
 
 POLLED_ROWS_MAX = 8
@@ -153,7 +153,7 @@ class WriterAsk(Query, tag=62):
     """Sent by a restarted node to check whether it can safely reuse its stored writer ID.
 
     Reuse is unsafe if a copy of the data directory has also written under it
-    (``node/write_path/writer_id.py``).
+    (``replica/writes/writer_id.py``).
     """
 
     start_number: StartNumber
@@ -184,7 +184,7 @@ class ClockAsk(GcAgreement, tag=64):
 
     With a ``group``, here and in ``FrontierDraft``, the receiver also asks those members of its zone. It
     combines their responses into a second one of its own, which has the ``group_hash`` of that list, and
-    covers all of them but the ``missing`` (``protocol/gc_delegate.py``).
+    covers all of them but the ``missing`` (``replica/gc/delegate.py``).
     """
 
     number: U32
@@ -242,7 +242,7 @@ class HandoverAsk(Query, tag=82):
     """Asks whether the receiver is staying, and which writes it has."""
 
     number: U32 = 0
-    """0 if the sender is leaving. The response repeats it (``node/replication/clock_polls.py``)."""
+    """0 if the sender is leaving. The response repeats it (``replica/repair/clock_polls.py``)."""
     lists_absent: bool = False
 
 
@@ -302,7 +302,7 @@ VIA_PATH_MAX = 8
 
 
 class Via(Forwarding, tag=103):
-    """A frame for a member of another zone, to which its origin has no link (``protocol/border/routes.py``).
+    """A frame for a member of another zone, to which its origin has no link.
 
     ``path`` begins with the origin, and each node that forwards the frame appends itself. Only with
     ``may_transit`` may the frame pass through a zone other than those of its origin and its target.
@@ -375,7 +375,7 @@ class AggregateAnswer(Aggregate, tag=71):
     sequence: U32
 
 
-# -- publish/subscribe (``protocol/pubsub/router.py``) ---------------------------------------------------
+# -- publish/subscribe (``replica/pubsub/router.py``) ---------------------------------------------------
 
 
 CHANNEL_ITEMS_MAX = 256
@@ -462,7 +462,7 @@ class SentinelReferral(Membership, tag=95):
     is_named: bool
 
 
-# -- snapshot transfer (``node/snapshots/receiver.py``) -----------------------------------------
+# -- snapshot transfer (``replica/bootstrap/snapshots/receiver.py``) -----------------------------------------
 
 
 class SnapshotAsk(AntiEntropy, tag=93):

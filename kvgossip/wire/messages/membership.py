@@ -81,7 +81,7 @@ class AddressAlias(Positional):
 
 
 class DiscoveryState(IntEnum):
-    """A node's progress in finding its cluster. ``node/membership`` describes the states."""
+    """A node's progress in finding its cluster. ``replica/membership`` describes the states."""
 
     UNKNOWN = 0
     """A placeholder that is replaced when the message is sent."""
@@ -91,7 +91,7 @@ class DiscoveryState(IntEnum):
 
 
 class Standalone(IntEnum):
-    """Whether a node has data that it stored alone (``node/membership/merge_rule.py``)."""
+    """Whether a node has data that it stored alone (``replica/membership/merge_rule.py``)."""
 
     NO = 0
     OPEN = 1
@@ -112,7 +112,7 @@ class Hello(Handshake, tag=1):
     """The sender's *report*: what it knows about the receiver, or None if it has not heard from it.
 
     The receiver uses it to detect that it runs on a cloned data directory
-    (``protocol/swim/address_book.py``).
+    (``replica/membership/swim/address_book.py``).
     """
     has_receiver_report: bool
     """Acknowledges the opposite report, the receiver's on the sender, so the receiver need not respond."""
@@ -158,11 +158,11 @@ class Hello(Handshake, tag=1):
     requires_accounts: bool = False
     """The sender's cluster replicates its accounts, so none of its nodes may serve anonymous clients."""
     is_established: bool = False
-    """By the sender's own clock, its cluster is no longer young (``node/membership/merge_rule.py``)."""
+    """By the sender's own clock, its cluster is no longer young (``replica/membership/merge_rule.py``)."""
     seeks_stopped_member: bool = False
     """The sender is looking for a stopped member at this address, so an unrelated node reports nothing."""
     aliases: Annotated[tuple[AddressAlias, ...], Meta(max_length=ALIASES_MAX)] = ()
-    """For a receiver that cannot dial some of its seeds itself (``node/membership/seed_list.py``)."""
+    """For a receiver that cannot dial some of its seeds itself (``replica/membership/seed_list.py``)."""
     standalone: Standalone = Standalone.NO
 
 
@@ -184,7 +184,7 @@ class MemberTime(Positional):
 
 
 class ZoneSummary(Positional):
-    """What the sender knows of the live members of a zone (``protocol/border/summaries.py``).
+    """What the sender knows of the live members of a zone (``replica/membership/border/summaries.py``).
 
     Apart from the ``unknown``, all of them have run within the last ``age_ms``. Their clocks show
     ``wall_ms``, unless they are among the ``outliers``.
@@ -247,7 +247,8 @@ class Claim(Positional):
     """A member's SWIM state and incarnation (``claim``), without its metadata.
 
     ``suspected_by`` is the node that suspects the member, and is 0 unless the state is suspect. An alive
-    claim that names the member itself there is the notice of ``protocol/swim/address_conflicts.py``.
+    claim that names the member itself there is the notice of
+    ``replica/membership/swim/address_conflicts.py``.
     """
 
     replica: ReplicaId

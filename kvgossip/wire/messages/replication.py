@@ -118,7 +118,7 @@ class RumorAnswer(Gossip, tag=21):
     sequence: U64
     was_new: bytes
     has_contested: bool = False
-    """True if a new ``kv`` value has not replaced all of its row (``node/replication/write_order.py``)."""
+    """True if a new ``kv`` value has not replaced all of its row (``replica/quorums/write_order.py``)."""
     writer: U64 = 0
     """The sender's writer ID, or 0 if that equals its replica ID."""
 

@@ -15,7 +15,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import FEATURES_MIN
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.member import AccountMode
-from kvgossip.node.replica import Replica
+from kvgossip.replica.replica import Replica
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log

@@ -9,7 +9,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import Tuning
 from kvgossip.model.aggregate import METRICS
-from kvgossip.protocol import aggregation
+from kvgossip.replica.health import aggregation
 from tests.api.server import RunningServer, memory_node, serving
 from tests.waiting import until
 

@@ -14,7 +14,7 @@ from kvgossip.api.http_server import response_writer
 from kvgossip.api.streaming_response import StreamingResponse
 from kvgossip.errors import BackupError
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.node.write_path.metadata import read_clock
+from kvgossip.replica.writes.metadata import read_clock
 from kvgossip.store.backup_format import BackupReader
 from kvgossip.store.sqlite import commits, space
 from tests.api.server import RunningServer, disk_node, memory_node, read_to_end, serving

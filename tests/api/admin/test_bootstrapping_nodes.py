@@ -12,7 +12,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
-from kvgossip.node.lifecycle.bootstrap import Bootstrap
+from kvgossip.replica.bootstrap.phases import Bootstrap
 from tests.api.server import RunningServer, disk_node, memory_node, serving
 from tests.waiting import until
 

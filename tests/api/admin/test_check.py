@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from kvgossip.model.ids import ReplicaId
-from kvgossip.node.interface.status import ConvergenceReport, MemberRoot
+from kvgossip.replica.interface.status import ConvergenceReport, MemberRoot
 from tests.api.server import memory_node, serving
 
 

@@ -14,9 +14,9 @@ from kvgossip.api.admin import member_events
 from kvgossip.config import FEATURES
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import HOST_NAME_TAG
-from kvgossip.node.health import Vitals
-from kvgossip.node.interface.effects import MemberEvent
-from kvgossip.node.replication.convergence_check import ConvergenceChecks
+from kvgossip.replica.health.reporter import Vitals
+from kvgossip.replica.interface.effects import MemberEvent
+from kvgossip.replica.repair.convergence_check import ConvergenceChecks
 from kvgossip.runtime.streams import member_feed
 from kvgossip.runtime.streams.member_feed import MemberEventKind
 from kvgossip.runtime.telemetry.resource_usage import ResourceMeter

@@ -19,7 +19,7 @@ from kvgossip.api.batches.operation import Put
 from kvgossip.api.http import body
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.ids import Key
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.writes.operations import Write
 from kvgossip.runtime.writes.write_batcher import Reply
 from kvgossip.service import pipeline
 from tests.api.server import HttpResult, RunningServer, memory_node, read_to_end, serving

@@ -7,8 +7,8 @@ import pytest
 from kvgossip.api.collections import bulk
 from kvgossip.api.collections.bulk import exceeds_element_limit
 from kvgossip.errors import CorruptRowError
-from kvgossip.node import write_dispatch
-from kvgossip.node.read_path import range_delete
+from kvgossip.replica import write_dispatch
+from kvgossip.replica.reads import range_delete
 from tests.api.collections.test_collections import members, post
 from tests.api.server import RunningServer
 

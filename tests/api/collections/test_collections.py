@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvgossip.node.watches.changes import RecentChanges
+from kvgossip.replica.watches.changes import RecentChanges
 from tests.api.server import RunningServer
 from tests.waiting import until
 

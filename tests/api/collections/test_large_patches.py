@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.errors import CorruptRowError
-from kvgossip.node import write_dispatch
+from kvgossip.replica import write_dispatch
 from kvgossip.service.operations import REPLACED_BYTES_MAX
 from tests.api.collections.test_collection_errors import fill_disk
 from tests.api.collections.test_collections import post

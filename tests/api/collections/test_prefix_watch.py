@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.node.watches import cursor
-from kvgossip.node.watches.changes import RecentChanges
+from kvgossip.replica.watches import cursor
+from kvgossip.replica.watches.changes import RecentChanges
 from tests.api.keys.event_reader import open_watch
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.bench.nodes import running_cluster

@@ -307,7 +307,7 @@ def test_revert_first_syncs_with_reachable_members(monkeypatch):
         n1.put("/v1/history/kv?prefix=&keep=1h", b"")
         until(lambda: n2.node.replica.history_policies.prefixes != Policies().prefixes)
         monkeypatch.setattr(
-            "kvgossip.node.replication.disseminator.Disseminator.handle_written", lambda *_: None
+            "kvgossip.replica.gossip.disseminator.Disseminator.handle_written", lambda *_: None
         )
         n2.put("/v1/kv/a", b"1")
         to = time_between_writes(n2)

@@ -5,7 +5,7 @@ import pytest
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.api.http.request import HTTP_1_1, FastPathHeaders, HttpVersion, RequestHead
 from kvgossip.api.http_server.header_validation import parse_headers
-from kvgossip.node.write_path.operations import Condition
+from kvgossip.replica.writes.operations import Condition
 
 
 def head_of(*lines: str, version: HttpVersion = HTTP_1_1, method: str = "GET") -> RequestHead:

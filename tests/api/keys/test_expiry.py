@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.node.interface.effects import Now
+from kvgossip.replica.interface.effects import Now
 from kvgossip.service.validation import TTL_S_MAX
 from tests.api.server import RunningServer
 from tests.waiting import until

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvgossip.node.write_path.operations import Change
+from kvgossip.replica.writes.operations import Change
 from kvgossip.service.replica_wait import ReplicaWait
 from tests.api.server import RunningServer, memory_node, read_to_end, serving
 from tests.api.test_fast_path import BlockableDisk

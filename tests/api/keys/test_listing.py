@@ -8,7 +8,7 @@ from urllib.parse import quote, urlencode
 
 import pytest
 
-from kvgossip.node.read_path import scan
+from kvgossip.replica.reads import scan
 from kvgossip.service import ranges
 from tests.api.server import RunningServer, memory_node, serving
 from tests.waiting import until

@@ -7,7 +7,7 @@ from typing import Any, cast
 import pytest
 
 from kvgossip.errors import CorruptRowError
-from kvgossip.node.read_path import scan
+from kvgossip.replica.reads import scan
 from kvgossip.service import ranges
 from tests.api.server import HttpResult, RunningServer
 

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 import pytest
 
 from kvgossip.model.ids import Key
-from kvgossip.node.replica import Replica
+from kvgossip.replica.replica import Replica
 from tests.api.fake_authenticator import request_as, trusting_node
 from tests.api.server import RunningServer, serving
 

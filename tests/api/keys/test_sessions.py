@@ -14,7 +14,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.causality.dot import parse_dot
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.tokens.session_token import decode_session
-from kvgossip.node.gc import coordinator
+from kvgossip.replica.gc import coordinator
 from tests.api.server import memory_node, serving
 from tests.waiting import DEADLINE_S, until
 

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from kvgossip.model.permissions import Permission
-from kvgossip.node.watches.resume import RESET_MORE_READABLE
+from kvgossip.replica.watches.resume import RESET_MORE_READABLE
 from tests.api.fake_authenticator import authorization_for, request_as, trusting_node
 from tests.api.keys.event_reader import open_watch
 from tests.api.server import serving

@@ -9,7 +9,7 @@ from kvgossip.api.streaming_response import StreamingResponse
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.model.permissions import Action, Permission
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.writes.operations import Write
 from tests.api.fake_authenticator import trusting_node
 from tests.api.fast_path_fuzzing import NO_GC, FakeTransport
 from tests.waiting import DEADLINE_S, until_async
@@ -38,7 +38,7 @@ async def three_streams(monkeypatch):
     """Only the first stream needs its task for a change, since each has a turn of its own."""
     monkeypatch.setattr("kvgossip.runtime.streams.stream_budget.WOKEN_MAX", 1)
     monkeypatch.setattr("kvgossip.runtime.streams.stream_budget.SLICE_S", DEADLINE_S)
-    monkeypatch.setattr("kvgossip.node.watches.expiry.EXPIRY_POLL_MS", 10**9)
+    monkeypatch.setattr("kvgossip.replica.watches.expiry.EXPIRY_POLL_MS", 10**9)
     monkeypatch.setattr("kvgossip.service.watch.HEARTBEAT_S", HEARTBEAT_S)
     monkeypatch.setattr("kvgossip.service.watch._find_problems", lambda _: ())
     node, streams = trusting_node(tuning=NO_GC), []

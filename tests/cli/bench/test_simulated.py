@@ -34,7 +34,7 @@ from kvgossip.cli.bench.workload import Digests, TypedKey
 from kvgossip.cli.main import main
 from kvgossip.config import Mechanism, Tuning
 from kvgossip.model.ids import make_key
-from kvgossip.node.interface.effects import Send
+from kvgossip.replica.interface.effects import Send
 from kvgossip.runtime.transport.link import IDLE_TIMEOUT_S
 from kvgossip.runtime.transport.peer_state import REDIAL_WINDOW_S
 from kvgossip.sim.hosts import address_of

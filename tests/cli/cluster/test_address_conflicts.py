@@ -7,7 +7,7 @@ import pytest
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.model.ids import format_id
-from kvgossip.protocol.swim import address_conflicts
+from kvgossip.replica.membership.swim import address_conflicts
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log

@@ -10,7 +10,7 @@ from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberClaim, MemberState
-from kvgossip.node.membership import cluster_check, merge_rule
+from kvgossip.replica.membership import cluster_check, merge_rule
 from kvgossip.runtime import health
 from kvgossip.wire.messages import Record
 from tests.api.server import RunningServer, memory_node, serving

@@ -93,7 +93,7 @@ def test_unreadable_data_directory_is_reported(
 
 
 def test_rename_preserves_the_data_loss_marker(tmp_path: Path) -> None:
-    """After data loss, the node must use a new writer ID (``node/write_path/writer_id.py``)."""
+    """After data loss, the node must use a new writer ID (``replica/writes/writer_id.py``)."""
     data = tmp_path / "data"
     with command("serve", "--listen", ANY, "--peer-listen", ANY, "--data-dir", data) as process:
         url_of(process)

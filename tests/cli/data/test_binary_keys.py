@@ -4,7 +4,7 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.node.watches.target import WatchTarget
+from kvgossip.replica.watches.target import WatchTarget
 from tests.resp.port import redis_port
 from tests.security.accounts import token, write_accounts
 

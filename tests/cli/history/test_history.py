@@ -14,7 +14,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.output import display_width
 from kvgossip.client.history.results import VersionState
 from kvgossip.errors import EncodingError
-from kvgossip.node.history.recorder import HistoryRecorder
+from kvgossip.replica.history.recorder import HistoryRecorder
 from kvgossip.service.history.parsing import matches_dot
 from tests.cli.history.conftest import Run
 from tests.cli.terminal import on_terminal

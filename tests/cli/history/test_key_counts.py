@@ -16,7 +16,7 @@ from tests.waiting import until
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
     """A node with one key in five versions, whose first background scan has not finished."""
-    monkeypatch.setattr("kvgossip.node.scrubber.EntryCensus.step", lambda _: None)
+    monkeypatch.setattr("kvgossip.replica.health.scrubber.EntryCensus.step", lambda _: None)
     with serving(memory_node(tuning=Tuning(vitals_interval_ms=100))) as server:
         monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
         server.put("/v1/history/kv?prefix=a&keep=1d", b"")

@@ -12,7 +12,7 @@ from kvgossip.cli.watch import event_stream
 from kvgossip.cli.watch.file_origin import OriginTracker
 from kvgossip.cli.watch.file_sync import MANIFEST
 from kvgossip.client.following import subscription
-from kvgossip.node.watches import cursor
+from kvgossip.replica.watches import cursor
 from tests.api.server import disk_node, memory_node, serving, url_of
 from tests.cli.watch.test_file_sync import SOURCE, names
 from tests.security.accounts import token, write_accounts

@@ -10,7 +10,7 @@ import pytest
 
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.model.health import HealthProblem
-from kvgossip.node.replica import Replica
+from kvgossip.replica.replica import Replica
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.telemetry.log import Log
 from tests.api.admin.second_node import QUICK, joined, members_of

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import pytest
 
-from kvgossip.node.replica import Replica
+from kvgossip.replica.replica import Replica
 from kvgossip.security.auth.password_hash import credential_id
 from kvgossip.service import key_browser
 from tests.api.admin.test_account_warnings import set_members

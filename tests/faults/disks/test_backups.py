@@ -162,7 +162,7 @@ def test_a_cluster_that_lost_all_nodes_starts_from_a_backup(make_cluster: MakeCl
         shutil.rmtree(node.data_dir)
     for node in (first, second):
         assert isinstance(node, ForkedNode)
-        node.constants["kvgossip.protocol.swim.membership.FORGET_AFTER_PROBES"] = 3  # default: 30
+        node.constants["kvgossip.replica.membership.swim.membership.FORGET_AFTER_PROBES"] = 3  # default: 30
     restore_alone(backup, second)  # it need not be the node that made the backup
     assert get(second, "kept").body == b"old"
     first.start()

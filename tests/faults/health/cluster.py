@@ -75,7 +75,7 @@ def three_nodes(local: LocalCluster) -> Iterator[Cluster]:
             node.command += ["--redis-master", "self"]  # so that Sentinel clients begin at the subject
             # On a busy host, a node must not give up catching up before all observers have seen it.
             node.tuning = {"catch_up_ms_max": _LONG_MS}
-            node.constants["kvgossip.node.lifecycle.catch_up.CONTACT_MS"] = _LONG_MS
+            node.constants["kvgossip.replica.bootstrap.catch_up.CONTACT_MS"] = _LONG_MS
         subject, second, third = nodes
         yield Cluster(subject, second, third, net, local.directory, cleanup)
 

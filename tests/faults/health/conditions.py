@@ -18,7 +18,7 @@ from redis.retry import Retry
 
 from kvgossip import Client
 from kvgossip.client.errors import UnreachableError
-from kvgossip.node.gc.tombstone_collector import STEP_MS
+from kvgossip.replica.gc.tombstone_collector import STEP_MS
 from kvgossip.store.directory.limits import RESERVE_BYTES, free_bytes
 from tests.faults.calls import call, get, has_key, members, status
 from tests.faults.disks.test_full_disk import fill, set_data_dir, small_disk
@@ -220,7 +220,7 @@ def long_gc_pass(cluster: Cluster) -> Steps:
     switch = cluster.directory / "slow-gc"
     for node in cluster.nodes:
         node.tuning = {**node.tuning, "frontier_interval_ms": 2_000}
-        node.constants["kvgossip.node.gc.tombstone_collector.STEP_MS"] = StretchedDelay(
+        node.constants["kvgossip.replica.gc.tombstone_collector.STEP_MS"] = StretchedDelay(
             switch, STEP_MS, GC_STEP_MS
         )
     yield

@@ -10,7 +10,7 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.tokens.session_token import Session, decode_session, encode_session
-from tests.node.manual_replica import SECRET
+from tests.replica.manual_replica import SECRET
 
 dots = st.builds(Dot, st.integers(1, 3).map(ReplicaId), st.integers(1, 60))
 some_dots = st.lists(dots, max_size=60)

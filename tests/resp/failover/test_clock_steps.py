@@ -7,8 +7,8 @@ import pytest
 from kvgossip.model.health import Reaction
 from kvgossip.model.member import MemberState
 from kvgossip.model.redis_offer import RedisRole
-from kvgossip.node.lifecycle import catch_up
-from kvgossip.protocol.swim.member_rows import NO_REPLICA
+from kvgossip.replica.bootstrap import catch_up
+from kvgossip.replica.membership.swim.member_rows import NO_REPLICA
 from kvgossip.runtime.health import assess
 from kvgossip.wire import codec
 from kvgossip.wire.messages import Claim, MemberNews

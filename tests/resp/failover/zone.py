@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from kvgossip.model.health import Finding, HealthProblem, Verdict
 from kvgossip.model.member import Member
 from kvgossip.model.pubsub import TopicKind
-from kvgossip.node.interface.status import MemberStatus
+from kvgossip.replica.interface.status import MemberStatus
 from kvgossip.resp.failover import coordinator, discoveries
 from kvgossip.resp.failover.client import SentinelUse
 from kvgossip.runtime.addresses.endpoint import Endpoint

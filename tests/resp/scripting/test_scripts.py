@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.config import Tuning
-from kvgossip.node.interface.results import Rejected, RejectReason
+from kvgossip.replica.interface.results import Rejected, RejectReason
 from kvgossip.resp.commands import transactions
 from kvgossip.resp.scripting import cache, interpreter
 from kvgossip.service.keyspace import generic

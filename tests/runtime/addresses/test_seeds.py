@@ -9,7 +9,7 @@ from threading import Event as Flag
 import pytest
 
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
 from kvgossip.runtime.addresses.seeds import DialResult, DialResults, SeedResolver, SeedState, seed_statuses

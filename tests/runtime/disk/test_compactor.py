@@ -11,7 +11,7 @@ from threading import Event as Gate
 import pytest
 
 from kvgossip.config import Tuning
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.disk import compactor
 from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.runtime.event_loop import run

@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.health import HealthProblem
-from kvgossip.node.interface.results import Rejected
+from kvgossip.replica.interface.results import Rejected
 from kvgossip.runtime.disk import file_monitor
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.health import assess

@@ -7,7 +7,7 @@ from threading import TIMEOUT_MAX
 
 import pytest
 
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.disk import opening_log
 from kvgossip.runtime.disk.opening_log import log_slow_opening
 from kvgossip.store.directory.progress import Step

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.disk import slow_commits
 from kvgossip.runtime.disk.slow_commits import SlowCommits
 

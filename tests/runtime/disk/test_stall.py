@@ -14,8 +14,8 @@ import kvgossip
 from kvgossip.config import Tuning
 from kvgossip.errors import StoreError
 from kvgossip.model.crdt.value import Value
-from kvgossip.node.interface.results import RejectReason
-from kvgossip.node.membership.member_views import read_zone_map
+from kvgossip.replica.interface.results import RejectReason
+from kvgossip.replica.membership.member_views import read_zone_map
 from kvgossip.resp import pipeline
 from kvgossip.resp.client_state import CommandMode, RedisCommand
 from kvgossip.resp.commands.table import COMMANDS

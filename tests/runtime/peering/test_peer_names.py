@@ -11,12 +11,12 @@ from kvgossip import Node
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.embedded import node as embedded_node
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effects import Event
-from kvgossip.node.interface.status import MemberStatus
+from kvgossip.replica.interface.effects import Event
+from kvgossip.replica.interface.status import MemberStatus
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.peering.network import PeerNames
 from kvgossip.runtime.telemetry.log import Log
-from tests.protocol.swim.tables import member
+from tests.replica.membership.swim.tables import member
 from tests.runtime.telemetry.test_log import Terminal
 from tests.waiting import until_async
 

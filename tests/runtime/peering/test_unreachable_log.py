@@ -8,12 +8,12 @@ from typing import cast
 import pytest
 
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.node.interface.effects import Event
-from kvgossip.node.interface.status import MemberStatus
+from kvgossip.replica.interface.effects import Event
+from kvgossip.replica.interface.status import MemberStatus
 from kvgossip.runtime.peering import network
 from kvgossip.runtime.peering.join_status import JoinTracker
 from kvgossip.runtime.peering.network import UnreachableLog
-from tests.protocol.swim.tables import member
+from tests.replica.membership.swim.tables import member
 from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
 from tests.waiting import until_async
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Member, MemberClaim, MemberState
-from kvgossip.node.interface.effects import Event, MemberEvent
+from kvgossip.replica.interface.effects import Event, MemberEvent
 from kvgossip.runtime.streams import member_feed
 from kvgossip.runtime.streams.member_feed import EndReason, MemberEventKind, MemberFeed
 from tests.waiting import DEADLINE_S

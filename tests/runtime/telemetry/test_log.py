@@ -13,7 +13,7 @@ import pytest
 
 import kvgossip
 from kvgossip.model.member import MemberState
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.telemetry.log import _LEVELS, BURST, QUEUED_LINES_MAX, Level, Log, LogHandler, level_of
 from tests.docs.markdown import read, rows, section
 from tests.waiting import DEADLINE_S, until

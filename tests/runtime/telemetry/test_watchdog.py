@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.telemetry import watchdog
 from kvgossip.runtime.telemetry.metrics import DURATION_BOUNDS_S, Histogram

@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import connection_log, peer_state
 from kvgossip.runtime.transport.connection_log import DECISION_DELAY_S, SecretMismatchDetector

@@ -6,8 +6,8 @@ import pytest
 
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Member
-from kvgossip.node.interface.effects import Event
-from kvgossip.node.interface.status import MemberStatus
+from kvgossip.replica.interface.effects import Event
+from kvgossip.replica.interface.status import MemberStatus
 from kvgossip.runtime.transport.peer_state import LinkState
 from kvgossip.runtime.transport.wan.missing_zones import MissingZones
 

@@ -15,8 +15,8 @@ from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.member import AccountMode, SuspensionCause
 from kvgossip.model.permissions import Permission
-from kvgossip.node.interface.effects import LedgerMessage
-from kvgossip.node.interface.results import Rejected, RejectReason, WriteOutcomes
+from kvgossip.replica.interface.effects import LedgerMessage
+from kvgossip.replica.interface.results import Rejected, RejectReason, WriteOutcomes
 from kvgossip.service.errors import OperationError
 from tests.security.accounts import token
 from tests.security.histories.product import (

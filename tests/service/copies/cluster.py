@@ -144,7 +144,7 @@ def empty_cluster(directory: Path) -> Iterator[Cluster]:
     try:
         with (
             patch.object(PeerNetwork, "_receive", receive),
-            patch("kvgossip.node.replication.write_acks.RETRY_MS", ACK_RETRY_MS),
+            patch("kvgossip.replica.quorums.write_acks.RETRY_MS", ACK_RETRY_MS),
         ):
             yield cluster
     finally:

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.node.snapshots.receiver import SNAPSHOT_ROWS_MIN
+from kvgossip.replica.bootstrap.snapshots.receiver import SNAPSHOT_ROWS_MIN
 from kvgossip.wire import messages
 from tests.cli.in_process import run_in_process
 from tests.service.copies.cluster import NAMES, TUNING, Inbox, empty_cluster

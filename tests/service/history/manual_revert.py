@@ -7,7 +7,7 @@ from kvgossip.model.ids import Key, Kind
 from kvgossip.service.caller import Caller
 from kvgossip.service.history.parsing import format_time
 from kvgossip.service.history.revert import revert_prefix
-from tests.node.manual_replica import run, with_tuning
+from tests.replica.manual_replica import run, with_tuning
 
 FAST_GC = with_tuning(frontier_interval_ms=2_000)
 GC_MS = 20_000

@@ -4,9 +4,9 @@ import pytest
 
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_collection_key, make_element_key
-from kvgossip.node.write_path.operations import Increment, Touch, Write
-from tests.node.history.recorded import HOUR_MS, apply, cluster, set_policy, stored_records, version_states
-from tests.node.manual_replica import ManualReplica, kv, mv, run
+from kvgossip.replica.writes.operations import Increment, Touch, Write
+from tests.replica.history.recorded import HOUR_MS, apply, cluster, set_policy, stored_records, version_states
+from tests.replica.manual_replica import ManualReplica, kv, mv, run
 from tests.service.history.manual_revert import FAST_GC, GC_MS, moment, revert_all
 
 KEY = kv("a")

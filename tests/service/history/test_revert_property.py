@@ -10,12 +10,12 @@ import pytest
 
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, collection_of, make_collection_key, make_element_key
-from kvgossip.node.history.backfill import HistoryBackfill
-from kvgossip.node.history.recorder import HistoryRecorder
-from kvgossip.node.read_path.view import read_view
-from kvgossip.node.write_path.operations import DropCollection, Increment, Touch, Write
-from tests.node.history.recorded import apply, set_policy
-from tests.node.manual_replica import ManualReplica, kv, mv, run
+from kvgossip.replica.history.backfill import HistoryBackfill
+from kvgossip.replica.history.recorder import HistoryRecorder
+from kvgossip.replica.reads.view import read_view
+from kvgossip.replica.writes.operations import DropCollection, Increment, Touch, Write
+from tests.replica.history.recorded import apply, set_policy
+from tests.replica.manual_replica import ManualReplica, kv, mv, run
 from tests.service.history.manual_revert import FAST_GC, GC_MS, revert_all
 
 SEEDS = range(20)

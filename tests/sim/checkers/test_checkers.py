@@ -15,17 +15,17 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import ReplicaId
-from kvgossip.node.interface.effects import Event
-from kvgossip.node.interface.results import RejectReason
-from kvgossip.node.interface.status import MemberAckStatus, MemberStatus, WriteAckReport
-from kvgossip.node.replication.write_acks import AckGoal, Quorum
-from kvgossip.node.watches.target import WatchTarget
-from kvgossip.node.write_path.operations import Condition
+from kvgossip.replica.interface.effects import Event
+from kvgossip.replica.interface.results import RejectReason
+from kvgossip.replica.interface.status import MemberAckStatus, MemberStatus, WriteAckReport
+from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
+from kvgossip.replica.watches.target import WatchTarget
+from kvgossip.replica.writes.operations import Condition
 from kvgossip.sim.scheduler import SECOND
 from kvgossip.store.interface import Batch
 from kvgossip.wire.codec import encode
 from kvgossip.wire.messages import RumorId, RumorIds
-from tests.protocol.swim.tables import member
+from tests.replica.membership.swim.tables import member
 from tests.sim.scripted_history import KV, MV, ScriptedHistory, clock, dot, kv, mv, seen
 from tests.simulation.checkers.bootstrap import WholeBeforeServing
 from tests.simulation.checkers.convergence import AvailableAlone, Convergence

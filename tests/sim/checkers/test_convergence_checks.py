@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.encoding.entries import encode_entry
-from kvgossip.node.interface.status import ConvergenceReport
+from kvgossip.replica.interface.status import ConvergenceReport
 from tests.sim.scripted_history import KV, clock, dot, kv
 from tests.simulation.checkers.convergence_checks import ChecksPassTruly
 from tests.simulation.world.checker import Violation

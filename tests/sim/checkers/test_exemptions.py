@@ -7,7 +7,7 @@ import pytest
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from tests.sim.scripted_history import KV, MV, ScriptedHistory, clock, dot, kv, mv
 from tests.simulation.checkers.bootstrap import BOOTSTRAP_STARTED, WholeBeforeServing
 from tests.simulation.checkers.convergence import Convergence

@@ -5,7 +5,7 @@ from contextlib import nullcontext
 import pytest
 
 from kvgossip.model.health import HealthProblem
-from kvgossip.node.health import Vitals
+from kvgossip.replica.health.reporter import Vitals
 from tests.simulation.checkers.recovery import NodesAreHealthy
 from tests.simulation.clients.recovery import read_groups
 from tests.simulation.experiments.harness import Harness

@@ -7,8 +7,8 @@ import pytest
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import ReplicaId
-from kvgossip.node.interface.results import Written
-from kvgossip.node.interface.status import ReadQuorumReport
+from kvgossip.replica.interface.results import Written
+from kvgossip.replica.interface.status import ReadQuorumReport
 from tests.sim.scripted_history import KV, clock, dot, kv
 from tests.simulation.case import Case
 from tests.simulation.checkers.node_clock import NodeClockIsHonest

@@ -8,7 +8,7 @@ from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
-from kvgossip.node.interface.results import Written
+from kvgossip.replica.interface.results import Written
 from kvgossip.sim.hosts import EPOCH_MS
 from kvgossip.sim.scheduler import MS, SECOND, Action
 from tests.simulation.case import Case

@@ -36,7 +36,7 @@ def test_mutant_is_caught_by_its_checker() -> None:
     mutant = find_mutant("acknowledged-before-commit")
     result = try_mutant(mutant, seeds=5)
     assert result.invariant == mutant.invariant == "DurableBeforeSeen"
-    assert f"| {mutant.name} | `node/replica.py` | DurableBeforeSeen | {result.seed} |" in table([result])
+    assert f"| {mutant.name} | `replica/replica.py` | DurableBeforeSeen | {result.seed} |" in table([result])
 
 
 @pytest.mark.long
@@ -63,11 +63,11 @@ def test_stale_or_unknown_mutant_is_an_error() -> None:
 
 def test_mutants_are_selected_by_file_or_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(PACKAGE.parent)
-    of_replica = [mutant for mutant in MUTANTS if mutant.path == "node/replica.py"]
+    of_replica = [mutant for mutant in MUTANTS if mutant.path == "replica/replica.py"]
     assert of_replica
-    for name in ("kvgossip/node/replica.py", "node/replica.py", str(PACKAGE / "node/replica.py")):
+    for name in ("kvgossip/replica/replica.py", "replica/replica.py", str(PACKAGE / "replica/replica.py")):
         assert mutants_of([name]) == of_replica
-    assert mutants_of(["kvgossip/node", "node/replica.py"]) == [
+    assert mutants_of(["kvgossip/replica", "replica/replica.py"]) == [
         mutant for mutant in MUTANTS if mutant.path.startswith("node/")
     ]
     assert mutants_of([]) == list(MUTANTS)
@@ -81,16 +81,16 @@ def test_the_table_is_rewritten_only_by_a_run_of_all_mutants(
         "tests.simulation.mutants.runner.try_mutant",
         lambda mutant: MutantResult(mutant, mutant.invariant, 0, 0.0),
     )
-    count = len(mutants_of(["node/replica.py"]))
-    assert main(["mutants", "node/replica.py"]) == 0
+    count = len(mutants_of(["replica/replica.py"]))
+    assert main(["mutants", "replica/replica.py"]) == 0
     assert capsys.readouterr().out.endswith(f"{count} of {count} mutants were caught\n")
     assert main(["mutants", "errors.py"]) == 0
     assert capsys.readouterr().out == "these files have no mutants\n"
-    assert main(["mutants", "node/replika.py"]) == 1
-    assert "node/replika.py: no such file" in capsys.readouterr().err
+    assert main(["mutants", "replica/replika.py"]) == 1
+    assert "replica/replika.py: no such file" in capsys.readouterr().err
     assert not list(tmp_path.iterdir())
 
-    assert main(["mutants", "node/replica.py", "--out", "some.md"]) == 0
+    assert main(["mutants", "replica/replica.py", "--out", "some.md"]) == 0
     assert Path("some.md").read_text().count(".py` |") == count
     assert main(["mutants"]) == 0
     assert Path("reports/mutants.md").read_text().count(".py` |") == len(MUTANTS)

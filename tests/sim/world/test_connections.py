@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.node.replica import Replica
+from kvgossip.replica.replica import Replica
 from tests.simulation.experiments.harness import Harness
 from tests.simulation.faults.deployment import Deployment, Seeds, Storage
 

@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from kvgossip.node.interface.effects import Now
+from kvgossip.replica.interface.effects import Now
 from kvgossip.sim.hosts import EPOCH_MS
 from kvgossip.sim.scheduler import MS, SECOND, Scheduler
 from tests.simulation.world.node import SimClock

@@ -17,7 +17,7 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 
 from kvgossip.model.ids import Key
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from tests.simulation.world.checker import BootstrapState, Checker
 from tests.simulation.world.history import History
 from tests.simulation.world.oracle.disk_oracle import DiskOracle

@@ -1,4 +1,4 @@
-"""Checks the invariant of ``node/gc/horizon_state.py`` after every commit, for keys of every type.
+"""Checks the invariant of ``replica/gc/horizon_state.py`` after every commit, for keys of every type.
 
 ``NoResurrection`` sees a deleted value only when it has returned to a node that once stored the tombstone.
 This checker sees the state that allows it: a node clock that covers a delete of which the node has no trace.

@@ -8,8 +8,8 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.ids import Generation, Key, ReplicaId
 from kvgossip.model.member import Member
-from kvgossip.node.interface.status import MemberStatus, WriteAckReport
-from kvgossip.node.replication.write_acks import AckGoal, Quorum
+from kvgossip.replica.interface.status import MemberStatus, WriteAckReport
+from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from tests.simulation.world.checker import Checker, NodeState
 from tests.simulation.world.frames import FrameContents
 from tests.simulation.world.history import ClientWrite, History

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.member import EPHEMERAL_TAG, MemberClaim, MemberState
-from kvgossip.node.interface.effects import Event, MemberEvent
+from kvgossip.replica.interface.effects import Event, MemberEvent
 from tests.simulation.world.checker import Checker
 from tests.simulation.world.history import History
 from tests.simulation.world.members import Contacts, Decider, Forgetting, Process, describe

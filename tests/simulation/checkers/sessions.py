@@ -6,7 +6,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.ids import Key
-from kvgossip.node.watches.target import WatchTarget
+from kvgossip.replica.watches.target import WatchTarget
 from tests.simulation.world.checker import Checker, NodeState, SessionRead, WatchedEntry, dots_without_ttl
 from tests.simulation.world.history import ClientWrite, History
 from tests.simulation.world.oracle.disk_oracle import DiskOracle

@@ -11,7 +11,7 @@ from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import CONTEXT_CLOUD_MAX, MvRegister
 from kvgossip.model.ids import Key
-from kvgossip.node.interface.results import RejectReason
+from kvgossip.replica.interface.results import RejectReason
 from tests.simulation.world.checker import Checker, NodeState
 from tests.simulation.world.history import ClientWrite, History, WriteOutcome
 from tests.simulation.world.oracle.disk_oracle import DiskOracle, DurableBatch

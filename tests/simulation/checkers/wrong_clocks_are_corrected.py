@@ -17,7 +17,7 @@ from statistics import median_high, median_low
 from kvgossip.config import Tuning
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Key
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from tests.simulation.world.checker import Checker, ClockSample, NodeState, Violation
 from tests.simulation.world.history import History
 from tests.simulation.world.oracle.disk_oracle import DiskOracle

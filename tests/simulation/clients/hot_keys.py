@@ -13,8 +13,8 @@ from kvgossip.config import CHUNK_BYTES, VALUE_BYTES_MAX
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key, make_key
-from kvgossip.node.interface.results import NoChange, Rejected, Written
-from kvgossip.node.write_path.operations import Change, Increment, Write
+from kvgossip.replica.interface.results import NoChange, Rejected, Written
+from kvgossip.replica.writes.operations import Change, Increment, Write
 from kvgossip.sim.scheduler import MS
 from tests.simulation.checkers.progress import KeysAdvance, Path
 from tests.simulation.world.checker import Violation

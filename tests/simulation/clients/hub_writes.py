@@ -12,7 +12,7 @@ from random import Random
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of
-from kvgossip.node.interface.effects import Event
+from kvgossip.replica.interface.effects import Event
 from kvgossip.sim.scheduler import MS, SECOND
 from kvgossip.wire.messages import RumorPush
 from tests.simulation.world.checker import Checker

@@ -14,12 +14,12 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, ReplicaId
-from kvgossip.node.interface.identity import META_REPLICA
-from kvgossip.node.interface.results import NoChange, Rejected, Written
-from kvgossip.node.interface.status import ReadQuorumReport, WriteAckReport
-from kvgossip.node.replication.row_polls import must_catch_up, rows_read_by
-from kvgossip.node.replication.write_acks import AckGoal, Quorum
-from kvgossip.node.write_path.operations import Condition, Increment, Touch, Write
+from kvgossip.replica.interface.identity import META_REPLICA
+from kvgossip.replica.interface.results import NoChange, Rejected, Written
+from kvgossip.replica.interface.status import ReadQuorumReport, WriteAckReport
+from kvgossip.replica.quorums.row_polls import must_catch_up, rows_read_by
+from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
+from kvgossip.replica.writes.operations import Condition, Increment, Touch, Write
 from kvgossip.sim.scheduler import MS, SECOND, Action
 from tests.simulation.clients.counter_clients import COUNTER_KEYS, FIELDS, MEMBERS, submit_recorded
 from tests.simulation.faults.bursts import WORKLOAD_US, Burst

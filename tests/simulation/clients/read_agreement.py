@@ -7,8 +7,8 @@ client sees.
 from collections.abc import Sequence
 
 from kvgossip.model.ids import CLIENT_KINDS, Key, Kind
-from kvgossip.node.read_path.scan import Scan
-from kvgossip.node.replica import Replica
+from kvgossip.replica.reads.scan import Scan
+from kvgossip.replica.replica import Replica
 from tests.simulation.world.node import SimNode
 
 

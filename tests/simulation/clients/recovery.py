@@ -12,9 +12,9 @@ from statistics import median_high, median_low
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Address, Key
-from kvgossip.node.gc.coordinator import EPHEMERAL_HOLD_MS
-from kvgossip.node.interface.status import ConvergenceReport, ReadQuorumReport
-from kvgossip.node.replication.write_acks import AckGoal, Quorum
+from kvgossip.replica.gc.coordinator import EPHEMERAL_HOLD_MS
+from kvgossip.replica.interface.status import ConvergenceReport, ReadQuorumReport
+from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from kvgossip.sim.scheduler import MS, SECOND
 from kvgossip.wire.codec import decode
 from tests.simulation.clients.convergence_checks import begin_check

@@ -21,10 +21,10 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.model.tokens.session_token import Session, decode_session
-from kvgossip.node.interface.status import WriteAckReport
-from kvgossip.node.read_path.view import View
-from kvgossip.node.replica import Replica
-from kvgossip.node.replication.write_acks import AckGoal, Quorum
+from kvgossip.replica.interface.status import WriteAckReport
+from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
+from kvgossip.replica.reads.view import View
+from kvgossip.replica.replica import Replica
 from kvgossip.sim.scheduler import MS
 from tests.simulation.world.checker import SessionRead
 from tests.simulation.world.cluster import Cluster

@@ -14,12 +14,12 @@ from kvgossip.errors import CorruptRowError
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Key, Kind
 from kvgossip.model.tokens.watch_token import decode_token, encode_token
-from kvgossip.node.interface.effects import Now
-from kvgossip.node.replica import Replica
-from kvgossip.node.watches.cursor import Watch
-from kvgossip.node.watches.delivery import WatchStep
-from kvgossip.node.watches.resume import RESET_TOKEN_UNKNOWN
-from kvgossip.node.watches.target import WatchTarget
+from kvgossip.replica.interface.effects import Now
+from kvgossip.replica.replica import Replica
+from kvgossip.replica.watches.cursor import Watch
+from kvgossip.replica.watches.delivery import WatchStep
+from kvgossip.replica.watches.resume import RESET_TOKEN_UNKNOWN
+from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.sim.scheduler import MS, SECOND
 from tests.simulation.world.checker import WatchedEntry
 from tests.simulation.world.cluster import Cluster

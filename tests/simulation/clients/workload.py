@@ -18,7 +18,7 @@ from kvgossip.config import CHUNK_BYTES
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of, make_key
-from kvgossip.node.write_path.operations import NO_CONDITION, Condition, Write
+from kvgossip.replica.writes.operations import NO_CONDITION, Condition, Write
 from kvgossip.sim.hosts import EPOCH_MS
 from kvgossip.sim.scheduler import MS, SECOND
 from tests.simulation.faults.bursts import WORKLOAD_US, Burst

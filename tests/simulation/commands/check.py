@@ -71,7 +71,7 @@ def add_actions(actions: Commands) -> None:
     mutants = actions.add_parser(
         "mutants",
         help="inject known bugs one at a time, and report which checker catches each",
-        epilog="example: python -m tests.simulation mutants kvgossip/node/replica.py -j 2",
+        epilog="example: python -m tests.simulation mutants kvgossip/replica/replica.py -j 2",
     )
     mutants.add_argument(
         "files", nargs="*", metavar="FILE", help="run only the mutants of these source files or directories"

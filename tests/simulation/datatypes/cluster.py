@@ -10,11 +10,11 @@ from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Key, is_element
-from kvgossip.node.interface.results import NoChange, Rejected, WriteOutcomes, Written
-from kvgossip.node.read_path.range_delete import CollectionDelete, PrefixDelete
-from kvgossip.node.read_path.scan import Scan
-from kvgossip.node.read_path.view import read_view
-from kvgossip.node.write_path.operations import Change
+from kvgossip.replica.interface.results import NoChange, Rejected, WriteOutcomes, Written
+from kvgossip.replica.reads.range_delete import CollectionDelete, PrefixDelete
+from kvgossip.replica.reads.scan import Scan
+from kvgossip.replica.reads.view import read_view
+from kvgossip.replica.writes.operations import Change
 from kvgossip.sim.instant_cluster import InstantCluster, InstantNode
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore

@@ -9,7 +9,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.idempotency_record import idempotency_record_key
 from kvgossip.model.ids import Key
 from kvgossip.model.member import EPHEMERAL_TAG
-from kvgossip.node.write_path.operations import DropCollection, Increment, Touch, Write
+from kvgossip.replica.writes.operations import DropCollection, Increment, Touch, Write
 from kvgossip.sim.instant_cluster import InstantNode
 from tests.simulation.datatypes.cluster import DOWN_MS, ThreeNodeCluster
 from tests.simulation.datatypes.partition_cases import KEY, MAP, X, Y

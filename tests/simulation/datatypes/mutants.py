@@ -60,7 +60,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # An incoming LWW write replaces a local counter without a merge, and loses concurrent increments.
     Mutant(
         name="the-stamp-decides-over-numbers",
-        path="node/replication/entry_stager.py",
+        path="replica/merging/entry_stager.py",
         old="if isinstance(remote, LwwRegister) and (summary is None or summary.stamp):",
         new="if isinstance(remote, LwwRegister):",
         invariant="LateNews",
@@ -70,7 +70,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # Adding an element that is already present does not count as a new add.
     Mutant(
         name="a-repeated-put-of-a-member-is-no-write",
-        path="node/write_path/datatypes/element_writes.py",
+        path="replica/writes/datatypes/element_writes.py",
         old="    entry, data = overwrite_element(",
         new="    if was_live and value is not None and old_data.endswith(value.body):\n"
         "        return Written(sibling[0], old_stamp, '', created=False, context=None)\n"
@@ -82,7 +82,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A retried increment is applied again in spite of its idempotency key.
     Mutant(
         name="a-repeat-counts-twice",
-        path="node/write_path/datatypes/counter_writes.py",
+        path="replica/writes/datatypes/counter_writes.py",
         old="    if idempotency_row is not None and idempotency_row.value is not None:\n",
         new="    if False:\n",
         invariant="LateNews",
@@ -144,7 +144,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A write to a set or map can get a timestamp below the expiry cutoff, and so is expired at once.
     Mutant(
         name="a-stamp-may-lie-below-the-end",
-        path="node/write_path/datatypes/key_state.py",
+        path="replica/writes/datatypes/key_state.py",
         old="above = max(above, collection_expiry.stamp, collection_expiry.permanent_cutoff)",
         new="pass",
         invariant="LateNews",
@@ -164,7 +164,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # Deleting a whole set or map records no cutoff, so earlier elements on other nodes survive.
     Mutant(
         name="a-delete-of-all-takes-only-what-is-here",
-        path="node/write_path/datatypes/ttl_writes.py",
+        path="replica/writes/datatypes/ttl_writes.py",
         old="permanent_cutoff=max(write.new.permanent_cutoff, write.stamp)",
         new="permanent_cutoff=write.new.permanent_cutoff",
         invariant="TwoSides",
@@ -236,7 +236,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A set or map keeps its TTL after its last element is removed.
     Mutant(
         name="the-last-element-leaves-the-end",
-        path="node/write_path/datatypes/element_writes.py",
+        path="replica/writes/datatypes/element_writes.py",
         old="    if has_ttl and not _may_have_elements(group_commit, collection, now):\n",
         new="    if False:\n",
         invariant="AsOneServer",
@@ -247,7 +247,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # Garbage collection removes a deleted counter without recording the totals at which it was reset.
     Mutant(
         name="a-collected-counter-leaves-no-reset",
-        path="node/gc/scanner.py",
+        path="replica/gc/scanner.py",
         old="        self._resets.record(key, entry)\n",
         new="",
         invariant="ChangesAddUp",
@@ -256,7 +256,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A shard that continues after its counter was deleted and collected brings the deleted increments back.
     Mutant(
         name="an-old-sum-continues",
-        path="node/gc/counter_resets.py",
+        path="replica/gc/counter_resets.py",
         old="            return corrected\n",
         new="            return shard\n",
         invariant="Comebacks",
@@ -265,7 +265,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A returning node's outdated TTL for a set or map is not recognized as deleted.
     Mutant(
         name="the-old-end-of-a-set-comes-back",
-        path="node/replication/stale_filter.py",
+        path="replica/merging/stale_filter.py",
         old="if is_outdated(local_ttl, ttl, has_seen)",
         new="if False",
         invariant="Comebacks",
@@ -286,7 +286,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # An outdated TTL that has passed is assumed to have taken effect, although elements have outlived it.
     Mutant(
         name="an-old-end-that-has-passed-is-believed",
-        path="node/replication/stale_filter.py",
+        path="replica/merging/stale_filter.py",
         old="    if ttl.at_ms > gc_horizon.cleared_ms:\n        return True",
         new="    return ttl.at_ms > gc_horizon.cleared_ms",
         invariant="LateNews",
@@ -296,7 +296,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # An old TTL that did take effect is discarded, so elements that only the returning node has survive it.
     Mutant(
         name="an-old-end-that-has-passed-ends-nothing",
-        path="node/replication/stale_filter.py",
+        path="replica/merging/stale_filter.py",
         old="    if ttl.at_ms > gc_horizon.cleared_ms:\n",
         new="    if True:\n",
         invariant="LateNews",
@@ -306,7 +306,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A returning node runs anti-entropy before it has removed the elements of expired sets and maps.
     Mutant(
         name="ended-elements-are-exchanged-before-their-removal",
-        path="node/gc/tombstone_collector.py",
+        path="replica/gc/tombstone_collector.py",
         old="is_about_to_collect and not self._commit_failed",
         new="False",
         invariant="LateNews",
@@ -316,7 +316,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # Garbage collection does not delete the elements of an expired or deleted set or map.
     Mutant(
         name="what-is-over-keeps-its-elements",
-        path="node/gc/scanner.py",
+        path="replica/gc/scanner.py",
         old="            swept = entry.delete_before(scan.cutoff)\n",
         new="            swept = entry\n",
         invariant="AsOneServer",
@@ -337,7 +337,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A read of one element ignores the TTL of its set or map.
     Mutant(
         name="a-read-ignores-the-ttl-of-the-collection",
-        path="node/read_path/view.py",
+        path="replica/reads/view.py",
         old="visible_element(entry, wall_ms, expiry=collection_expiry)",
         new="visible_element(entry, wall_ms, expiry=None)",
         invariant="AsOneServer",
@@ -347,7 +347,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A reverse scan with a separator continues inside the key group that it has just returned.
     Mutant(
         name="a-reverse-scan-repeats-a-group",
-        path="node/read_path/scan.py",
+        path="replica/reads/scan.py",
         old="Key(group) if self.reverse else upper_bound(group)",
         new="key if self.reverse else upper_bound(group)",
         invariant="ScansAreExact",
@@ -357,7 +357,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A range delete also removes keys that were written after it began.
     Mutant(
         name="a-range-delete-removes-later-writes",
-        path="node/read_path/range_delete.py",
+        path="replica/reads/range_delete.py",
         old="any(dot.counter <= self._clock_at_start.max_counter(dot.writer) for dot in dots)",
         new="True",
         invariant="RangeDeletes",
@@ -367,7 +367,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A range delete removes a key even if it was overwritten between the scan and the delete.
     Mutant(
         name="a-range-delete-is-unconditional",
-        path="node/read_path/range_delete.py",
+        path="replica/reads/range_delete.py",
         old=", condition=Condition(if_match=(view.version,))",
         new="",
         invariant="RangeDeletes",
@@ -376,7 +376,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # The TTL of a set or map is stamped below the elements that a fast clock wrote.
     Mutant(
         name="ttl-ignores-fast-elements",
-        path="node/write_path/datatypes/ttl_writes.py",
+        path="replica/writes/datatypes/ttl_writes.py",
         old="stamp = max(stamp, Stamp(latest + 1))",
         new="pass",
         invariant="LateNews",
@@ -386,7 +386,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # Tombstones do not wait for an ephemeral member once it is forgotten.
     Mutant(
         name="forgotten-ephemeral-holds-nothing",
-        path="node/gc/coordinator.py",
+        path="replica/gc/coordinator.py",
         old="return not peer.claim.is_forgotten_after_leaving",
         new="return False",
         invariant="LateNews",

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key, make_key
-from kvgossip.node.write_path.operations import Change, DropCollection, Increment, Touch, Write
+from kvgossip.replica.writes.operations import Change, DropCollection, Increment, Touch, Write
 from kvgossip.sim.instant_cluster import InstantNode
 from tests.simulation.datatypes.cluster import ThreeNodeCluster
 from tests.simulation.world.checker import Violation

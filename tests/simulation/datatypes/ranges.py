@@ -9,8 +9,8 @@ from random import Random
 
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, is_element, make_collection_key
-from kvgossip.node.read_path.scan import Scan
-from kvgossip.node.write_path.operations import Touch, Write
+from kvgossip.replica.reads.scan import Scan
+from kvgossip.replica.writes.operations import Touch, Write
 from kvgossip.sim.instant_cluster import InstantNode
 from tests.simulation.datatypes.cluster import ThreeNodeCluster
 from tests.simulation.datatypes.reference_model import PROPAGATION_MS

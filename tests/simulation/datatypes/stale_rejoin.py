@@ -15,7 +15,7 @@ from random import Random
 
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
-from kvgossip.node.write_path.operations import Change, DropCollection, Increment, Touch, Write
+from kvgossip.replica.writes.operations import Change, DropCollection, Increment, Touch, Write
 from kvgossip.sim.instant_cluster import InstantNode
 from tests.simulation.datatypes.cluster import DOWN_MS, ThreeNodeCluster
 from tests.simulation.datatypes.reference_model import FIELDS, KEYS, MAP, PROPAGATION_MS, ReferenceModel

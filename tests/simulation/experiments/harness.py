@@ -7,11 +7,10 @@ not simplified, which limits a cluster to a few dozen nodes.
 from collections.abc import Callable, Sequence
 from random import Random
 
-from kvgossip.config import Tuning
+from kvgossip.config import DELTA_DOTS_MIN, Tuning
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, Kind, make_key
-from kvgossip.protocol.anti_entropy.delta_scan import DELTA_DOTS_MIN
 from kvgossip.sim.hosts import address_of
 from kvgossip.sim.scheduler import MS, Action, Scheduler
 from tests.simulation.checkers.collected_deletes import HorizonsCoverDeletes

@@ -10,7 +10,7 @@ by one (footnote to Table 3).
 
 from kvgossip.config import RumorDirection, RumorTargets, Tuning
 from kvgossip.model.ids import Address
-from kvgossip.protocol.gossip.rumor_mongering import RumorMonger
+from kvgossip.replica.gossip.rumor_mongering import RumorMonger
 from kvgossip.sim.epidemic import CYCLE_MS, Epidemic, in_cycles
 from kvgossip.wire import messages
 

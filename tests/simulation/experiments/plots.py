@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from kvgossip.node.traffic_stats import ANTI_ENTROPY, RUMORS
+from kvgossip.replica.health.traffic_stats import ANTI_ENTROPY, RUMORS
 from kvgossip.sim.experiments import plots
 from kvgossip.sim.experiments.plots import BLUE, COLORS, GRAY, GREEN, RED, UNINFORMED_NODES_CURVE, draw_curve
 from kvgossip.sim.experiments.result import Result, ResultRow

@@ -22,9 +22,9 @@ from kvgossip.model.ids import (
     make_collection_key,
     make_element_key,
 )
-from kvgossip.node.interface.results import NoChange, Rejected, Written
-from kvgossip.node.replica import Replica
-from kvgossip.node.write_path.operations import Change, DropCollection, Increment, Touch, Write
+from kvgossip.replica.interface.results import NoChange, Rejected, Written
+from kvgossip.replica.replica import Replica
+from kvgossip.replica.writes.operations import Change, DropCollection, Increment, Touch, Write
 from tests.simulation.world.history import COUNTER_PREFIX
 
 TTL_MS = (500, 3_000, 20_000)

@@ -10,7 +10,7 @@ from random import Random
 from kvgossip.model.crdt.expiry import NO_TTL
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of
-from kvgossip.node.write_path.operations import Change, DropCollection, Increment, Touch, Write
+from kvgossip.replica.writes.operations import Change, DropCollection, Increment, Touch, Write
 from kvgossip.sim.instant_cluster import InstantNode
 from tests.simulation.datatypes.cluster import DOWN_MS, ThreeNodeCluster
 from tests.simulation.expiry.operations import COLLECTIONS, OWNERS, TTL_MS, Operation, recording, value_keys

@@ -21,7 +21,7 @@ from kvgossip.model.crdt.entry import Entry, visible_element, visible_value
 from kvgossip.model.crdt.expiry import NO_TTL, CollectionExpiry
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, is_element
-from kvgossip.node.write_path.operations import Touch, Write
+from kvgossip.replica.writes.operations import Touch, Write
 from tests.simulation.expiry.operations import Operation, value_keys
 from tests.simulation.world.checker import Violation
 

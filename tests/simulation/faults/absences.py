@@ -1,7 +1,7 @@
 """Overlapping absences, which together outlast the forget time although no single one does.
 
-Some member is always away, so only partial rounds can collect garbage (``node/gc/partial_rounds.py``). Most
-absent nodes are partitioned, and keep serving their clients.
+Some member is always away, so only partial rounds can collect garbage (``replica/gc/partial_rounds.py``).
+Most absent nodes are partitioned, and keep serving their clients.
 """
 
 from dataclasses import replace

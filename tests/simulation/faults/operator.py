@@ -11,10 +11,10 @@ from itertools import permutations
 from random import Random
 
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.node.interface.identity import META_GENERATION, META_REPLICA
-from kvgossip.node.interface.results import LeaveResult
-from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
-from kvgossip.node.write_path.writer_id import META_WRITER
+from kvgossip.replica.interface.identity import META_GENERATION, META_REPLICA
+from kvgossip.replica.interface.results import LeaveResult
+from kvgossip.replica.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
+from kvgossip.replica.writes.writer_id import META_WRITER
 from kvgossip.sim.scheduler import Action
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
@@ -159,8 +159,9 @@ class Operator:
         """Run ``kvgossip join`` between the cluster of each wiped node and any other that has settled.
 
         A node has *settled* once its seeds can no longer lead it into another cluster, so such clusters stay
-        apart by design (``node/membership/cluster_check.py``). This is called when the workload ends. Later
-        splits are joined as nodes log them, but each is logged only once, so earlier ones must be found here.
+        apart by design (``replica/membership/cluster_check.py``). This is called when the workload ends.
+        Later splits are joined as nodes log them, but each is logged only once, so earlier ones must be found
+        here.
 
         All nodes of such a cluster take part, because the partial heal may cut off the wiped one.
         """

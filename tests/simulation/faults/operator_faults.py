@@ -10,7 +10,7 @@ from random import Random
 
 from kvgossip.model.ids import Address
 from kvgossip.model.member import DATA_INCOMPLETE
-from kvgossip.node.lifecycle.graceful_leave import LEAVE_TIMEOUT_MS
+from kvgossip.replica.graceful_leave import LEAVE_TIMEOUT_MS
 from kvgossip.sim.scheduler import SECOND, Action
 from tests.simulation.faults.network import NetworkFaults
 from tests.simulation.faults.operator import Backup, Operator

@@ -11,7 +11,7 @@ from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.history.policy import Policies, purge_key
 from kvgossip.model.history.record import Record, Source, VersionId
 from kvgossip.model.ids import Key
-from kvgossip.node.history.reader import Version
+from kvgossip.replica.history.reader import Version
 from tests.simulation.history.stored_records import policies_on, records_on
 from tests.simulation.world.checker import Checker, NodeState
 from tests.simulation.world.history import History

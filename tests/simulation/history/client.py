@@ -10,8 +10,8 @@ from random import Random
 
 from kvgossip.model.history.policy import Policy
 from kvgossip.model.ids import Key, Kind
-from kvgossip.node.history.reader import HistoryReader
-from kvgossip.node.write_path.operations import Purge, SetPolicy
+from kvgossip.replica.history.reader import HistoryReader
+from kvgossip.replica.writes.operations import Purge, SetPolicy
 from kvgossip.sim.scheduler import MS
 from tests.simulation.faults.bursts import WORKLOAD_US
 from tests.simulation.history.cleanup import HistoryIsBounded, PurgedValuesStayGone

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.history.record import Record, Source, VersionId
 from kvgossip.model.ids import Key
-from kvgossip.node.history.reader import Version, VersionState
+from kvgossip.replica.history.reader import Version, VersionState
 from tests.simulation.history.lineage import Lineage, TracedWrite
 from tests.simulation.world.checker import Checker
 from tests.simulation.world.history import History

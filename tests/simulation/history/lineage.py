@@ -13,11 +13,11 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.history.record import VersionId
 from kvgossip.model.ids import Key, Kind
-from kvgossip.node.interface.effects import Now
-from kvgossip.node.interface.results import Ticket, WriteOutcomes, Written
-from kvgossip.node.replica import Replica
-from kvgossip.node.write_path.group_commit import GroupCommit
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.interface.effects import Now
+from kvgossip.replica.interface.results import Ticket, WriteOutcomes, Written
+from kvgossip.replica.replica import Replica
+from kvgossip.replica.writes.group_commit import GroupCommit
+from kvgossip.replica.writes.operations import Write
 from tests.simulation.world.history import ClientWrite, WriteOutcome
 
 

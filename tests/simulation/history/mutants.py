@@ -10,35 +10,35 @@ _mutant = partial(Mutant, experiment=EXPERIMENT)
 HISTORY_MUTANTS: tuple[Mutant, ...] = (
     _mutant(
         "delete-not-recorded",
-        "node/write_dispatch.py",
+        "replica/write_dispatch.py",
         "if history_prefixes and write.key.startswith(history_prefixes):",
         "if history_prefixes and write.value and write.key.startswith(history_prefixes):",
         "HistoryIsComplete",
     ),
     _mutant(
         "policies-not-loaded-at-a-start",
-        "node/history/policy_table.py",
+        "replica/history/policy_table.py",
         "rows = group_commit.scan(*POLICY_ROWS) if group_commit.formats.has_history else ()",
         "rows = ()",
         "HistoryIsComplete",
     ),
     _mutant(
         "retention-counts-from-the-write",
-        "node/history/recorder.py",
+        "replica/history/recorder.py",
         "return overwritten_ms",
         "return stamp_ms(version.id.stamp)",
         "HistoryIsComplete",
     ),
     _mutant(
         "one-version-too-many-trimmed",
-        "node/history/retention.py",
+        "replica/history/retention.py",
         "VersionLimit(max(retention.versions_max, 1))",
         "VersionLimit(retention.versions_max - 1)",
         "HistoryIsComplete",
     ),
     _mutant(
         "different-value-recorded-as-a-repeat",
-        "node/history/recorder.py",
+        "replica/history/recorder.py",
         " or not is_renewal(old_value, parent.stamp, new.value, new.id.stamp)",
         "",
         "HistoryIsComplete",
@@ -61,7 +61,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     ),
     _mutant(
         "history-scan-is-not-repeated",
-        "node/history/retention.py",
+        "replica/history/retention.py",
         "self._next_scan_ms = now_ms + self._interval_ms",
         "self._next_scan_ms = 1 << 62",
         "HistoryIsBounded",
@@ -77,7 +77,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     ),
     _mutant(
         "write-after-a-collected-tombstone-has-no-parent",
-        "node/history/recorder.py",
+        "replica/history/recorder.py",
         "collected.parents + _as_parents(",
         "_as_parents(",
         "ConflictsAreExact",
@@ -85,7 +85,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     ),
     _mutant(
         "lost-delete-not-reported",
-        "node/history/reader.py",
+        "replica/history/reader.py",
         "return VersionState.REPLACED if loser.value is winner.value else VersionState.LOST",
         "return VersionState.REPLACED",
         "ConflictsAreExact",
@@ -101,7 +101,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     ),
     _mutant(
         "purge-not-applied-on-the-disk",
-        "node/history/history_rows.py",
+        "replica/history/history_rows.py",
         "return STAMP_ZERO if marker is None else marker.stamp",
         "return STAMP_ZERO",
         "PurgedValuesStayGone",
@@ -109,7 +109,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     ),
     _mutant(
         "purge-not-applied-to-reads",
-        "node/history/reader.py",
+        "replica/history/reader.py",
         "if record.is_covered_by_purge(self._purged_before):",
         "if False:",
         "PurgedValuesStayGone",

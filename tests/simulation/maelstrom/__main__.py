@@ -28,7 +28,7 @@ from random import SystemRandom
 from typing import Any
 
 from kvgossip.config import Mechanism, RumorDirection, RumorTargets, Tuning
-from kvgossip.node.interface.effects import Now
+from kvgossip.replica.interface.effects import Now
 from tests.simulation.maelstrom.node import MaelstromNode, Message
 from tests.simulation.maelstrom.workloads import WORKLOADS
 

@@ -16,11 +16,11 @@ from kvgossip.config import Tuning
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Address, Key, StartNumber
-from kvgossip.node.interface.effects import Commit, Done, Event, Notify, Now, Send
-from kvgossip.node.interface.identity import NodeProfile
-from kvgossip.node.interface.results import Ticket, WriteOutcomes, Written
-from kvgossip.node.replica import Replica
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.interface.effects import Commit, Done, Event, Notify, Now, Send
+from kvgossip.replica.interface.identity import NodeProfile
+from kvgossip.replica.interface.results import Ticket, WriteOutcomes, Written
+from kvgossip.replica.replica import Replica
+from kvgossip.replica.writes.operations import Write
 from kvgossip.store.memory import MemoryStore
 from tests.simulation.maelstrom.workloads import BadRequestError, Body, Json, Put, make_workload
 

@@ -17,7 +17,7 @@ from functools import partial
 from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, format_id, make_key
-from kvgossip.node.interface.results import Written
+from kvgossip.replica.interface.results import Written
 
 Json = bool | int | float | str | None | list["Json"] | dict[str, "Json"]
 Body = dict[str, Json]

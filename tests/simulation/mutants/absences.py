@@ -5,7 +5,7 @@ from tests.simulation.world.mutant import Mutant
 ABSENCE_MUTANTS = (
     Mutant(
         "partial-round-without-age-limit",
-        "node/gc/partial_rounds.py",
+        "replica/gc/partial_rounds.py",
         "now.monotonic_ms - hold_ms",
         "now.monotonic_ms",
         "TombstonesWait",
@@ -13,7 +13,7 @@ ABSENCE_MUTANTS = (
     ),
     Mutant(
         "partial-round-without-majority",
-        "node/gc/partial_rounds.py",
+        "replica/gc/partial_rounds.py",
         "or not self.has_majority:\n            return None",
         "or not self.has_majority:\n            cluster_ms = now.wall_ms",
         "TombstonesWait",
@@ -21,7 +21,7 @@ ABSENCE_MUTANTS = (
     ),
     Mutant(
         "partial-round-by-the-own-clock",
-        "node/gc/partial_rounds.py",
+        "replica/gc/partial_rounds.py",
         "self._cluster_time.median_ms(now)",
         "now.wall_ms",
         "TombstonesWait",
@@ -29,7 +29,7 @@ ABSENCE_MUTANTS = (
     ),
     Mutant(
         "partial-round-leaves-member-behind",
-        "node/gc/coordinator.py",
+        "replica/gc/coordinator.py",
         "effective.seen.join(self._led_partial.seen)",
         "agreed.seen",
         "AbsenceIsHarmless",
@@ -37,7 +37,7 @@ ABSENCE_MUTANTS = (
     ),
     Mutant(
         "partial-round-passes-late-writes",
-        "node/gc/partial_rounds.py",
+        "replica/gc/partial_rounds.py",
         "min(overdue_ms, complete_ms)",
         "overdue_ms",
         "AbsenceIsHarmless",
@@ -45,7 +45,7 @@ ABSENCE_MUTANTS = (
     ),
     Mutant(
         "partial-round-ignores-announced-write",
-        "node/gc/partial_rounds.py",
+        "replica/gc/partial_rounds.py",
         "if not _is_up(peer) or lacks_writes:",
         "if not _is_up(peer):",
         "AbsenceIsHarmless",
@@ -53,7 +53,7 @@ ABSENCE_MUTANTS = (
     ),
     Mutant(
         "partial-round-ignores-exchanges",
-        "node/gc/partial_rounds.py",
+        "replica/gc/partial_rounds.py",
         "self._contacts[replica].share(checkpoint)",
         "pass",
         "SpaceComesBack",
@@ -61,7 +61,7 @@ ABSENCE_MUTANTS = (
     ),
     Mutant(
         "partial-round-for-new-garbage",
-        "node/gc/partial_rounds.py",
+        "replica/gc/partial_rounds.py",
         "self._no_garbage_ms = now_ms",
         "pass",
         "TombstonesWait",
@@ -69,7 +69,7 @@ ABSENCE_MUTANTS = (
     ),
     Mutant(
         "partial-round-skips-expiry-rows",
-        "node/gc/coordinator.py",
+        "replica/gc/coordinator.py",
         "horizon.cleared_ms + 1",
         "horizon.expired_ms + 1",
         "SpaceComesBack",
@@ -77,7 +77,7 @@ ABSENCE_MUTANTS = (
     ),
     Mutant(
         "partial-round-skips-late-tombstones",
-        "node/gc/coordinator.py",
+        "replica/gc/coordinator.py",
         "if horizon.seen.includes(planned.seen):",
         "if True:",
         "SpaceComesBack",
@@ -85,7 +85,7 @@ ABSENCE_MUTANTS = (
     ),
     Mutant(
         "partial-round-repeats-in-vain",
-        "node/gc/coordinator.py",
+        "replica/gc/coordinator.py",
         "if horizon.seen.includes(planned.seen):",
         "if False:",
         "RoundsMakeProgress",
@@ -93,7 +93,7 @@ ABSENCE_MUTANTS = (
     ),
     Mutant(
         "partial-round-awaits-failed-member",
-        "node/gc/coordinator.py",
+        "replica/gc/coordinator.py",
         "        self._abandon_round_of_absent_member()\n",
         "",
         "SpaceComesBack",

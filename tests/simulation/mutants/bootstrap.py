@@ -6,7 +6,7 @@ BOOTSTRAP_MUTANTS = (
     # An empty node takes a silent seed for a new cluster.
     Mutant(
         "silent-seed-not-awaited",
-        "node/lifecycle/phase_waits.py",
+        "replica/bootstrap/phase_waits.py",
         "awaits_silent_seeds and not discovery.has_ever_had_data",
         "False",
         "AbsenceIsKnown",
@@ -15,7 +15,7 @@ BOOTSTRAP_MUTANTS = (
     # An empty node trusts a seed that is itself waiting for a silent one.
     Mutant(
         "waiting-seed-trusted",
-        "node/lifecycle/phase_waits.py",
+        "replica/bootstrap/phase_waits.py",
         "if hello.discovery is DiscoveryState.LOOKING]",
         "if False]",
         "AbsenceIsKnown",
@@ -24,7 +24,7 @@ BOOTSTRAP_MUTANTS = (
     # A node that has lost rows reports them as absent.
     Mutant(
         "lost-rows-reported-absent",
-        "node/lifecycle/bootstrap.py",
+        "replica/bootstrap/phases.py",
         "(lost_rows and stored is None)",
         "False",
         "AbsenceIsKnown",
@@ -33,7 +33,7 @@ BOOTSTRAP_MUTANTS = (
     # An old member record is trusted although the peer's Hello reveals a copy.
     Mutant(
         "copy-in-hello-ignored",
-        "node/lifecycle/bootstrap_peers.py",
+        "replica/bootstrap/bootstrap_peers.py",
         "if hello.incomplete_version == 0:",
         "if True:",
         "WholeBeforeServing",
@@ -42,7 +42,7 @@ BOOTSTRAP_MUTANTS = (
     # A sync counts before the peer's member record has had time to arrive.
     Mutant(
         "old-member-record-trusted",
-        "node/lifecycle/bootstrap_peers.py",
+        "replica/bootstrap/bootstrap_peers.py",
         "return address not in self.awaited_records",
         "return True",
         "WholeBeforeServing",
@@ -51,7 +51,7 @@ BOOTSTRAP_MUTANTS = (
     # A joining node does not expect that its peers have just joined too.
     Mutant(
         "records-not-awaited-after-join",
-        "node/lifecycle/bootstrap.py",
+        "replica/bootstrap/phases.py",
         "tuple(self._peers.hellos) if self._cluster.is_newcomer else ()",
         "()",
         "WholeBeforeServing",
@@ -60,7 +60,7 @@ BOOTSTRAP_MUTANTS = (
     # A sync that came too early to count is left to the periodic exchanges.
     Mutant(
         "early-sync-not-repeated",
-        "node/lifecycle/bootstrap_peers.py",
+        "replica/bootstrap/bootstrap_peers.py",
         "self._scheduler.request_each(now_ms)",
         "pass",
         "BootstrapEnds",
@@ -69,7 +69,7 @@ BOOTSTRAP_MUTANTS = (
     # A new node keeps an identity that its introducer has given up.
     Mutant(
         "introducer-not-followed",
-        "node/membership/cluster_check.py",
+        "replica/membership/cluster_check.py",
         "return self.local_cluster.was_introduced_by(replica) and not self._table.peers",
         "return False",
         "Convergence",
@@ -78,7 +78,7 @@ BOOTSTRAP_MUTANTS = (
     # A node without members adopts the identity of a node that is not its introducer.
     Mutant(
         "any-node-followed",
-        "node/membership/local_cluster.py",
+        "replica/membership/local_cluster.py",
         " and self._introducer.replica == replica",
         "",
         "ClustersStayApart",
@@ -87,7 +87,7 @@ BOOTSTRAP_MUTANTS = (
     # A member still adopts any identity that its introducer announces.
     Mutant(
         "introducer-followed-forever",
-        "node/membership/cluster_check.py",
+        "replica/membership/cluster_check.py",
         "return self.local_cluster.was_introduced_by(replica) and not self._table.peers",
         "return self.local_cluster.was_introduced_by(replica)",
         "Convergence",
@@ -96,8 +96,8 @@ BOOTSTRAP_MUTANTS = (
     # A source declines the exchanges of a new zone with a newer horizon, and opens none itself.
     Mutant(
         "horizon-of-new-zone-not-requested",
-        "node/replication/exchange_gate.py",
-        "        self._zone_router.handle_newer_horizon(sender)\n",
+        "replica/repair/anti_entropy.py",
+        "        self.zone_router.handle_newer_horizon(sender)\n",
         "",
         "BootstrapEnds",
         "new_zone_copies_from_older_horizon",
@@ -105,7 +105,7 @@ BOOTSTRAP_MUTANTS = (
     # A copying node leads a GC round before it knows any horizon of its cluster.
     Mutant(
         "newcomer-leads-gc",
-        "node/gc/coordinator.py",
+        "replica/gc/coordinator.py",
         "return self._is_bootstrapping() and self._horizon_state.latest.number == INITIAL_HORIZON.number",
         "return False",
         "HorizonsAreOrdered",
@@ -114,7 +114,7 @@ BOOTSTRAP_MUTANTS = (
     # A copying node never leads a GC round.
     Mutant(
         "copying-node-never-leads-gc",
-        "node/gc/coordinator.py",
+        "replica/gc/coordinator.py",
         "return self._is_bootstrapping() and self._horizon_state.latest.number == INITIAL_HORIZON.number",
         "return self._is_bootstrapping()",
         "SpaceComesBack",
@@ -123,7 +123,7 @@ BOOTSTRAP_MUTANTS = (
     # Without a source, a sync with one of several copying nodes ends the copy.
     Mutant(
         "one-partial-copy-suffices",
-        "node/lifecycle/copy_progress.py",
+        "replica/bootstrap/copy_progress.py",
         "unsynced = self._unsynced_peers()",
         "unsynced = []",
         "WholeBeforeServing",
@@ -132,7 +132,7 @@ BOOTSTRAP_MUTANTS = (
     # A node without an introducer ends its copy although a silent seed may have the data.
     Mutant(
         "silent-seed-not-awaited",
-        "node/lifecycle/copy_progress.py",
+        "replica/bootstrap/copy_progress.py",
         "introducer is None and not self.has_timed_out and self._has_silent_seed()",
         "False",
         "WholeBeforeServing",
@@ -141,7 +141,7 @@ BOOTSTRAP_MUTANTS = (
     # That wait has no time limit.
     Mutant(
         "silent-seed-awaited-forever",
-        "node/lifecycle/copy_progress.py",
+        "replica/bootstrap/copy_progress.py",
         "introducer is None and not self.has_timed_out and self._has_silent_seed()",
         "introducer is None and self._has_silent_seed()",
         "BootstrapEnds",

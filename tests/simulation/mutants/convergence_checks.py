@@ -2,7 +2,7 @@
 
 from tests.simulation.world.mutant import Mutant
 
-_CHECK = "node/replication/convergence_check.py"
+_CHECK = "replica/repair/convergence_check.py"
 _CHECKER = "ChecksPassTruly"
 
 CHECK_MUTANTS = (
@@ -54,7 +54,7 @@ CHECK_MUTANTS = (
     # A check passes if the members that respond have each other's writes.
     Mutant(
         "check-ignores-a-silent-member",
-        "node/interface/status.py",
+        "replica/interface/status.py",
         " and have_all_responded",
         "",
         _CHECKER,

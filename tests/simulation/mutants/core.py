@@ -9,7 +9,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A write is acknowledged to the client before it is durable.
     Mutant(
         "acknowledged-before-commit",
-        "node/replica.py",
+        "replica/replica.py",
         "        self._group_commit.stage_result(ticket, WriteOutcomes(tuple(outcomes)))\n",
         "        self._effects.add(Done(ticket, WriteOutcomes(tuple(outcomes))))\n",
         "DurableBeforeSeen",
@@ -17,7 +17,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # Gossip sends the staged version of a row, which a crash could still lose.
     Mutant(
         "own-write-gossiped-before-commit",
-        "node/components.py",
+        "replica/components.py",
         "            return self.chunk_server.load(key, inline_bytes_max)\n",
         "            staged = self.group_commit._staged_row(key)\n"
         "            return InlineEntry(key, staged.data) if staged else self.chunk_server.load(key, 4096)\n",
@@ -27,7 +27,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # An anti-entropy exchange shares node clocks while its requests are still unanswered.
     Mutant(
         "clock-taken-over-from-an-exchange-that-broke-half-way",
-        "protocol/anti_entropy/repair_phase.py",
+        "replica/repair/repair_phase.py",
         "if not self._in_flight.is_empty or self.throttled_until_ms is not None:",
         "if self.throttled_until_ms is not None:",
         "NodeClockIsHonest",
@@ -53,7 +53,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A read returns a staged write that is not durable yet.
     Mutant(
         "read-shows-what-is-staged",
-        "node/replica_queries.py",
+        "replica/queries.py",
         "        return self._rows.get(key)\n",
         "        staged = self._group_commit._staged_row(key)\n"
         "        return staged.entry if staged else self._rows.get(key)\n",
@@ -62,7 +62,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A commit stores its rows but not the updated node clock.
     Mutant(
         "clock-not-committed",
-        "node/write_path/group_commit.py",
+        "replica/writes/group_commit.py",
         "            batch.meta.update(self._clock_record.records(clock, pending.changed_writers))\n",
         "            pass\n",
         "NodeClockIsHonest",
@@ -70,7 +70,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node restarts with an empty node clock instead of the stored one.
     Mutant(
         "clock-forgotten-at-a-restart",
-        "node/write_path/group_commit.py",
+        "replica/writes/group_commit.py",
         "self.committed_clock = self._clock_record.clock",
         "self.committed_clock = NodeClock()",
         "Invariants",
@@ -78,7 +78,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # The responder sends its current node clock, which covers writes that the exchange never compared.
     Mutant(
         "clock-read-at-the-end-of-an-exchange",
-        "protocol/anti_entropy/responder.py",
+        "replica/repair/responder.py",
         "parts = session.clock.split(CLOCK_PART_REPLICAS)",
         "parts = self._read_clock()[0].split(CLOCK_PART_REPLICAS)",
         "NodeClockIsHonest",
@@ -87,7 +87,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # The nodes swap their clocks right after a delta transfer, although it has skipped rows.
     Mutant(
         "delta-transfer-not-confirmed",
-        "protocol/anti_entropy/repair_queue.py",
+        "replica/repair/repair_queue.py",
         "self._to_compare = [FULL_RANGE]",
         "self._to_compare = []",
         "NodeClockIsHonest",
@@ -96,7 +96,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # The nodes swap their clocks right after a journal comparison, although a journal was wrong.
     Mutant(
         "journal-comparison-not-confirmed",
-        "protocol/anti_entropy/repair_phase.py",
+        "replica/repair/repair_phase.py",
         "        self._journal_diff = None\n        self._repair_queue.restart_at_root()\n",
         "        self._journal_diff = None\n",
         "NodeClockIsHonest",
@@ -105,7 +105,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node that is behind a GC horizon trusts the journals, and so never offers its deleted values.
     Mutant(
         "journal-trusted-across-gc",
-        "protocol/anti_entropy/repair_phase.py",
+        "replica/repair/repair_phase.py",
         "        if self._journal_diff is None:\n",
         "        if self._journal_diff is None or self._snapshot.is_behind:\n",
         "HorizonsCoverDeletes",
@@ -114,7 +114,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node sends its node clock after a failed merge, although the peer may lack its version of that key.
     Mutant(
         "clock-given-although-a-fetch-failed",
-        "protocol/anti_entropy/clock_swap.py",
+        "replica/repair/clock_swap.py",
         "self._may_adopt_clock = self._may_send_clock = False",
         "self._may_adopt_clock = False",
         "NodeClockIsHonest",
@@ -123,7 +123,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node adopts the peer's node clock although it could not merge one of the peer's entries.
     Mutant(
         "clock-taken-over-although-a-fetch-failed",
-        "protocol/anti_entropy/clock_swap.py",
+        "replica/repair/clock_swap.py",
         "self._may_adopt_clock = self._may_send_clock = False",
         "self._may_send_clock = False",
         "NodeClockIsHonest",
@@ -140,7 +140,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # The dots of a large entry enter the node clock when it is announced, before its value has arrived.
     Mutant(
         "dots-of-an-offer-counted-before-it-is-fetched",
-        "node/replication/merger.py",
+        "replica/merging/merger.py",
         "            job.fetching[(offer.key, offer.digest)] = index\n",
         "            job.fetching[(offer.key, offer.digest)] = index\n"
         "            self._group_commit.stage_dots(offer.dots)\n",
@@ -149,7 +149,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # Merge jobs in progress continue after a failed commit has discarded the rows that they staged.
     Mutant(
         "jobs-survive-a-refused-batch",
-        "node/commit_handler.py",
+        "replica/commit_handler.py",
         "dropped_jobs = self._merger.take_unstaged()",
         "dropped_jobs = []",
         "NodeClockIsHonest",
@@ -158,7 +158,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # An incoming LWW write replaces the local one if it is older, instead of newer.
     Mutant(
         "merge-keeps-the-older",
-        "node/replication/entry_stager.py",
+        "replica/merging/entry_stager.py",
         "if summary is None or remote.stamp > summary.stamp:\n",
         "if summary is None or remote.stamp < summary.stamp:\n",
         "NoUnseenLoss",
@@ -192,7 +192,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # The transfer of a large entry ends after its first chunk, so the entry never arrives.
     Mutant(
         "chunks-merged-early",
-        "protocol/chunk_fetcher.py",
+        "replica/chunks/fetcher.py",
         "if len(transfer.chunks) < len(transfer.offsets):",
         "if not transfer.chunks:",
         "Convergence",
@@ -201,7 +201,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # The writes of a failed commit are reported to their clients as successful.
     Mutant(
         "refused-write-told-as-done",
-        "node/commit_handler.py",
+        "replica/commit_handler.py",
         "self._effects.add(Done(ticket, _as_rejected(result, rejection)))",
         "self._effects.add(Done(ticket, result))",
         "DurableBeforeSeen",
@@ -210,7 +210,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node does not respond to a committed write while it has no peer to synchronize with.
     Mutant(
         "answer-waits-for-a-peer",
-        "node/commit_handler.py",
+        "replica/commit_handler.py",
         "        for ticket, result in pending.results:\n"
         "            self._effects.add(Done(ticket, result))\n",
         "        for ticket, result in pending.results if self._exchanges.scheduler._targets else ():\n"
@@ -229,7 +229,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # After a failed commit, the node clock still covers the discarded writes.
     Mutant(
         "clock-not-rolled-back-with-a-refused-batch",
-        "node/write_path/group_commit.py",
+        "replica/writes/group_commit.py",
         """        self._open_batch = PendingBatch(self.committed_clock, self._omissions)
         self.open_batch_number += 1
         self.hlc.rollback()
@@ -246,7 +246,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A multi-value write ignores the client's causal context, so the siblings that the client read survive.
     Mutant(
         "context-ignored",
-        "node/write_path/datatypes/register_writes.py",
+        "replica/writes/datatypes/register_writes.py",
         "entry, client_context = write_mv(base, context, written)",
         "entry, client_context = write_mv(base, VersionVector(), written)",
         "WritesSupersede",
@@ -278,7 +278,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A failed precondition returns a causal context that covers siblings that the client has not seen.
     Mutant(
         "refusal-hands-out-what-its-client-was-not-shown",
-        "node/write_path/datatypes/register_writes.py",
+        "replica/writes/datatypes/register_writes.py",
         "return Rejected(RejectReason.PRECONDITION_FAILED, detail, context)",
         "return Rejected(RejectReason.PRECONDITION_FAILED, detail, getattr(current, 'version_vector', None))",
         "NoUnseenLoss",
@@ -287,7 +287,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node trusts its stored writer ID without verification, so a restored copy issues dots a second time.
     Mutant(
         "restored-directory-goes-on-with-its-id",
-        "node/write_path/writer_id.py",
+        "replica/writes/writer_id.py",
         "self.persistent_id, self.is_verified = stored_id, False",
         "self.persistent_id, self.is_verified = stored_id, True",
         "DurableBeforeSeen",
@@ -296,7 +296,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node that discovers that its data directory is a clone keeps the identity of the original.
     Mutant(
         "copy-stays-the-member-that-it-was",
-        "node/peer_events.py",
+        "replica/peer_events.py",
         "        if self._admission.is_closed:\n            return False\n"
         "        self._local_member.replace_replica_id",
         "        if True:\n            return False\n        self._local_member.replace_replica_id",
@@ -306,7 +306,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A precondition is checked against the committed version, and misses a staged write to the same key.
     Mutant(
         "precondition-decided-on-committed-rows",
-        "node/write_path/datatypes/register_writes.py",
+        "replica/writes/datatypes/register_writes.py",
         "        etag = _current_etag(digest_seed, key, current, old_data, old_digest, now)\n"
         "        if not condition",
         "        base = group_commit._store.get(key)\n"
@@ -318,7 +318,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # Two nodes are enough for a vote on the time, so a correct node follows its only peer's fast clock.
     Mutant(
         "clock-of-the-only-other-node-adopted",
-        "protocol/clock_skew.py",
+        "replica/clocks/clock_skew.py",
         "        if self.voter_count >= VOTERS_MIN:\n",
         "        if self.voter_count >= 2:\n"
         "            offsets = sorted([0, *self._estimates_ms.values()])\n"
@@ -329,7 +329,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node keeps using its wall clock although the cluster's median shows that it is skewed.
     Mutant(
         "wrong-clock-never-corrected",
-        "protocol/clock_skew.py",
+        "replica/clocks/clock_skew.py",
         "if self._is_skewed(median_ms):",
         "if False:",
         "WrongClocksAreCorrected",
@@ -338,7 +338,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node follows the wrong clocks of its zone, and does not ask the other members for their votes.
     Mutant(
         "missing-clock-votes-not-requested",
-        "node/membership/peer_registry.py",
+        "replica/membership/peer_registry.py",
         "self.membership.failure_detector.order.add_urgent(replica)",
         "pass",
         "WrongClocksAreCorrected",
@@ -347,7 +347,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node drops its clock correction whenever one of the voting peers is no longer live.
     Mutant(
         "vote-forgotten-when-a-peer-goes-away",
-        "protocol/clock_skew.py",
+        "replica/clocks/clock_skew.py",
         "            del self._samples_ms[replica]\n",
         "            del self._samples_ms[replica]\n"
         "            if isinstance(self._state, Corrected | Jumped): self._state = Unchecked()\n",
@@ -357,7 +357,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node skips the admission rules for a peer from another cluster, such as one at a reused address.
     Mutant(
         "whoever-has-a-remembered-address-belongs-to-the-cluster",
-        "node/membership/cluster_check.py",
+        "replica/membership/cluster_check.py",
         "        if reason is None:\n",
         "        if False:\n",
         "ClustersStayApart",
@@ -366,7 +366,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node that has settled in one cluster still follows a seed into another.
     Mutant(
         "a-new-node-joins-the-clusters-of-all-its-seeds",
-        "node/membership/seed_discovery.py",
+        "replica/membership/seed_discovery.py",
         "        return self._record not in (DiscoveryRecord.NEW, DiscoveryRecord.STANDALONE)\n",
         "        return self._record is DiscoveryRecord.RESTORED\n",
         "ClustersStayApart",
@@ -375,7 +375,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node restored from a backup admits its seeds, although they belong to another cluster.
     Mutant(
         "a-backup-takes-its-cluster-to-its-seeds",
-        "node/membership/seed_discovery.py",
+        "replica/membership/seed_discovery.py",
         "        return self._record is DiscoveryRecord.RESTORED\n",
         "        return False\n",
         "ClustersStayApart",
@@ -384,7 +384,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # Data that a node stored alone follows the seeds that the node is given later.
     Mutant(
         "a-trial-takes-its-keys-to-its-seeds",
-        "node/membership/seed_discovery.py",
+        "replica/membership/seed_discovery.py",
         "        return self._record is DiscoveryRecord.STANDALONE\n",
         "        return False\n",
         "ClustersStayApart",
@@ -394,7 +394,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A watch resumes on a node that lacks writes that the client has already seen.
     Mutant(
         "watch-goes-on-at-a-node-that-has-seen-less",
-        "node/watches/resume.py",
+        "replica/watches/resume.py",
         "if not source.group_commit.committed_clock.includes(seen_by_client):",
         "if False:",
         "WatchersSeeAll",
@@ -402,7 +402,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A watch resumes without a reset, although a tombstone that the client missed may have been collected.
     Mutant(
         "watch-goes-on-although-a-delete-was-forgotten",
-        "node/watches/resume.py",
+        "replica/watches/resume.py",
         "    if not token.clock.includes(collectable_writes):\n",
         "    if False:\n",
         "WatchersSeeAll",
@@ -411,7 +411,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # Every change in a batch carries the final token, so a client that resumes midway skips the rest.
     Mutant(
         "watch-token-is-ahead-of-what-was-shown",
-        "node/watches/delivery.py",
+        "replica/watches/delivery.py",
         "            per_change = [token_at(base, change.key) for change in self.changes]\n",
         "            per_change = [final for change in self.changes]\n",
         "WatchersSeeAll",
@@ -421,7 +421,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # Watchers are not notified when anti-entropy removes a row that the other nodes have deleted.
     Mutant(
         "watch-not-told-what-others-had-deleted",
-        "node/replication/exchange_merges.py",
+        "replica/repair/exchange_merges.py",
         "        group_commit.stage_removal(key, summary, source=peer)\n",
         "        group_commit.stage_removal(key, summary)\n",
         "WatchersSeeAll",
@@ -458,7 +458,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A peer acknowledges a write without checking that it has stored it.
     Mutant(
         "write-received-passes-for-stored",
-        "node/replication/ack_responder.py",
+        "replica/quorums/ack_responder.py",
         'passes."""\n        if self._has_writes(request):',
         'passes."""\n        if True:',
         "CopiesAreReal",
@@ -467,7 +467,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A shared query waits until a peer has every write of the commit.
     Mutant(
         "shared-query-needs-the-whole-commit",
-        "node/replication/write_acks.py",
+        "replica/quorums/write_acks.py",
         "query.first_counter, query.is_shared)",
         "query.first_counter, False)",
         "ConfirmedAlone",
@@ -476,7 +476,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A peer that has some writes of a commit counts as a replica of all of them.
     Mutant(
         "part-confirms-the-whole-commit",
-        "node/replication/write_acks.py",
+        "replica/quorums/write_acks.py",
         " if contains(part, dot.counter)]",
         " if part]",
         "CopiesAreReal",
@@ -504,7 +504,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # Garbage collection uses the local wall clock instead of cluster time, so a fast clock removes live data.
     Mutant(
         "values-expire-by-the-own-clock",
-        "node/clocks/cluster_time.py",
+        "replica/gc/cluster_time.py",
         "        median_ms = self.median_ms(now)\n",
         "        return now.wall_ms\n        median_ms = self.median_ms(now)\n",
         "LiveValuesStay",
@@ -513,7 +513,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A scan also removes values that have not expired yet, without leaving tombstones.
     Mutant(
         "unexpired-values-are-removed",
-        "node/gc/scanner.py",
+        "replica/gc/scanner.py",
         "            self._index_scans.pop(0)\n",
         "            self._index_scans.pop(0)\n"
         "            unexpired = (now.wall_ms, SHARED_EXPIRY_BIT - 1)\n"
@@ -526,7 +526,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node that has lost rows keeps the node clock that covers them.
     Mutant(
         "clock-speaks-for-lost-rows",
-        "node/gc/horizon_state.py",
+        "replica/gc/horizon_state.py",
         "        self._group_commit.reset_node_clock()\n",
         "",
         "NodeClockIsHonest",
@@ -534,7 +534,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node adopts a GC horizon before it has all the writes within that horizon.
     Mutant(
         "frontier-taken-over-unseen",
-        "node/gc/horizon_state.py",
+        "replica/gc/horizon_state.py",
         " or not self._group_commit.committed_clock.includes(latest.seen)",
         "",
         "Invariants",
@@ -543,7 +543,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # Entries from a peer that missed a GC horizon are merged without a check for deleted values.
     Mutant(
         "whoever-missed-a-frontier-is-believed",
-        "node/replication/stale_filter.py",
+        "replica/merging/stale_filter.py",
         "    if not origin.is_sender_behind:\n",
         "    if True:\n",
         "NoResurrection",
@@ -552,8 +552,8 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # An anti-entropy exchange continues after a new GC horizon has taken effect.
     Mutant(
         "exchange-outlives-a-frontier",
-        "node/replication/exchange_gate.py",
-        "        if (self._horizon_id, self.latest_id) != current_ids:\n",
+        "replica/repair/anti_entropy.py",
+        "        if (self._horizon_id, self._latest_id) != current_ids:\n",
         "        if False:\n",
         "Invariants",
         "comebacks",
@@ -562,7 +562,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # An idle node never advances its HLC, so the GC horizon cannot pass later tombstones.
     Mutant(
         "stamps-never-promised",
-        "node/gc/coordinator.py",
+        "replica/gc/coordinator.py",
         "            self._group_commit.advance_hlc(current)\n",
         "            pass\n",
         "SpaceComesBack",
@@ -571,7 +571,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A bootstrapping node starts to serve as soon as it has copied one row.
     Mutant(
         "a-part-of-the-data-is-served",
-        "node/lifecycle/copy_progress.py",
+        "replica/bootstrap/copy_progress.py",
         "self._keeps_serving or self.has_timed_out",
         "self._keeps_serving or self._store.tree.root.row_count > 0",
         "WholeBeforeServing",
@@ -579,7 +579,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # New nodes finish bootstrap by copying from each other, although their introducer may have the data.
     Mutant(
         "empty-nodes-complete-each-other",
-        "node/lifecycle/copy_progress.py",
+        "replica/bootstrap/copy_progress.py",
         "        if introducer and self._may_introducer_have_data(introducer):\n",
         "        if False:\n",
         "WholeBeforeServing",
@@ -588,7 +588,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A new node that has stored a write skips bootstrap when it joins a cluster with data.
     Mutant(
         "a-site-that-took-a-write-does-not-bootstrap",
-        "node/lifecycle/bootstrap.py",
+        "replica/bootstrap/phases.py",
         "        if self.phase is not BootstrapPhase.RESTORED:\n",
         "        if self.phase is not BootstrapPhase.RESTORED and not self._discovery.has_ever_had_data:\n",
         "WholeBeforeServing",
@@ -597,7 +597,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node that restarts during bootstrap forgets which peer told it that the cluster has data.
     Mutant(
         "a-restart-forgets-the-bootstrap-source",
-        "node/lifecycle/copy_progress.py",
+        "replica/bootstrap/copy_progress.py",
         "self._introducer, self._keeps_serving = _decode_source(stored)",
         "pass",
         "WholeBeforeServing",
@@ -606,7 +606,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node whose bootstrap has timed out reports its partial copy as complete.
     Mutant(
         "a-node-without-a-source-reports-a-complete-copy",
-        "node/lifecycle/bootstrap.py",
+        "replica/bootstrap/phases.py",
         "        return self.phase in _INCOMPLETE\n",
         "        return self.phase in _INCOMPLETE and not self._copy.has_timed_out\n",
         "WholeBeforeServing",
@@ -615,7 +615,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A leaving node counts a peer that is also leaving as having taken over its writes.
     Mutant(
         "a-peer-that-leaves-too-counts",
-        "node/lifecycle/graceful_leave.py",
+        "replica/graceful_leave.py",
         "        if not report.stays:\n            leave.leaving.add(instance)\n",
         "        if not report.stays:\n            leave.peer_clocks[instance] = leave.to_hand_over\n",
         "LeavingHandsOver",
@@ -625,7 +625,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # Gossip picks its targets from all zones, so a write crosses between zones many times.
     Mutant(
         "gossip-leaves-its-zone",
-        "node/replication/disseminator.py",
+        "replica/gossip/disseminator.py",
         "targets = [peer.address for peer in self._zones.same_zone]",
         "pass",
         "WritesCrossOnce",
@@ -635,7 +635,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # The ring on which batches spread includes the members of other zones.
     Mutant(
         "batch-leaves-its-zone",
-        "node/replication/disseminator.py",
+        "replica/gossip/disseminator.py",
         "for member in live if member.zone == local.zone]",
         "for member in live]",
         "WritesCrossOnce",
@@ -644,7 +644,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A node ignores a request to relay writes to zones that the sender cannot reach.
     Mutant(
         "hub-does-not-relay",
-        "node/replication/forwarder.py",
+        "replica/gossip/forwarder.py",
         "if push is not None and push.relay_to:",
         "if False:",
         "HubConnectsBranches",
@@ -653,7 +653,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # An indirect probe gets no second round, so it can miss the only member that reaches the target.
     Mutant(
         "probe-helpers-chosen-only-at-random",
-        "protocol/swim/failure_detector.py",
+        "replica/membership/swim/failure_detector.py",
         "if helpers and len(helpers) < self._table.present_count - 2:",
         "if False:",
         "HubConnectsBranches",
@@ -663,7 +663,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A commit does not trigger the acknowledgments that peers are waiting for.
     Mutant(
         "member-not-told-of-a-write-that-has-come",
-        "node/component_hooks.py",
+        "replica/component_hooks.py",
         "            handle_committed=node.write_acks.handle_committed,\n",
         "",
         "Invariants",
@@ -671,7 +671,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A commit does not resume the GC agreement that was waiting for the node clock to advance.
     Mutant(
         "leader-not-told-that-all-was-seen",
-        "node/gc/coordinator.py",
+        "replica/gc/coordinator.py",
         "        self.agreement.handle_committed()\n",
         "",
         "Invariants",
@@ -680,7 +680,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # The time of a member's departure is not recorded, so the member is never forgotten.
     Mutant(
         "member-that-is-gone-never-forgotten",
-        "node/membership/peer_registry.py",
+        "replica/membership/peer_registry.py",
         "            self.absent_members.update_departure(replica, now)\n",
         "",
         "Invariants",
@@ -688,7 +688,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # An offered version is not kept servable, so it has been overwritten by the time that the peer asks.
     Mutant(
         "offered-version-not-kept",
-        "protocol/chunk_server.py",
+        "replica/chunks/server.py",
         "        self._keep(cache_id, (key, offer.digest), data)\n",
         "",
         "KeysAdvance",
@@ -698,7 +698,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A GC round ends after a fixed time, although a member is still fetching a large value.
     Mutant(
         "gc-round-not-extended",
-        "protocol/gc_agreement.py",
+        "replica/gc/agreement.py",
         "EXTENDED_ROUND_MS_MAX = 3_600_000",
         "EXTENDED_ROUND_MS_MAX = ROUND_MS_MAX",
         "SpaceComesBack",
@@ -707,7 +707,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A spoke whose GC round was aborted starts another at once, which aborts the round of the hub.
     Mutant(
         "aborted-gc-leader-restarts-at-once",
-        "node/gc/coordinator.py",
+        "replica/gc/coordinator.py",
         "self._next_round_ms = max(self._next_round_ms, now_ms + 5 * RETRY_MS)",
         "pass",
         "SpaceComesBack",
@@ -716,7 +716,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # Only the current version is served. If all nodes write the key, only a new node has to fetch it.
     Mutant(
         "kept-version-not-served",
-        "protocol/chunk_server.py",
+        "replica/chunks/server.py",
         "        data = self._find(version, sender)\n",
         "        data = None\n",
         "BootstrapEnds",
@@ -726,7 +726,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A snapshot is ingested, with its node clock, before all its rows have arrived.
     Mutant(
         "snapshot-ingested-before-its-end",
-        "node/snapshots/receiver.py",
+        "replica/bootstrap/snapshots/receiver.py",
         "        if transfer is None or not transfer.is_complete:\n",
         "        if transfer is None or not transfer.received_bytes:\n",
         "NodeClockIsHonest",

@@ -2,15 +2,15 @@
 
 from tests.simulation.world.mutant import Mutant
 
-_STAGER = "node/replication/entry_stager.py"
-_ORDER = "node/replication/write_order.py"
+_STAGER = "replica/merging/entry_stager.py"
+_ORDER = "replica/quorums/write_order.py"
 _CHECKER, _HISTORIES = "MajorityWritesKeepOrder", "majority_writes"
 
 MAJORITY_WRITE_MUTANTS = (
     # A peer confirms a write without saying that it has lost there.
     Mutant(
         "contested-write-is-not-reported",
-        "node/replication/ack_responder.py",
+        "replica/quorums/ack_responder.py",
         "self._uncontested.contested_among(writer, counters)",
         "()",
         _CHECKER,
@@ -51,7 +51,7 @@ MAJORITY_WRITE_MUTANTS = (
     # A write whose precondition fails is stored all the same.
     Mutant(
         "refused-write-is-stored",
-        "node/write_path/datatypes/element_writes.py",
+        "replica/writes/datatypes/element_writes.py",
         "    if rejection is not None:\n",
         "    if rejection is not None:\n        _stage_value(state, write.value)\n",
         "RefusedWritesVanish",

@@ -1,4 +1,4 @@
-"""Mutants of the rules in ``node/gc/horizon_state.py``, which keep a key deleted when several nodes return.
+"""Mutants of ``replica/gc/horizon_state.py``, whose rules keep a key deleted when several nodes return.
 
 ``scenarios/missed_horizons.py`` and ``scenarios/horizon_races.py`` have their experiments.
 """
@@ -10,7 +10,7 @@ MISSED_HORIZON_MUTANTS = (
     # A responder that is behind accepts an initiator that has not heard of its latest horizon.
     Mutant(
         "unaware-initiator-accepted",
-        "node/replication/exchange_gate.py",
+        "replica/repair/anti_entropy.py",
         "elif senders_latest_id < latest.id:",
         "elif senders_latest_id < horizon.id:",
         "HorizonsCoverDeletes",
@@ -19,7 +19,7 @@ MISSED_HORIZON_MUTANTS = (
     # A responder accepts an initiator that is behind a horizon of which the responder has not heard.
     Mutant(
         "unaware-responder-accepts",
-        "node/replication/exchange_gate.py",
+        "replica/repair/anti_entropy.py",
         " or senders_latest_id > latest.id:",
         ":",
         "HorizonsCoverDeletes",
@@ -28,7 +28,7 @@ MISSED_HORIZON_MUTANTS = (
     # An initiator does not say which horizon it is behind.
     Mutant(
         "latest-horizon-not-sent",
-        "protocol/anti_entropy/initiator.py",
+        "replica/repair/initiator.py",
         "snapshot.latest_horizon.id if snapshot.is_behind else NO_HORIZON",
         "NO_HORIZON",
         "Convergence",
@@ -38,7 +38,7 @@ MISSED_HORIZON_MUTANTS = (
     # A responder assumes that an initiator that is behind knows the latest horizon.
     Mutant(
         "latest-horizon-assumed",
-        "node/replication/exchange_gate.py",
+        "replica/repair/anti_entropy.py",
         "request.latest_horizon_id if request.is_behind",
         "latest.id if request.is_behind",
         "HorizonsCoverDeletes",
@@ -48,7 +48,7 @@ MISSED_HORIZON_MUTANTS = (
     # A responder that is behind answers an unaware initiator with its effective horizon.
     Mutant(
         "effective-horizon-shared",
-        "node/replication/exchange_gate.py",
+        "replica/repair/anti_entropy.py",
         "FrontierShare(latest.encode())",
         "FrontierShare(horizon.encode())",
         "Convergence",
@@ -57,8 +57,8 @@ MISSED_HORIZON_MUTANTS = (
     # An exchange goes on although a node has heard of a later horizon.
     Mutant(
         "exchange-outlives-latest-horizon",
-        "node/replication/exchange_gate.py",
-        "if (self._horizon_id, self.latest_id) != current_ids:",
+        "replica/repair/anti_entropy.py",
+        "if (self._horizon_id, self._latest_id) != current_ids:",
         "self.latest_id = current_ids[1]\n        if self._horizon_id != current_ids[0]:",
         "HorizonsCoverDeletes",
         "early_push_overtakes_clock",
@@ -66,7 +66,7 @@ MISSED_HORIZON_MUTANTS = (
     # An initiator trusts a responder that covers only its effective horizon.
     Mutant(
         "peer-tested-against-effective-horizon",
-        "protocol/anti_entropy/initiator.py",
+        "replica/repair/initiator.py",
         "self._snapshot.latest_horizon.seen",
         "self._snapshot.gc_horizon.seen",
         "HorizonsCoverDeletes",
@@ -75,7 +75,7 @@ MISSED_HORIZON_MUTANTS = (
     # A large entry stays trusted although the node has heard of a later horizon while fetching it.
     Mutant(
         "entry-outlives-latest-horizon",
-        "node/replication/stale_filter.py",
+        "replica/merging/stale_filter.py",
         " or origin.horizon_id != self._horizon_state.latest.id",
         "",
         "HorizonsCoverDeletes",
@@ -84,7 +84,7 @@ MISSED_HORIZON_MUTANTS = (
     # -- rule 2: a node that is behind adopts a clock only if the peer has checked every row that may be stale
     Mutant(
         "initiator-adopts-clock-over-unchecked-rows",
-        "node/replication/exchange_merges.py",
+        "replica/repair/exchange_merges.py",
         "if is_clock and not self._horizon_state.may_adopt_clock(exchange.batch_number):",
         "if False:",
         "HorizonsCoverDeletes",
@@ -92,7 +92,7 @@ MISSED_HORIZON_MUTANTS = (
     ),
     Mutant(
         "responder-adopts-clock-over-unchecked-rows",
-        "node/replication/exchange_merges.py",
+        "replica/repair/exchange_merges.py",
         "if not self._horizon_state.may_adopt_clock(batch_number):",
         "if False:",
         "HorizonsCoverDeletes",
@@ -101,7 +101,7 @@ MISSED_HORIZON_MUTANTS = (
     # An old write that arrives during an exchange goes unnoticed.
     Mutant(
         "unchecked-write-not-recorded",
-        "node/replication/entry_stager.py",
+        "replica/merging/entry_stager.py",
         "if is_unchecked and len(job.updates) > update_count:",
         "if False:",
         "HorizonsCoverDeletes",
@@ -110,7 +110,7 @@ MISSED_HORIZON_MUTANTS = (
     # An entry from an exchange counts as checked although its sender is behind too.
     Mutant(
         "sender-that-is-behind-vouches",
-        "node/replication/stale_filter.py",
+        "replica/merging/stale_filter.py",
         "(isinstance(origin, ExchangeOrigin) and not self.may_be_stale(origin))",
         "isinstance(origin, ExchangeOrigin)",
         "HorizonsCoverDeletes",
@@ -119,7 +119,7 @@ MISSED_HORIZON_MUTANTS = (
     # Rows that are not committed yet when the node hears of the horizon count as checked.
     Mutant(
         "uncommitted-rows-count-as-checked",
-        "node/gc/horizon_state.py",
+        "replica/gc/horizon_state.py",
         "            self.record_unchecked_rows()  # those that are not committed yet\n",
         "",
         "HorizonsCoverDeletes",
@@ -128,7 +128,7 @@ MISSED_HORIZON_MUTANTS = (
     # The batch that is being committed when an exchange opens counts as compared.
     Mutant(
         "batch-in-flight-counts-as-compared",
-        "node/write_path/group_commit.py",
+        "replica/writes/group_commit.py",
         "self.open_batch_number - (2 if self.is_writing else 1)",
         "self.open_batch_number - 1",
         "HorizonsCoverDeletes",
@@ -137,7 +137,7 @@ MISSED_HORIZON_MUTANTS = (
     # A stale row that has got a new sibling since it was pushed counts as checked.
     Mutant(
         "changed-stale-row-counts-as-checked",
-        "node/replication/exchange_merges.py",
+        "replica/repair/exchange_merges.py",
         "if not isinstance(current, LwwRegister):\n                return False",
         "if not isinstance(current, LwwRegister):\n                return True",
         "HorizonsCoverDeletes",
@@ -146,7 +146,7 @@ MISSED_HORIZON_MUTANTS = (
     # A new TTL saves a value that the peer has reported as deleted.
     Mutant(
         "new-ttl-saves-stale-row",
-        "node/replication/exchange_merges.py",
+        "replica/repair/exchange_merges.py",
         "if current.dot not in sent_dots:",
         "if True:",
         "HorizonsCoverDeletes",
@@ -155,7 +155,7 @@ MISSED_HORIZON_MUTANTS = (
     # A node that is behind is not told that the responder has replaced the value that it pushed.
     Mutant(
         "replaced-value-not-reported",
-        "node/replication/stale_filter.py",
+        "replica/merging/stale_filter.py",
         "job.stale_results[index] = ROW_OUTDATED",
         "pass",
         "HorizonsCoverDeletes",
@@ -164,7 +164,7 @@ MISSED_HORIZON_MUTANTS = (
     # A node that is behind is told to drop a tombstone, although the deleted write may yet arrive.
     Mutant(
         "tombstone-reported-as-stale",
-        "node/replication/stale_filter.py",
+        "replica/merging/stale_filter.py",
         "if not (is_row_gone and remote.is_tombstone):",
         "if True:",
         "HorizonsCoverDeletes",
@@ -173,7 +173,7 @@ MISSED_HORIZON_MUTANTS = (
     # -- rule 3: a new horizon keeps the applied writes of the one that it replaces
     Mutant(
         "applied-writes-of-replaced-horizon-dropped",
-        "node/gc/horizon_state.py",
+        "replica/gc/horizon_state.py",
         "self.effective.seen.join(self.applied_writes)",
         "self.effective.seen",
         "HorizonsCoverDeletes",

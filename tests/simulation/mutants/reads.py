@@ -2,11 +2,11 @@
 
 from tests.simulation.world.mutant import Mutant
 
-_POLLS = "node/replication/clock_polls.py"
-_QUORUM = "node/replication/read_quorum.py"
-_ROWS = "node/replication/row_polls.py"
-_COMMIT = "node/write_path/group_commit.py"
-_POSITIONS = "node/write_path/commit_positions.py"
+_POLLS = "replica/repair/clock_polls.py"
+_QUORUM = "replica/quorums/read_quorum.py"
+_ROWS = "replica/quorums/row_polls.py"
+_COMMIT = "replica/writes/group_commit.py"
+_POSITIONS = "replica/writes/commit_positions.py"
 _CHECKER = "ReadsReflectCopies"
 
 READ_MUTANTS = (
@@ -40,7 +40,7 @@ READ_MUTANTS = (
     # An exchange counts as proof of having the peer's writes, although one of them was rejected.
     Mutant(
         "incomplete-exchange-counts-for-a-read",
-        "protocol/anti_entropy/initiator.py",
+        "replica/repair/initiator.py",
         "return self.phase is ExchangePhase.COMPLETE and (is_repaired or not self.found_difference)",
         "return True",
         _CHECKER,
@@ -131,7 +131,7 @@ READ_MUTANTS = (
     # A node judges its own tokens by its node clock, which omits writes that it has.
     Mutant(
         "own-token-needs-the-node-clock",
-        "node/replica_queries.py",
+        "replica/queries.py",
         "if session.issued_at is not None and ",
         "if False and ",
         "OwnSessionIsServed",

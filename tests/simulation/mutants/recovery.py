@@ -6,7 +6,7 @@ RECOVERY_MUTANTS = (
     # -- what a node stores about a member is what it last knew
     Mutant(
         "return-of-member-not-stored",
-        "protocol/swim/member_rows.py",
+        "replica/membership/swim/member_rows.py",
         "if _without_suspicion(claim) != _without_suspicion(peer.claim) or",
         "if (not claim.is_present and claim != peer.claim) or",
         "ForgettingWaits",
@@ -15,7 +15,7 @@ RECOVERY_MUTANTS = (
     # After a restart, a peer's fuller record of a stopped member counts as a new departure.
     Mutant(
         "restart-resets-departure-time",
-        "node/membership/absent_members.py",
+        "replica/membership/absent_members.py",
         "elif peer.claim != self._claims.get(replica):",
         "else:",
         "DepartedMembersAreForgotten",
@@ -24,7 +24,7 @@ RECOVERY_MUTANTS = (
     # -- members find each other without a seed
     Mutant(
         "stopped-members-never-contacted",
-        "protocol/swim/membership.py",
+        "replica/membership/swim/membership.py",
         "            self._contact_stopped_member()\n",
         "",
         "ChecksPassTruly",
@@ -32,7 +32,7 @@ RECOVERY_MUTANTS = (
     ),
     Mutant(
         "only-isolated-nodes-contact-stopped-members",
-        "protocol/swim/membership.py",
+        "replica/membership/swim/membership.py",
         "if not table.stopped:",
         "if not table.stopped or table.has_live:",
         "MembersReunite",
@@ -40,7 +40,7 @@ RECOVERY_MUTANTS = (
     ),
     Mutant(
         "search-for-stopped-member-alarms-stranger",
-        "node/membership/cluster_check.py",
+        "replica/membership/cluster_check.py",
         "hello.seeks_stopped_member",
         "False",
         "NodesAreHealthy",
@@ -49,7 +49,7 @@ RECOVERY_MUTANTS = (
     # -- member tables converge
     Mutant(
         "older-record-hears-of-no-removal",
-        "protocol/swim/state_sync.py",
+        "replica/membership/swim/state_sync.py",
         "if row.shared_claim.outranks(digest.claim) and not sends_record:",
         "if row.shared_claim.outranks(digest.claim) and remote_version >= local_version:",
         "MemberTablesAgree",
@@ -58,7 +58,7 @@ RECOVERY_MUTANTS = (
     # A peer is told to forget a member, even if it knows a later incarnation.
     Mutant(
         "removal-outranks-refutation",
-        "protocol/swim/state_sync.py",
+        "replica/membership/swim/state_sync.py",
         "        if row.shared_claim.outranks(digest.claim) and not sends_record:\n",
         "        if row.is_forgotten:\n"
         "            forgotten = digest.claim.with_state(MemberState.FORGOTTEN)\n"
@@ -70,7 +70,7 @@ RECOVERY_MUTANTS = (
     # Each measurement makes a new version of the member record, so the tables never stay equal.
     Mutant(
         "unchanged-load-is-republished",
-        "node/health.py",
+        "replica/health/reporter.py",
         "elif record != local:",
         "else:",
         "IdleClustersAreQuiet",
@@ -79,7 +79,7 @@ RECOVERY_MUTANTS = (
     # -- only a majority that is really running forgets by timer
     Mutant(
         "stored-members-make-a-majority",
-        "node/membership/absent_members.py",
+        "replica/membership/absent_members.py",
         " or not may_forget:\n"
         "                self._due_ms.pop(replica, None)\n"
         "            elif self._has_heard_majority(peer.member, now.monotonic_ms):",
@@ -89,7 +89,7 @@ RECOVERY_MUTANTS = (
     ),
     Mutant(
         "unheard-members-make-a-majority",
-        "node/membership/absent_members.py",
+        "replica/membership/absent_members.py",
         "return self._membership.table.has_running_majority(since_ms)",
         "return True",
         "OnlyMajoritiesForget",
@@ -97,7 +97,7 @@ RECOVERY_MUTANTS = (
     ),
     Mutant(
         "new-majority-forgets-at-once",
-        "node/membership/absent_members.py",
+        "replica/membership/absent_members.py",
         "return now_ms >= self._majority_since_ms + self._short_wait_ms",
         "return True",
         "RunningMembersStay",
@@ -106,7 +106,7 @@ RECOVERY_MUTANTS = (
     # -- a node that is rightly alone collects its garbage and serves majorities
     Mutant(
         "last-node-waits-for-its-seed",
-        "node/membership/cluster_search.py",
+        "replica/membership/cluster_search.py",
         "if discovery.is_settled and",
         "if False and",
         "SpaceComesBack",
@@ -114,7 +114,7 @@ RECOVERY_MUTANTS = (
     ),
     Mutant(
         "node-with-data-waits-for-join-target",
-        "node/membership/cluster_search.py",
+        "replica/membership/cluster_search.py",
         "target in check.first_join_targets and ",
         "",
         "NodesAreHealthy",
@@ -122,7 +122,7 @@ RECOVERY_MUTANTS = (
     ),
     Mutant(
         "empty-local-ports-count-as-silent-seeds",
-        "node/membership/cluster_search.py",
+        "replica/membership/cluster_search.py",
         "self._tried_ports.add(to)",
         "pass",
         "SpaceComesBack",
@@ -140,7 +140,7 @@ RECOVERY_MUTANTS = (
     # -- an address conflict is reported, and the refused member stays
     Mutant(
         "refused-member-counts-as-replaced",
-        "protocol/swim/membership.py",
+        "replica/membership/swim/membership.py",
         "if not self.conflicts.is_refused(replica, now_ms):",
         "if True:",
         "RunningMembersStay",
@@ -149,7 +149,7 @@ RECOVERY_MUTANTS = (
     # The process that holds the address never hears from the refused one, and forgets it for everyone.
     Mutant(
         "notice-of-refusal-ignored",
-        "protocol/swim/membership.py",
+        "replica/membership/swim/membership.py",
         "self.conflicts.handle_notices(message.claims, now_ms)",
         "pass",
         "RunningMembersStay",
@@ -157,7 +157,7 @@ RECOVERY_MUTANTS = (
     ),
     Mutant(
         "address-refusal-ignored",
-        "node/replica.py",
+        "replica/replica.py",
         "self._peers.handle_address_refused(address, source_ip, now.monotonic_ms)",
         "pass",
         "ConflictsAreReported",

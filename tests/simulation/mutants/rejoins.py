@@ -6,7 +6,7 @@ REJOIN_MUTANTS = (
     # An exchange goes on although the removal of the stale rows was not committed.
     Mutant(
         "exchange-outlives-lost-removals",
-        "node/commit_handler.py",
+        "replica/commit_handler.py",
         "            self._abort_exchange_if_removals_lost(pending)\n",
         "",
         "HorizonsCoverDeletes",
@@ -15,7 +15,7 @@ REJOIN_MUTANTS = (
     # A node that is behind adopts the clock of a peer that has not checked all its entries.
     Mutant(
         "clock-adopted-with-unchecked-entries",
-        "protocol/anti_entropy/clock_swap.py",
+        "replica/repair/clock_swap.py",
         "if self._is_behind:",
         "if False:",
         "HorizonsCoverDeletes",
@@ -24,7 +24,7 @@ REJOIN_MUTANTS = (
     # An entry that the peer has rejected counts as checked.
     Mutant(
         "rejected-push-counts-as-checked",
-        "protocol/anti_entropy/repair_phase.py",
+        "replica/repair/repair_phase.py",
         "if response.rejected_count:",
         "if False:",
         "HorizonsCoverDeletes",
@@ -33,7 +33,7 @@ REJOIN_MUTANTS = (
     # An entry that was withheld from a full disk counts as checked.
     Mutant(
         "withheld-push-counts-as-checked",
-        "protocol/anti_entropy/repair_phase.py",
+        "replica/repair/repair_phase.py",
         "if self._full_disk_filter.has_withheld:",
         "if False:",
         "HorizonsCoverDeletes",

@@ -1,4 +1,4 @@
-"""Scenarios of GC rounds that leave out members (``node/gc/partial_rounds.py``). Each raises ``Violation``.
+"""Scenarios of the partial GC rounds that leave out members. Each raises ``Violation``.
 
 Times are seconds on the scenario's clock. A member is forgotten after 40, and a tombstone overdue after 46.
 """
@@ -6,7 +6,7 @@ Times are seconds on the scenario's clock. A member is forgotten after 40, and a
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key, make_key
-from kvgossip.node.write_path.operations import Change, Increment, Touch, Write
+from kvgossip.replica.writes.operations import Change, Increment, Touch, Write
 from kvgossip.sim.hosts import EPOCH_MS
 from kvgossip.sim.instant_cluster import InstantNode
 from kvgossip.wire.codec import decode_frame, encode

@@ -8,9 +8,9 @@ from functools import partial
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.model.version_lineage import SUPERSEDED_DOTS_MAX
-from kvgossip.node.interface.status import WriteAckReport
-from kvgossip.node.replication.write_acks import AckGoal, Quorum
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.interface.status import WriteAckReport
+from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
+from kvgossip.replica.writes.operations import Write
 from kvgossip.sim.scheduler import MS
 from kvgossip.wire.messages import Chunk, ExchangeOpen
 from tests.simulation.checkers.durability import CopiesAreReal

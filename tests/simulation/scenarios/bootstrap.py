@@ -13,7 +13,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.ids import Key
 from kvgossip.model.member import DATA_INCOMPLETE, STARTING
-from kvgossip.node.lifecycle.bootstrap_peers import DISCOVERY_MS, SOURCE_TIMEOUT_MS
+from kvgossip.replica.bootstrap.bootstrap_peers import DISCOVERY_MS, SOURCE_TIMEOUT_MS
 from kvgossip.wire.codec import encode
 from kvgossip.wire.messages import (
     ExchangeOpen,

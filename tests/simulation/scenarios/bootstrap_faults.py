@@ -8,7 +8,7 @@ data center.
 from collections.abc import Callable, Sequence
 
 from kvgossip.config import Tuning
-from kvgossip.node.lifecycle.bootstrap_peers import SOURCE_TIMEOUT_MS
+from kvgossip.replica.bootstrap.bootstrap_peers import SOURCE_TIMEOUT_MS
 from tests.simulation.checkers.absence import AbsenceIsKnown
 from tests.simulation.checkers.bootstrap import WholeBeforeServing
 from tests.simulation.experiments.harness import Harness

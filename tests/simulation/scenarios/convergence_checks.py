@@ -6,8 +6,8 @@ Gossip delivers the new writes, but no anti-entropy exchange can begin until the
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
-from kvgossip.node.gc.scanner import STEP_ROWS
-from kvgossip.node.interface.status import ConvergenceReport
+from kvgossip.replica.gc.scanner import STEP_ROWS
+from kvgossip.replica.interface.status import ConvergenceReport
 from kvgossip.sim.hosts import SYNC_US
 from kvgossip.sim.scheduler import MS
 from kvgossip.wire.messages import ClockShared, ExchangeOpen, Message, RootAnswer, RumorPush

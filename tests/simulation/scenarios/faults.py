@@ -10,9 +10,9 @@ from unittest.mock import patch
 from kvgossip.config import CHUNK_BYTES, Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
-from kvgossip.node.interface.status import WriteAckReport
-from kvgossip.node.lifecycle.graceful_leave import LEAVE_TIMEOUT_MS
-from kvgossip.node.replication.write_acks import AckGoal, Quorum
+from kvgossip.replica.graceful_leave import LEAVE_TIMEOUT_MS
+from kvgossip.replica.interface.status import WriteAckReport
+from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from kvgossip.sim.scheduler import MS
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import RumorPush
@@ -130,7 +130,7 @@ def fast_clock(seed: int) -> None:
     harness.run_and_check(SETTLE_MS)
 
 
-@patch("kvgossip.protocol.peer_selection.CROSS_ZONE_SHARE", 0.001)
+@patch("kvgossip.replica.membership.peer_selection.CROSS_ZONE_SHARE", 0.001)
 def outvoted_clock(seed: int) -> None:
     """A node shares its zone with two slow clocks, and seldom probes the accurate majority elsewhere."""
     zones = ("a", "a", "a", "b", "b")

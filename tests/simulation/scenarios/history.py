@@ -8,7 +8,7 @@ from collections.abc import Callable
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.node.write_path.operations import Increment, Purge, SetPolicy
+from kvgossip.replica.writes.operations import Increment, Purge, SetPolicy
 from kvgossip.sim.scheduler import MS
 from tests.simulation.clients.counter_clients import COUNTER_KEYS
 from tests.simulation.experiments.harness import Harness

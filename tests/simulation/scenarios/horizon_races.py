@@ -12,7 +12,7 @@ from itertools import permutations
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, Kind, make_key
-from kvgossip.node.write_path.operations import Change, Touch, Write
+from kvgossip.replica.writes.operations import Change, Touch, Write
 from kvgossip.sim.hosts import EPOCH_MS, SYNC_US
 from kvgossip.sim.scheduler import MS, Action
 from kvgossip.wire import messages

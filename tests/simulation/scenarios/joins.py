@@ -7,7 +7,7 @@ Few seeds of ``simulation check`` produce these situations. Each scenario raises
 from collections.abc import Sequence
 
 from kvgossip.config import Tuning
-from kvgossip.node.lifecycle.bootstrap_peers import SOURCE_TIMEOUT_MS
+from kvgossip.replica.bootstrap.bootstrap_peers import SOURCE_TIMEOUT_MS
 from tests.simulation.checkers.bootstrap import WholeBeforeServing
 from tests.simulation.checkers.identity import ClustersStayApart
 from tests.simulation.checkers.node_clock import NodeClockIsHonest

@@ -7,7 +7,7 @@ server, so a dictionary is the model. There are two checks, which raise ``Violat
 * ``RefusedWritesVanish``: the value of a refused write is never on any disk.
 
 The service layer is not part of the simulator, so ``_Client`` takes the same steps, by the same rules
-(``must_catch_up`` and ``node/replication/write_order.py``).
+(``must_catch_up`` and ``replica/quorums/write_order.py``).
 """
 
 from collections.abc import Callable
@@ -15,13 +15,13 @@ from functools import partial
 
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key
-from kvgossip.node.interface.results import NoChange, Rejected, Written
-from kvgossip.node.interface.status import ReadQuorumReport, WriteAckReport
-from kvgossip.node.read_path.view import View, read_view
-from kvgossip.node.replication.row_polls import must_catch_up, rows_read_by
-from kvgossip.node.replication.write_acks import AckGoal, Quorum
-from kvgossip.node.replication.write_order import ContestedPut, is_ordered_put
-from kvgossip.node.write_path.operations import Condition, DropCollection, Increment, Touch, Write
+from kvgossip.replica.interface.results import NoChange, Rejected, Written
+from kvgossip.replica.interface.status import ReadQuorumReport, WriteAckReport
+from kvgossip.replica.quorums.row_polls import must_catch_up, rows_read_by
+from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
+from kvgossip.replica.quorums.write_order import ContestedPut, is_ordered_put
+from kvgossip.replica.reads.view import View, read_view
+from kvgossip.replica.writes.operations import Condition, DropCollection, Increment, Touch, Write
 from kvgossip.sim.hosts import EPOCH_MS
 from kvgossip.wire.messages import ExchangeOpen, RumorAnswer, RumorIds, RumorPush, WriteTold
 from tests.simulation.clients.counter_clients import COUNTER_KEYS

@@ -10,9 +10,9 @@ from kvgossip.config import CLOCK_RANGES_MAX, Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.idempotency_record import idempotency_record_key
 from kvgossip.model.ids import Address, Key, Kind, make_key
-from kvgossip.node.gc.scanner import STEP_ROWS
-from kvgossip.node.replication.write_acks import AckGoal
-from kvgossip.node.write_path.operations import Condition, Increment, Touch, Write
+from kvgossip.replica.gc.scanner import STEP_ROWS
+from kvgossip.replica.quorums.write_acks import AckGoal
+from kvgossip.replica.writes.operations import Condition, Increment, Touch, Write
 from kvgossip.sim.scheduler import MS
 from kvgossip.wire.codec import decode, encode
 from kvgossip.wire.messages import ClockShared, ExchangeOpen, HandoverTold, InlineEntry, RumorPush

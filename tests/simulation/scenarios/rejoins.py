@@ -9,7 +9,7 @@ from msgspec import structs
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.node.health import Vitals
+from kvgossip.replica.health.reporter import Vitals
 from kvgossip.wire.messages import Chunk, ExchangeOpen, Give, Given, MemberMessage
 from tests.simulation.checkers.deletes import NoResurrection
 from tests.simulation.experiments.harness import Harness

@@ -7,7 +7,7 @@ must find every key that it has read before (``MonotonicReads``). No key is dele
 from kvgossip.config import CLOCK_RANGES_MAX
 from kvgossip.model.ids import Key
 from kvgossip.model.tokens.session_token import Session, decode_session
-from kvgossip.node.replication.write_acks import AckGoal, Quorum
+from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from kvgossip.wire.codec import decode, encode
 from kvgossip.wire.messages import ExchangeOpen, InlineEntry, RumorPush
 from tests.simulation.clients.quorum_clients import WAIT_MS, QuorumRequests

@@ -2,9 +2,9 @@
 
 from tests.simulation.world.mutant import Mutant
 
-_RUMORS = "protocol/gossip/rumor_mongering.py"
-_BATCH_PEERS = "protocol/gossip/batch_peers.py"
-_BATCH_RUMORS = "protocol/gossip/batch_rumors.py"
+_RUMORS = "replica/gossip/rumor_mongering.py"
+_BATCH_PEERS = "replica/gossip/batch_peers.py"
+_BATCH_RUMORS = "replica/gossip/batch_rumors.py"
 _ALL_HAVE_IT = "if self.peers.links.keys() <= batch.known_by:"
 
 SPREAD_MUTANTS = (
@@ -50,7 +50,7 @@ SPREAD_MUTANTS = (
     # A node keeps asking the first peer that announced a batch, although its pushes are lost.
     Mutant(
         "batch-requested-from-one-peer-only",
-        "protocol/gossip/batch_inbox.py",
+        "replica/gossip/batch_inbox.py",
         "patience_ms = 2 * earlier.patience_ms",
         "return False",
         "WritesReachZone",
@@ -155,7 +155,7 @@ SPREAD_MUTANTS = (
     # Rumors have no ring, and go to random peers only.
     Mutant(
         "rumors-without-a-ring",
-        "protocol/gossip/hot_rumors.py",
+        "replica/gossip/hot_rumors.py",
         "        and tuning.fanout > 1\n",
         "        and False\n",
         "ValuesArriveOnce",
@@ -174,7 +174,7 @@ SPREAD_MUTANTS = (
     # The dot of a write that has lost a conflict is not passed on.
     Mutant(
         "losing-write-ends-its-rumor",
-        "node/replication/forwarder.py",
+        "replica/gossip/forwarder.py",
         "            if job.absorbed:\n",
         "            if False:\n",
         "DotsReachAll",

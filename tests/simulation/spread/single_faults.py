@@ -12,7 +12,7 @@ from typing import NamedTuple
 from kvgossip.config import AUTOMATIC_FANOUT, Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
-from kvgossip.protocol.gossip.ring import is_in_arc, ring_point
+from kvgossip.replica.gossip.ring import is_in_arc, ring_point
 from kvgossip.sim.scheduler import MS, SECOND
 from kvgossip.wire import messages
 from kvgossip.wire.codec import decode, encode

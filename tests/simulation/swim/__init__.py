@@ -6,6 +6,6 @@ detection and recovery, and ``bounds`` checks that overhead stays bounded.
 ``swim_report.py`` runs the full-size experiments, and prints the first paragraph of each one's docstring.
 ``mutants`` lists the bugs that they must detect.
 
-``protocol/swim`` defines the terms. A *false down* is a responsive node being declared down. A *frozen* node
-is paused, and its frames queue up until it is thawed.
+``replica/membership/swim`` defines the terms. A *false down* is a responsive node being declared down. A
+*frozen* node is paused, and its frames queue up until it is thawed.
 """

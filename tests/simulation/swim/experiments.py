@@ -9,7 +9,7 @@ Each experiment builds a cluster, injects a fault, checks its invariants and ret
 
 from kvgossip.model.ids import Address
 from kvgossip.model.member import MemberState
-from kvgossip.protocol.peer_selection import CROSS_ZONE_SHARE
+from kvgossip.replica.membership.peer_selection import CROSS_ZONE_SHARE
 from tests.simulation.swim.cluster import MemberCluster
 from tests.simulation.swim.node import MemberNode
 from tests.simulation.world.checker import Violation

@@ -11,10 +11,10 @@ from random import Random
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Member, MemberRow, MemberState
-from kvgossip.node.membership.handshake import MEMBER_MESSAGES, MEMBER_TABLE_MESSAGES
-from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.swim.member_table import MemberChange
-from kvgossip.protocol.swim.membership import Membership
+from kvgossip.replica.interface.outbox import Outbox
+from kvgossip.replica.membership.handshake import MEMBER_MESSAGES, MEMBER_TABLE_MESSAGES
+from kvgossip.replica.membership.swim.member_table import MemberChange
+from kvgossip.replica.membership.swim.membership import Membership
 from kvgossip.wire import codec
 from tests.simulation.world.checker import Violation
 

@@ -14,7 +14,7 @@ from kvgossip.model.causality.hlc import stamp_at
 from kvgossip.model.crdt.expiry import NO_TTL
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId, is_element
-from kvgossip.node.write_path.operations import Change, Increment, Touch, Write
+from kvgossip.replica.writes.operations import Change, Increment, Touch, Write
 from tests.simulation.ttl.commands import DATA_TYPES, Action, Event, Request
 from tests.simulation.ttl.node import Node, Rows, merge, read, sweep, write
 

@@ -20,19 +20,19 @@ from kvgossip.model.crdt.expiry import NO_TTL, CollectionExpiry
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry, encode_entry
 from kvgossip.model.ids import Generation, Key, ReplicaId, StartNumber, element_bounds, is_collection_key
-from kvgossip.node.interface.effects import EffectQueue, Now
-from kvgossip.node.interface.identity import Identity
-from kvgossip.node.interface.results import Rejected, Written
-from kvgossip.node.read_path.range_delete import CollectionDelete
-from kvgossip.node.read_path.scan import Scan
-from kvgossip.node.read_path.staged_store import StagedStore
-from kvgossip.node.read_path.view import view_of
-from kvgossip.node.write_path.committed_rows import RowReader
-from kvgossip.node.write_path.datatypes.routing import stage_increment_or_expiry, stage_write
-from kvgossip.node.write_path.group_commit import GroupCommit
-from kvgossip.node.write_path.operations import Change, DropCollection, Increment, Touch, Write
-from kvgossip.node.write_path.staging_area import NO_PREFETCH
-from kvgossip.node.write_path.writer_id import DotIssuer
+from kvgossip.replica.interface.effects import EffectQueue, Now
+from kvgossip.replica.interface.identity import Identity
+from kvgossip.replica.interface.results import Rejected, Written
+from kvgossip.replica.reads.range_delete import CollectionDelete
+from kvgossip.replica.reads.scan import Scan
+from kvgossip.replica.reads.staged_store import StagedStore
+from kvgossip.replica.reads.view import view_of
+from kvgossip.replica.writes.committed_rows import RowReader
+from kvgossip.replica.writes.datatypes.routing import stage_increment_or_expiry, stage_write
+from kvgossip.replica.writes.group_commit import GroupCommit
+from kvgossip.replica.writes.operations import Change, DropCollection, Increment, Touch, Write
+from kvgossip.replica.writes.staging_area import NO_PREFETCH
+from kvgossip.replica.writes.writer_id import DotIssuer
 from kvgossip.store.memory import MemoryStore
 
 Rows = tuple[tuple[Key, bytes], ...]

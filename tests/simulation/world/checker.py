@@ -19,11 +19,11 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.model.member import Member
-from kvgossip.node.history.reader import Version
-from kvgossip.node.interface.effects import Event
-from kvgossip.node.interface.status import MemberStatus, WriteAckReport
-from kvgossip.node.replication.write_acks import AckGoal
-from kvgossip.node.watches.target import WatchTarget
+from kvgossip.replica.history.reader import Version
+from kvgossip.replica.interface.effects import Event
+from kvgossip.replica.interface.status import MemberStatus, WriteAckReport
+from kvgossip.replica.quorums.write_acks import AckGoal
+from kvgossip.replica.watches.target import WatchTarget
 from tests.simulation.world.convergence_checks import PassedCheck
 from tests.simulation.world.frames import FrameContents
 from tests.simulation.world.history import ClientWrite, History, WriteOutcome, content_of

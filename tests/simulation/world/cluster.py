@@ -12,9 +12,9 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.ids import Address, Key
-from kvgossip.node.interface.effects import Commit, Done, Event, MemberEvent, Notify, Now, Send, Visible
-from kvgossip.node.membership.local_cluster import META_CLUSTER
-from kvgossip.node.replica import Replica
+from kvgossip.replica.interface.effects import Commit, Done, Event, MemberEvent, Notify, Now, Send, Visible
+from kvgossip.replica.membership.local_cluster import META_CLUSTER
+from kvgossip.replica.replica import Replica
 from kvgossip.sim.hosts import EPOCH_MS
 from kvgossip.sim.scheduler import MS, SECOND, Scheduler
 from kvgossip.store.interface import Batch

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from kvgossip.node.interface.status import ConvergenceReport
+from kvgossip.replica.interface.status import ConvergenceReport
 from tests.simulation.world.quorum_reads import StoredState
 
 

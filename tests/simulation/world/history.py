@@ -21,8 +21,8 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind
-from kvgossip.node.interface.results import Rejected, RejectReason, Written
-from kvgossip.node.write_path.operations import Condition
+from kvgossip.replica.interface.results import Rejected, RejectReason, Written
+from kvgossip.replica.writes.operations import Condition
 from tests.simulation.world.registers import Register
 
 

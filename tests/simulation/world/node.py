@@ -4,17 +4,16 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from random import Random
 
-from kvgossip.config import Tuning
+from kvgossip.config import DELTA_DOTS_MIN, Tuning
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.ids import Address, Key, ReplicaId, StartNumber
-from kvgossip.node.interface.effects import Now
-from kvgossip.node.interface.results import Ticket
-from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
-from kvgossip.node.membership.seed_list import SeedNames
-from kvgossip.node.replica import NodeProfile, Replica
-from kvgossip.protocol.anti_entropy.delta_scan import DELTA_DOTS_MIN
+from kvgossip.replica.interface.effects import Now
+from kvgossip.replica.interface.results import Ticket
+from kvgossip.replica.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
+from kvgossip.replica.membership.seed_list import SeedNames
+from kvgossip.replica.replica import NodeProfile, Replica
 from kvgossip.sim.hosts import EPOCH_MS
 from kvgossip.sim.scheduler import MS, Action
 from tests.simulation.world.checker import BootstrapState, ClockSample, NodeState

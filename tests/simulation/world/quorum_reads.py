@@ -8,7 +8,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.node.interface.status import ReadQuorumReport
+from kvgossip.replica.interface.status import ReadQuorumReport
 
 decode_row = lru_cache(maxsize=1_024)(decode_entry)
 """Cached, because most rows are the same on all nodes and from one read to the next."""

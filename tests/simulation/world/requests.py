@@ -12,14 +12,19 @@ from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import format_digest
 from kvgossip.model.ids import Key
-from kvgossip.node.interface.effects import Done, Now
-from kvgossip.node.interface.results import LeaveResult, NoChange, Rejected, Ticket, WriteOutcomes, Written
-from kvgossip.node.interface.status import ConvergenceReport, MemberStatus, ReadQuorumReport, WriteAckReport
-from kvgossip.node.read_path.view import View, read_view
-from kvgossip.node.replica import Replica
-from kvgossip.node.replication.write_acks import AckGoal
-from kvgossip.node.write_path.committed_rows import RowError
-from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Write
+from kvgossip.replica.interface.effects import Done, Now
+from kvgossip.replica.interface.results import LeaveResult, NoChange, Rejected, Ticket, WriteOutcomes, Written
+from kvgossip.replica.interface.status import (
+    ConvergenceReport,
+    MemberStatus,
+    ReadQuorumReport,
+    WriteAckReport,
+)
+from kvgossip.replica.quorums.write_acks import AckGoal
+from kvgossip.replica.reads.view import View, read_view
+from kvgossip.replica.replica import Replica
+from kvgossip.replica.writes.committed_rows import RowError
+from kvgossip.replica.writes.operations import NO_CONDITION, Change, Condition, Write
 from kvgossip.sim.scheduler import Scheduler
 from tests.simulation.world.checker import Checker
 from tests.simulation.world.history import ClientWrite, History, ObservedValues

@@ -13,9 +13,9 @@ from random import Random
 
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Address
-from kvgossip.node.health import Vitals
-from kvgossip.node.interface.effects import Now
-from kvgossip.node.replica import Replica
+from kvgossip.replica.health.reporter import Vitals
+from kvgossip.replica.interface.effects import Now
+from kvgossip.replica.replica import Replica
 from kvgossip.sim.scheduler import MS, SECOND, Action, Scheduler
 from tests.simulation.world.node import Input, SimNode
 

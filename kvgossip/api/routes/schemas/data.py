@@ -19,7 +19,7 @@ from kvgossip.api.routes.schemas.builders import (
 )
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.history.record import Source
-from kvgossip.node.history.reader import VersionState
+from kvgossip.replica.history.reader import VersionState
 from kvgossip.service.history.revert_plan import RevertAction
 from kvgossip.service.key_browser import FOLDER
 

@@ -25,7 +25,7 @@ from kvgossip.cli.bench.clock import now_s
 from kvgossip.cli.bench.link import BACKLOG_S, EmulatedLink, Lane, LinkShape
 from kvgossip.cli.bench.sides import Sides
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effects import Send
+from kvgossip.replica.interface.effects import Send
 from kvgossip.runtime.transport.compression import compress
 from kvgossip.runtime.transport.dial_scheduler import OVERLAP_INTERVAL_S
 from kvgossip.runtime.transport.handshake_pacer import HandshakePacer

@@ -20,11 +20,11 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Address, Key, Kind, ReplicaId, StartNumber, format_id, make_key
-from kvgossip.node.health import Vitals
-from kvgossip.node.interface.effects import Commit, Done, Now, Send
-from kvgossip.node.interface.results import Rejected, Result, Ticket, WriteOutcomes, Written
-from kvgossip.node.replica import NodeProfile, Replica
-from kvgossip.node.write_path.operations import Write
+from kvgossip.replica.health.reporter import Vitals
+from kvgossip.replica.interface.effects import Commit, Done, Now, Send
+from kvgossip.replica.interface.results import Rejected, Result, Ticket, WriteOutcomes, Written
+from kvgossip.replica.replica import NodeProfile, Replica
+from kvgossip.replica.writes.operations import Write
 from kvgossip.runtime.settings import reported_tuning
 from kvgossip.sim.hosts import EPOCH_MS, draw_commit_delays_us
 from kvgossip.sim.scheduler import MS, SECOND

@@ -19,7 +19,7 @@ from kvgossip.cli.bench.simulated.nodes import SimulatedNode
 from kvgossip.cli.bench.tasks import Progress
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.config import Tuning
-from kvgossip.node.replica import NodeProfile
+from kvgossip.replica.replica import NodeProfile
 from kvgossip.sim.hosts import address_of
 from kvgossip.sim.scheduler import Scheduler
 

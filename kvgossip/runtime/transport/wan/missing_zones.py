@@ -15,8 +15,8 @@ from math import inf
 from kvgossip.model.health import DESCRIPTIONS, HealthProblem
 from kvgossip.model.ids import Address
 from kvgossip.model.member import Member
-from kvgossip.node.interface.effects import Event
-from kvgossip.node.interface.status import MemberStatus
+from kvgossip.replica.interface.effects import Event
+from kvgossip.replica.interface.status import MemberStatus
 from kvgossip.runtime.transport.peer_state import LinkState
 from kvgossip.runtime.transport.wan.tuning import LONG_ROUND_TRIP_S
 

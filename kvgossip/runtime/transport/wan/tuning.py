@@ -19,7 +19,7 @@ from math import inf
 
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import Member
-from kvgossip.node.interface.effects import MemberEvent
+from kvgossip.replica.interface.effects import MemberEvent
 from kvgossip.runtime.transport import tcp
 from kvgossip.runtime.transport.compression import Compression, compress, decompress
 from kvgossip.runtime.transport.tcp import PathSample

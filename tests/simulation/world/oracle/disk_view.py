@@ -66,7 +66,7 @@ class DiskView:
     """The non-register rows that were garbage-collected on this disk."""
     clock: NodeClock = field(default_factory=NodeClock)
     clock_rest: NodeClock = field(default_factory=NodeClock)
-    """The rarely rewritten part of the node clock (``node/write_path/metadata.py``)."""
+    """The rarely rewritten part of the node clock (``replica/writes/metadata.py``)."""
     past_digests: set[tuple[Key, int]] = field(default_factory=set)
     """The digest of every row that was ever durable on this disk."""
     row_digests: dict[Key, int] = field(default_factory=dict)

@@ -1,0 +1,105 @@
+"""What a node does with the entries and the node clock that an exchange delivers."""
+
+import pytest
+
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.gc.horizon import GcHorizon
+from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.replica.interface.effects import Send
+from kvgossip.replica.repair.exchange_merges import HEAL_MS, ZONE_GOSSIPED_MAX
+from kvgossip.replica.writes.pending_batch import FetchOrigin, MergeJob
+from kvgossip.wire import codec, messages
+from tests.replica.manual_replica import ManualReplica, kv, run, with_tuning
+
+TUNING = with_tuning(exchange_interval_ms=3_600_000)
+
+
+def two_nodes() -> list[ManualReplica]:
+    nodes = [ManualReplica(f"n{i}", seeds=("n1",), tuning=TUNING, start=i) for i in (1, 2)]
+    run(nodes, 2_000)
+    return nodes
+
+
+def exchange(initiator: ManualReplica, responder: ManualReplica) -> None:
+    """Run an exchange, while gossip and the responder's own exchanges are lost."""
+
+    def is_lost(send: Send) -> bool:
+        message = codec.decode(send.data)
+        is_reverse = isinstance(message, messages.ExchangeOpen) and send.to == initiator.address
+        return is_reverse or isinstance(message, messages.RumorPush)
+
+    initiator.replica.request_anti_entropy(initiator.now)
+    initiator.pump()
+    run([initiator, responder], 100, drops=is_lost)
+
+
+def finish_fetch(node: ManualReplica, update_count: int, now_ms: int = 0) -> bool:
+    """Report a durable repair, and return whether its entries are to be gossiped."""
+    origin = FetchOrigin(1, 1)
+    updates = [(kv(f"k{i}"), 0) for i in range(update_count)]
+    job = MergeJob(Address("n2:1"), origin, bytearray(b"\1" * update_count), updates=updates)
+    return node.replica._components.exchanges.merges.finish_fetch(job, origin, now_ms)
+
+
+@pytest.mark.parametrize("can_merge", [True, False])
+def test_initiator_takes_entries_and_clocks_only_while_it_admits_merges(
+    monkeypatch: pytest.MonkeyPatch, can_merge: bool
+) -> None:
+    n1, n2 = two_nodes()
+    dot = n2.write(kv("k"), b"v").dot
+    monkeypatch.setattr(n1.replica._components.admission, "can_merge", lambda: can_merge)
+    exchange(n1, n2)
+    assert n1.bodies(kv("k")) == ([b"v"] if can_merge else [])
+    assert n1.replica.clock.covers(dot) == can_merge
+
+
+def test_accepted_push_does_not_mark_a_node_as_dropping_stale_rows() -> None:
+    n1, n2 = two_nodes()
+    state = n1.replica._components.horizon_state
+    state.observe(GcHorizon(2, n1.replica.clock.with_dots([Dot(ReplicaId(7), 1)])))
+    n2.replica._components.horizon_state.observe(state.latest)
+    n1.write(kv("k"), b"v")
+    exchange(n1, n2)
+    assert n2.bodies(kv("k")) == [b"v"]
+    assert state.is_behind
+    assert not state.is_dropping_stale_rows
+
+
+def test_only_a_small_repair_is_gossiped() -> None:
+    node = ManualReplica(tuning=TUNING)
+    assert finish_fetch(node, TUNING.hot_after_exchange_max)
+    assert not finish_fetch(node, TUNING.hot_after_exchange_max + 1)
+
+
+def test_a_larger_repair_is_gossiped_if_it_comes_from_another_zone(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = ManualReplica(tuning=TUNING)
+    monkeypatch.setattr(node.replica._components.exchanges.zone_router, "is_in_other_zone", lambda _: True)
+    assert finish_fetch(node, ZONE_GOSSIPED_MAX)
+    assert not finish_fetch(node, ZONE_GOSSIPED_MAX + 1)
+
+
+def test_a_limit_of_zero_also_applies_between_zones(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = ManualReplica(tuning=with_tuning(hot_after_exchange_max=0))
+    monkeypatch.setattr(node.replica._components.exchanges.zone_router, "is_in_other_zone", lambda _: True)
+    assert not finish_fetch(node, 1)
+
+
+def test_repairs_are_not_gossiped_until_some_time_after_a_large_partition() -> None:
+    node = ManualReplica()
+    merges = node.replica._components.exchanges.merges
+    merges.handle_partition(is_large=True, now_ms=0)
+    assert not finish_fetch(node, 1, now_ms=5_000)
+    merges.handle_partition(is_large=False, now_ms=5_000)
+    assert not finish_fetch(node, 1, now_ms=5_000 + HEAL_MS - 1)
+    assert finish_fetch(node, 1, now_ms=5_000 + HEAL_MS)
+
+
+@pytest.mark.parametrize("update_count", [0, 1])
+def test_zone_router_hears_only_of_repairs_that_changed_something(
+    monkeypatch: pytest.MonkeyPatch, update_count: int
+) -> None:
+    node, senders = ManualReplica(), []
+    router = node.replica._components.exchanges.zone_router
+    monkeypatch.setattr(router, "handle_merged", lambda sender, *_, **__: senders.append(sender))
+    finish_fetch(node, update_count)
+    assert len(senders) == update_count

@@ -1,0 +1,80 @@
+"""Stored rows without a TTL history still replicate, merge, expire, renew and are garbage-collected."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvgossip.model.crdt.entry import has_ttl_history
+from kvgossip.model.crdt.expiry import Expiry
+from kvgossip.model.encoding.entries import encode_entry
+from kvgossip.replica.writes.operations import Increment, Touch
+from tests.replica.writes.test_ttl_conflicts import COUNTER, GC_MS, LONG_MS, MAP, Pair, X
+
+TTL_MS = 8_000
+
+pytestmark = pytest.mark.parametrize(("owner", "key"), [(COUNTER, COUNTER), (MAP, X)], ids=["counter", "map"])
+
+
+def stage_in_old_format(replica, owner):
+    """Replace the row of a counter, set or map with one in which past expiries are permanent deletes."""
+    group_commit = replica._group_commit
+    _, row = group_commit.find_entry(owner, {})
+    ttl = row.expiry
+    old = replace(
+        row, expiry=Expiry(ttl.dot, ttl.stamp, ttl.at_ms, permanent_cutoff=ttl.previously_emptied_at)
+    )
+    assert not has_ttl_history(old)
+    summary = group_commit.summary_of(owner, row, group_commit.digest_of(owner, encode_entry(row)))
+    group_commit.stage_entry(
+        owner, old, encode_entry(old), replaced=summary, source=None, is_local_write=True
+    )
+
+
+def add_in_old_format(pair, node, increment, owner, ttl_ms):
+    """Increment and set the TTL. The row is converted before the commit, so that no history is gossiped."""
+    node.replica.write([increment, Touch(owner, pair.wall_ms(node) + ttl_ms)], pair.now(node))
+    stage_in_old_format(node.replica, owner)
+    pair.perform(node)
+
+
+def pair_with_old_row(owner, key):
+    """Return a pair in which ``key`` is 5 for ``TTL_MS``. Node B has received the row from node A."""
+    pair = Pair()
+    add_in_old_format(pair, pair.a, Increment(key, 5), owner, TTL_MS)
+    assert pair.healed(key) == ["5"]
+    assert not has_ttl_history(pair.b.replica.get(owner))
+    return pair
+
+
+def test_an_old_row_expires_and_is_collected(owner, key):
+    pair = pair_with_old_row(owner, key)
+    pair.advance(TTL_MS)
+    assert pair.healed(key) == [None]
+    pair.advance(GC_MS)
+    assert not any(node.replica.get(row) for node in pair.nodes for row in (owner, key))
+
+
+def test_a_renewal_starts_a_history_and_counts_even_if_it_arrives_late(owner, key):
+    pair = pair_with_old_row(owner, key)
+    pair.cut()
+    pair.add(pair.a, key, ttl_ms=LONG_MS)
+    pair.advance(TTL_MS)
+    assert pair.read(pair.b, key) is None
+    assert pair.healed(key) == ["6"]
+    assert has_ttl_history(pair.b.replica.get(owner))
+
+
+def test_a_new_ttl_does_not_revive_an_expired_old_row(owner, key):
+    pair = pair_with_old_row(owner, key)
+    pair.advance(TTL_MS)
+    pair.add(pair.a, key, ttl_ms=LONG_MS)
+    assert pair.healed(key) == ["1"]
+
+
+def test_an_expiry_recorded_in_the_old_format_is_final(owner, key):
+    pair = pair_with_old_row(owner, key)
+    pair.cut()
+    pair.change(pair.a, Touch(owner, pair.wall_ms(pair.a) + LONG_MS))
+    pair.advance(TTL_MS)
+    add_in_old_format(pair, pair.b, Increment(key, 1), owner, LONG_MS)
+    assert pair.healed(key) == ["1"]
