@@ -66,6 +66,7 @@ class CommitHandler:
         self._announcer.announce(pending, applied_before, now)
         self.respond(pending, now.monotonic_ms)
         self._components.watches.committed_at = now
+        self._admission.handle_committed()
         self._components.registry.handle_committed(pending)
         return pending
 
@@ -111,12 +112,15 @@ class CommitHandler:
         """Restage the metadata of all components once the delay after a failed commit has passed."""
         if self._restage_ms is not None and now_ms >= self._restage_ms:
             self._restage_ms = None
+            self._group_commit.stage_writer()
             self._components.registry.stage()
 
     def next_deadline_ms(self) -> int | None:
         return self._restage_ms
 
     def check_invariants(self) -> None:
+        self._group_commit.check_invariants()
+        self._admission.check_invariants()
         # The records may be missing only after a failed commit: until they are restaged, or for good if the
         # failure was fatal and closed admission.
         if self._restage_ms is None and not self._admission.is_closed:

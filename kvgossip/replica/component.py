@@ -1,4 +1,4 @@
-"""Calls the hooks of a node's components, and caches their deadlines.
+"""The interface that a replica's components share, and the registry that calls their hooks.
 
 An input to one component can create work for another. For example, when SWIM declares a peer down, gossip
 needs new targets. The replica therefore ends each input by calling the ``react`` hooks, in registration
@@ -9,81 +9,85 @@ Deadlines are cached, because a component's deadline changes only when it receiv
 invalidate the whole cache, but a client write invalidates almost nothing.
 """
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
 from itertools import filterfalse
 from operator import call
-from typing import Protocol
+from typing import ClassVar
 
 from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.writes.pending_batch import PendingBatch
 
 
-class Component(Protocol):
-    """A stateful part of the replica. The simulator checks its invariants."""
+class Component:
+    """A stateful part of the replica. It overrides the hooks that it needs, and only those are called."""
 
-    def check_invariants(self) -> None: ...
-
-
-@dataclass(frozen=True, slots=True)
-class ComponentHooks:
-    """A component and its event hooks. A hook that the component does not need is None."""
-
-    component: Component
-    next_deadline_ms: Callable[[], int | None] | None = None
-    handle_timer: Callable[[Now], None] | None = None
-    """Runs the work that is due.
-
-    It is safe to call early, late or twice. A component without this hook handles its deadline in ``react``.
-    """
-    has_work: Callable[[], bool] | None = None
-    react: Callable[[Now], None] | None = None
-    """Reacts to changes in other components.
-
-    When the replica runs the ``react`` hooks, this one is skipped only if its ``has_work`` returns False.
-    """
-    handle_committed: Callable[[PendingBatch], None] | None = None
-    """Called with each batch that has become durable."""
-    stage: Callable[[], None] | None = None
-    """Adds the component's metadata records to the next commit again, after a commit has failed."""
-    is_writer: bool = False
+    is_writer: ClassVar[bool] = False
     """True if the timer or ``react`` may change rows or the HLC, and so must wait for the write lock."""
+
+    def next_deadline_ms(self) -> int | None:
+        return None
+
+    def handle_timer(self, now: Now) -> None:
+        """Run the work that is due. It is safe to call this early, late or twice.
+
+        A component without this hook handles its deadline in ``react``.
+        """
+
+    def has_work(self) -> bool:
+        """Return True if ``react`` has something to do. Without this hook, ``react`` is never skipped."""
+        return False
+
+    def react(self, now: Now) -> None:
+        """React to changes in other components."""
+
+    def handle_committed(self, committed: PendingBatch) -> None:
+        """Handle a batch that has become durable."""
+
+    def stage(self) -> None:
+        """Add the component's metadata records to the next commit. A failed commit has them added again."""
+
+    def check_invariants(self) -> None:
+        """Raise ``AssertionError`` if the state is inconsistent. The simulator calls this."""
+
+
+def _having(hook: str, components: Iterable[Component]) -> list[Component]:
+    return [each for each in components if getattr(type(each), hook) is not getattr(Component, hook)]
 
 
 class ComponentRegistry:
-    def __init__(self, all_hooks: Sequence[ComponentHooks]) -> None:
-        self._all_hooks = all_hooks
+    def __init__(self, components: Sequence[Component]) -> None:
+        """Each hook is called in the order of ``components``."""
+        self._components = components
         self._deadlines_ms: dict[Component, int | None] = {}
         """The cached deadlines. A component's entry is removed when it receives input."""
-        self._commit_hooks = [hooks.handle_committed for hooks in all_hooks if hooks.handle_committed]
-        self._activate(all_hooks)
+        self._commit_hooks = [each.handle_committed for each in _having("handle_committed", components)]
+        self._activate(components)
 
     # -- the write lock (``write_dispatch.py``)
 
     def pause_writers(self) -> None:
-        self._activate([hooks for hooks in self._all_hooks if not hooks.is_writer])
+        self._activate([each for each in self._components if not each.is_writer])
 
     def resume_writers(self) -> None:
-        self._activate(self._all_hooks)
+        self._activate(self._components)
 
-    def _activate(self, active: Sequence[ComponentHooks]) -> None:
+    def _activate(self, active: Sequence[Component]) -> None:
         """Select the components whose timers and ``react`` hooks run."""
-        self._active_hooks = active
-        self._deadline_hooks = {
-            hooks.component: hooks.next_deadline_ms for hooks in active if hooks.next_deadline_ms is not None
-        }
+        self._active = active
+        self._timer_hooks = [each.handle_timer for each in _having("handle_timer", active)]
+        self._deadline_hooks = {each: each.next_deadline_ms for each in _having("next_deadline_ms", active)}
         self._earliest_ms: int | None = None
         """The earliest deadline. It is valid while all deadlines are cached."""
-        self._react_hooks = [(hooks.has_work, hooks.react) for hooks in active if hooks.react is not None]
-        self._work_checks = [hooks.has_work for hooks in active if hooks.has_work is not None]
+        work_checks = {each: each.has_work for each in _having("has_work", active)}
+        self._react_hooks = [(work_checks.get(each), each.react) for each in _having("react", active)]
+        self._work_checks = list(work_checks.values())
         self.invalidate_all_deadlines()
 
     # -- time
 
     def handle_timer(self, now: Now) -> None:
-        for hooks in self._active_hooks:
-            if hooks.handle_timer is not None:
-                hooks.handle_timer(now)
+        for handle_timer in self._timer_hooks:
+            handle_timer(now)
 
     def is_only_due(self, component: Component, now_ms: int) -> bool:
         """Return True if all deadlines are cached and only the deadline of ``component`` has passed.
@@ -134,13 +138,12 @@ class ComponentRegistry:
         A component that stopped itself at the failure, such as GC, takes this as the signal to continue.
         """
         self.invalidate_all_deadlines()
-        for hooks in self._all_hooks:
-            if hooks.stage is not None:
-                hooks.stage()
+        for component in self._components:
+            component.stage()
 
     def check_invariants(self) -> None:
-        for hooks in self._active_hooks:  # a paused component has yet to react to the last commit
-            hooks.component.check_invariants()
+        for component in self._active:  # a paused component has yet to react to the last commit
+            component.check_invariants()
         for component, next_deadline_ms in self._deadline_hooks.items():
             if component in self._deadlines_ms:
                 is_current = self._deadlines_ms[component] == next_deadline_ms()

@@ -2,7 +2,7 @@
 
 All components are created at startup, and replaced together when the replica restarts on a snapshot
 (``Replica.ingest_snapshot``), so a reference that is kept outside the replica can become stale. To add a
-component, construct it in a ``_create_*`` method and register its hooks in ``component_hooks.py``.
+component, construct it in a ``_create_*`` method and list it in the registry.
 
 The components share three channels. They queue peer messages in ``outbox``, queue results and log events in
 ``effects``, and stage disk changes in ``group_commit``. Where two components depend on each other, the one
@@ -89,7 +89,6 @@ class Components:
         cluster: str,
         rng: Random,
         lost_rows: bool,
-        build_registry: Callable[[Components], ComponentRegistry],
         effects: EffectQueue,
         traffic: TrafficStats,
         now: Now,
@@ -97,7 +96,6 @@ class Components:
         """Load the state in ``store``. Raises ``StoreError`` or ``EncodingError`` if it is unreadable.
 
         ``lost_rows`` is True if the store may have lost rows, so that its node clock cannot be trusted.
-        ``build_registry`` subscribes the finished components to timers and commits.
         """
         self._tuning = profile.tuning
         self._identity, self._rng = identity, rng
@@ -115,7 +113,42 @@ class Components:
         self._create_background_services(now)
         self._create_peer_coordination()
         self._create_snapshot_transfer()
-        self.registry = build_registry(self)
+        self.registry = ComponentRegistry(
+            (
+                self.horizon_state,
+                self.clock,
+                self.peers,
+                self.peer_events,
+                self.peers.cluster_check.foreign_nodes,
+                self.disseminator,
+                self.exchanges,
+                self.chunk_server,
+                self.aggregation,
+                self.writer_id_check,
+                self.tombstone_collector,
+                self.watches,
+                self.gc_coordinator,
+                self.policy_table,
+                self.history_cleaner,
+                self.scrubber,
+                self.merger,
+                self.stale_filter,
+                self.write_acks,
+                self.snapshot_source,
+                self.exchanges.scheduler,
+                self.bootstrap,
+                self.snapshot_receiver,
+                self.catch_up,
+                self.freshness,
+                self.clock_polls,
+                self.row_polls,
+                self.read_quorum,
+                self.last_backup,
+                self.peers.cluster_check,
+                self.convergence_checks,
+                self.graceful_leave,
+            )
+        )
 
     def has_found_cluster(self) -> bool:
         """Return False while this node knows no other member, but may still have a cluster to find."""
@@ -233,6 +266,8 @@ class Components:
             self._tuning,
             self._identity.start_number,
             committed,
+            request_exchange=self._request_exchange,
+            request_all_exchanges=lambda now_ms: self.exchanges.scheduler.request_each(now_ms),
         )
         self.chunk_server = ChunkServer(
             self.store, self.group_commit.digest_of, self._tuning, self.outbox, now.monotonic_ms
@@ -247,6 +282,7 @@ class Components:
             self.policy_table,
             self.admission,
             self.effects,
+            correct=self.clock.corrected,
             tuning=self._tuning,
             replica=self._identity.replica,
             now_ms=now.monotonic_ms,
@@ -296,6 +332,7 @@ class Components:
             self.horizon_state,
             self._counter_resets,
             swept_until_ms=self.tombstone_collector.sweeper.swept_until_ms,
+            request_exchange=self._request_exchange,
         )
         self.merger = Merger(
             self.group_commit,
@@ -306,6 +343,7 @@ class Components:
             self.repair_limits,
             backfill=self._history_backfill,
             early_acks=EarlyAcks(self.group_commit, self._tuning, self.outbox),
+            correct=self.clock.corrected,
         )
         self.exchanges: AntiEntropy = AntiEntropy(
             self,
@@ -491,6 +529,7 @@ class Components:
             scheduler=self.exchanges.scheduler,
             effects=self.effects,
             wait_ms_max=self._tuning.catch_up_ms_max,
+            watches=self.watches,
         )
         self.peer_events = PeerEventHandler(
             self.peers,
@@ -530,6 +569,9 @@ class Components:
         )
 
     # -- callbacks between components
+
+    def _request_exchange(self, peer: Address, now_ms: int) -> None:
+        self.exchanges.scheduler.request(peer, now_ms)
 
     def _is_fetching(self, now_ms: int) -> bool:
         return self.exchanges.is_repairing(now_ms) or self.merger.is_fetching

@@ -24,8 +24,9 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.health import Reaction, causes
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import STOPPING, Member
+from kvgossip.replica.component import Component
 from kvgossip.replica.gossip.disseminator import Disseminator
-from kvgossip.replica.interface.effects import Done, EffectQueue
+from kvgossip.replica.interface.effects import Done, EffectQueue, Now
 from kvgossip.replica.interface.results import LeaveResult, Ticket
 from kvgossip.replica.membership.peer_registry import PeerRegistry
 from kvgossip.replica.repair.anti_entropy import AntiEntropy
@@ -88,7 +89,7 @@ class _LeaveState:
         return self.up_at_start.isdisjoint(targets) and self.send_failed.issuperset(targets)
 
 
-class GracefulLeave:
+class GracefulLeave(Component):
     """Each ``begin`` results in one ``Done`` effect."""
 
     def __init__(
@@ -111,8 +112,7 @@ class GracefulLeave:
         self.estimate = HandoverEstimate(peers, group_commit, exchanges.scheduler.peer_clocks)
         self._leave: _LeaveState | None = None
 
-    @property
-    def is_active(self) -> bool:
+    def has_work(self) -> bool:
         return self._leave is not None
 
     def begin(self, ticket: Ticket, now_ms: int, timeout_ms: int) -> None:
@@ -155,8 +155,9 @@ class GracefulLeave:
         if self._leave is not None:
             self._leave.send_failed.add(to)
 
-    def advance(self, now_ms: int) -> None:
+    def react(self, now: Now) -> None:
         """Announce the leave if the handover is finished. Otherwise repeat the requests when due."""
+        now_ms = now.monotonic_ms
         leave = self._leave
         if leave is None:
             return

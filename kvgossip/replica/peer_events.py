@@ -10,6 +10,7 @@ from kvgossip.model.ids import Address, format_id
 from kvgossip.model.member import Member, MemberState
 from kvgossip.replica.bootstrap.phases import Bootstrap
 from kvgossip.replica.bootstrap.writer_id_check import WriterIdCheck
+from kvgossip.replica.component import Component
 from kvgossip.replica.gossip.disseminator import Disseminator
 from kvgossip.replica.interface.effects import EffectQueue, Now
 from kvgossip.replica.membership.handshake import LocalMember
@@ -27,7 +28,7 @@ RECONNECT_SYNC_INTERVAL_MS = 1_000
 """On a wide link, hundreds of far peers can reconnect within this time, and one exchange is enough."""
 
 
-class PeerEventHandler:
+class PeerEventHandler(Component):
     def __init__(
         self,
         peers: PeerRegistry,
@@ -101,7 +102,6 @@ class PeerEventHandler:
         self._peers.handshake.refuse_outdated(address, hello, now_ms)
         self._bootstrap.handle_outdated(address, now_ms, announces_data=hello is not None and hello.has_data)
 
-    @property
     def has_work(self) -> bool:
         """True if there are membership changes to process, or a join of another cluster to complete."""
         return (

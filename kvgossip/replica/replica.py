@@ -30,7 +30,6 @@ from kvgossip.model.redis_offer import RedisOffer
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.replica.commit_handler import CommitAnnouncer, CommitFailure, CommitHandler
 from kvgossip.replica.component import Component
-from kvgossip.replica.component_hooks import build_registry
 from kvgossip.replica.components import Components
 from kvgossip.replica.graceful_leave import LEAVE_TIMEOUT_MS
 from kvgossip.replica.health.reporter import Vitals
@@ -109,7 +108,6 @@ class Replica(ReplicaQueries):
             cluster=self._cluster_name,
             rng=rng,
             lost_rows=lost_rows,
-            build_registry=build_registry,
             effects=self._effects,
             traffic=self._traffic,
             now=now,
@@ -125,7 +123,7 @@ class Replica(ReplicaQueries):
         self._outbound = OutboundSender(components)
         self._local_member.stage()  # this node's identity, with the new generation
         self.handle_seeds(profile.seeds, now, self._seed_names)
-        self._bootstrap.start(now.monotonic_ms)
+        self._bootstrap.start(now)
 
     # -- inputs: clients
 
@@ -438,9 +436,9 @@ class Replica(ReplicaQueries):
         if self.is_finishing_transaction:
             self._continue_after_transaction(now)
         if not self._admission.is_started:
-            self._bootstrap.advance(now.monotonic_ms)
+            self._bootstrap.react(now)
         elif self._registry.is_only_due(self._disseminator, now.monotonic_ms):
-            self._disseminator.handle_timer(now.monotonic_ms)
+            self._disseminator.handle_timer(now)
             self._react_to_gossip(now)
         else:
             self._registry.handle_timer(now)
@@ -558,7 +556,6 @@ class Replica(ReplicaQueries):
         """Report that the batch of the last ``Commit`` is durable."""
         committed = self._commit_handler.finish(batch, now)
         self._write_lock.handle_committed()
-        self._bootstrap.handle_committed()
         # If a round of the writer ID check is due, run it right away.
         is_unverified = self._components.writer_id_check.is_pending
         if is_unverified:
@@ -711,5 +708,5 @@ class Replica(ReplicaQueries):
             self._commit_handler.respond(self._group_commit.take_ready_responses(), now.monotonic_ms)
             # Those responses may have finished an anti-entropy exchange, so that the next one can start.
             self._exchanges.scheduler.handle_progress(now.monotonic_ms)
-            self._components.read_quorum.advance(now.monotonic_ms)  # or a row poll
+            self._components.read_quorum.react(now)  # or a row poll
         self._outbound.send_all(now)

@@ -6,8 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from kvgossip.model.health import HealthProblem
-from kvgossip.replica.component import ComponentHooks, ComponentRegistry
-from kvgossip.replica.component_hooks import build_registry
+from kvgossip.replica.component import Component, ComponentRegistry
 from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.quorums.write_acks import AckGoal
 from tests.replica.manual_replica import ManualReplica, kv, run
@@ -18,14 +17,14 @@ def components_with(node: ManualReplica, method: str) -> list[object]:
     found: dict[int, object] = {}
 
     def visit(component: object) -> None:
-        is_core = type(component).__module__.startswith(("kvgossip.replica", "kvgossip.replica"))
+        is_core = type(component).__module__.startswith("kvgossip.replica")
         if is_core and id(component) not in found and not isinstance(component, ComponentRegistry):
             found[id(component)] = component
             for child in getattr(component, "__dict__", {}).values():
                 visit(child)
 
     visit(node.replica._components)
-    return [component for component in found.values() if hasattr(type(component), method)]
+    return [component for component in found.values() if method in vars(type(component))]
 
 
 def catch_up_and_leave(node: ManualReplica) -> None:
@@ -39,8 +38,7 @@ def catch_up_and_leave(node: ManualReplica) -> None:
 CALLS: dict[str, Callable[[ManualReplica], object]] = {
     "next_deadline_ms": lambda node: node.replica.next_deadline_ms(),
     "handle_timer": lambda node: node.replica.handle_timer(node.now),
-    "advance": catch_up_and_leave,
-    "settle_if_done": lambda node: node.replica._react(node.now),
+    "react": catch_up_and_leave,
     "handle_committed": lambda node: node.write(kv("a"), b"1"),
     "check_invariants": lambda node: node.replica.check_invariants(),
     "stage": lambda node: node.replica._registry.stage(),
@@ -61,61 +59,44 @@ def test_every_component_hook_is_called(name: str, monkeypatch: pytest.MonkeyPat
             return method(self, *args, **keywords)
 
         monkeypatch.setattr(kind, name, spy)
-    node.replica._components.registry = node.replica._registry = build_registry(node.replica._components)
+    registry = node.replica._registry
+    registry.__init__(registry._components)  # so that it finds the spies
     CALLS[name](node)
     assert [type(component).__name__ for component in components if id(component) not in called] == []
     assert components
 
 
-def test_every_reacting_component_is_registered() -> None:
-    node = ManualReplica()
-    reactions = [hooks.react for hooks in node.replica._registry._all_hooks]
-    reacting = components_with(node, "react")
-    assert {type(component).__name__ for component in reacting} == {
-        "SnapshotReceiver",
-        "TombstoneCollector",
-        "GcCoordinator",
-        "PeerEventHandler",
-        "HistoryCleaner",
-    }
-    assert all(component.react in reactions for component in reacting)
-
-
-class FakeComponent:
+class FakeComponent(Component):
     """A component that counts how often its deadline is polled."""
 
     def __init__(self, deadline_ms: int | None = None, *, has_work: bool = False) -> None:
         self.deadline_ms = deadline_ms
-        self.has_work = has_work
+        self._has_work = has_work
         self.poll_count = 0
         self.handled: list[Now] = []
-
-    def hooks(self) -> ComponentHooks:
-        return ComponentHooks(
-            self,
-            self.next_deadline_ms,
-            self.handled.append,
-            has_work=lambda: self.has_work,
-            react=self.handled.append,
-        )
 
     def next_deadline_ms(self) -> int | None:
         self.poll_count += 1
         return self.deadline_ms
 
-    def check_invariants(self) -> None:
-        pass
+    def has_work(self) -> bool:
+        return self._has_work
+
+    def handle_timer(self, now: Now) -> None:
+        self.handled.append(now)
+
+    react = handle_timer
 
 
 def test_registry_returns_the_earliest_deadline() -> None:
     early, late, idle = FakeComponent(5), FakeComponent(9), FakeComponent(None)
-    assert ComponentRegistry([component.hooks() for component in (late, early, idle)]).next_deadline_ms() == 5
-    assert ComponentRegistry([idle.hooks()]).next_deadline_ms() is None
+    assert ComponentRegistry([late, early, idle]).next_deadline_ms() == 5
+    assert ComponentRegistry([idle]).next_deadline_ms() is None
 
 
 def test_deadline_is_polled_again_only_after_an_input() -> None:
     first, second = FakeComponent(5), FakeComponent(9)
-    registry = ComponentRegistry([first.hooks(), second.hooks()])
+    registry = ComponentRegistry([first, second])
     registry.next_deadline_ms()
     first.deadline_ms = 20
     registry.invalidate_deadlines(first)
@@ -129,7 +110,7 @@ def test_deadline_is_polled_again_only_after_an_input() -> None:
 
 
 def test_earliest_deadline_is_not_recomputed_without_an_input() -> None:
-    registry = ComponentRegistry([FakeComponent(5).hooks(), FakeComponent(9).hooks()])
+    registry = ComponentRegistry([FakeComponent(5), FakeComponent(9)])
     assert registry.next_deadline_ms() == 5
     with patch("kvgossip.replica.component.min", create=True) as minimum:
         assert registry.next_deadline_ms() == 5
@@ -138,7 +119,7 @@ def test_earliest_deadline_is_not_recomputed_without_an_input() -> None:
 
 def test_stale_cached_deadline_violates_an_invariant() -> None:
     component = FakeComponent(5)
-    registry = ComponentRegistry([component.hooks()])
+    registry = ComponentRegistry([component])
     registry.next_deadline_ms()
     registry.check_invariants()
     component.deadline_ms = 3
@@ -148,7 +129,7 @@ def test_stale_cached_deadline_violates_an_invariant() -> None:
 
 def test_restaging_after_a_failed_commit_invalidates_all_deadlines() -> None:
     paused = FakeComponent(None)
-    registry = ComponentRegistry([paused.hooks()])
+    registry = ComponentRegistry([paused])
     assert registry.next_deadline_ms() is None
     paused.deadline_ms = 5
     registry.stage()
@@ -157,8 +138,8 @@ def test_restaging_after_a_failed_commit_invalidates_all_deadlines() -> None:
 
 def test_only_components_with_work_react() -> None:
     idle, busy = FakeComponent(), FakeComponent(has_work=True)
-    assert not ComponentRegistry([idle.hooks()]).has_work()
-    registry = ComponentRegistry([idle.hooks(), busy.hooks()])
+    assert not ComponentRegistry([idle]).has_work()
+    registry = ComponentRegistry([idle, busy])
     assert registry.has_work()
     registry.react(Now(1, 1))
     assert (idle.handled, busy.handled) == ([], [Now(1, 1)])

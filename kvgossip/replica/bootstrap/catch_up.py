@@ -27,11 +27,13 @@ from dataclasses import dataclass, field
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.health import ClockStep, HealthProblem, Reaction, causes
 from kvgossip.model.ids import ReplicaId
-from kvgossip.replica.interface.effects import EffectQueue
+from kvgossip.replica.component import Component
+from kvgossip.replica.interface.effects import EffectQueue, Now
 from kvgossip.replica.membership.swim.member_rows import TrackedMember
 from kvgossip.replica.membership.swim.member_table import MemberTable
 from kvgossip.replica.repair.clock_polls import ClockPoll, ClockPolls, ClockReport
 from kvgossip.replica.repair.scheduler import ExchangeScheduler
+from kvgossip.replica.watches.registry import WatchRegistry
 
 CONTACT_MS = 4_000
 """How long the node waits for a ready peer. A TLS connection over a link of 500 ms takes most of that."""
@@ -60,7 +62,7 @@ class _Wait:
     """The members that a responder regards as down or departed."""
 
 
-class CatchUp:
+class CatchUp(Component):
     def __init__(
         self,
         table: MemberTable,
@@ -69,7 +71,9 @@ class CatchUp:
         scheduler: ExchangeScheduler,
         effects: EffectQueue,
         wait_ms_max: int,
+        watches: WatchRegistry,
     ) -> None:
+        self._watches = watches
         self._table = table
         self._polls = polls
         self._scheduler = scheduler
@@ -143,10 +147,15 @@ class CatchUp:
             wait.source, wait.target = peer.member.replica, clock
             wait.next_round_ms = now_ms + EXCHANGE_AFTER_MS
 
-    def advance(self, now_ms: int) -> None:
-        wait = self._wait
-        if wait is None:
-            return
+    def has_work(self) -> bool:
+        return self._wait is not None
+
+    def react(self, now: Now) -> None:
+        if self._wait is not None:
+            self._advance(self._wait, now.monotonic_ms)
+        self._watches.handle_catch_up(self.started_ms, now)
+
+    def _advance(self, wait: _Wait, now_ms: int) -> None:
         source = None if wait.source is None else self._table.peers.get(wait.source)
         if wait.source is not None and (source is None or not _is_fit_source(source)):
             self._drop_source(wait, now_ms)

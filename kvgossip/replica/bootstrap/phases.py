@@ -56,13 +56,15 @@ from kvgossip.replica.bootstrap.phase_waits import (
     SeedWait,
     StandaloneWait,
 )
-from kvgossip.replica.interface.effects import EffectQueue
+from kvgossip.replica.component import Component
+from kvgossip.replica.interface.effects import EffectQueue, Now
 from kvgossip.replica.membership.cluster_check import ClusterCheck
 from kvgossip.replica.membership.local_cluster import Introducer, Join
 from kvgossip.replica.membership.swim.member_rows import NO_REPLICA
 from kvgossip.replica.membership.swim.member_table import MemberTable
 from kvgossip.replica.repair.scheduler import ExchangeScheduler
 from kvgossip.replica.writes.group_commit import GroupCommit
+from kvgossip.replica.writes.pending_batch import PendingBatch
 from kvgossip.store.interface import Store
 from kvgossip.wire.messages import Hello
 
@@ -101,7 +103,7 @@ _INCOMPLETE = (BootstrapPhase.COPYING, BootstrapPhase.RESTORED, BootstrapPhase.R
 _NO_DATA_FOUND = (BootstrapPhase.ALONE, BootstrapPhase.CONFIRMING)
 
 
-class Bootstrap:
+class Bootstrap(Component):
     def __init__(
         self,
         store: Store,
@@ -306,7 +308,7 @@ class Bootstrap:
 
     # -- inputs
 
-    def start(self, now_ms: int) -> None:
+    def start(self, now: Now) -> None:
         """Start discovery if this node is empty. Call this once the seeds are set."""
         should_wait = self._peers.has_seeds() or self._seed_wait.is_requested_by_operator
         if self.phase is BootstrapPhase.ALONE and should_wait:
@@ -314,12 +316,12 @@ class Bootstrap:
         if self.phase is BootstrapPhase.ALONE:
             self._delete_metadata()  # that of an earlier run with seeds
         elif self.phase in (BootstrapPhase.DISCOVERING, BootstrapPhase.RECOVERING):
-            self.stage_metadata()
-        self.standalone.start(now_ms)
+            self.stage()
+        self.standalone.start(now.monotonic_ms)
         self.announce()
-        self.advance(now_ms)
+        self.react(now)
 
-    def handle_committed(self) -> None:
+    def handle_committed(self, committed: PendingBatch) -> None:
         self._is_first_commit_pending = self.is_disk_blocked = False
 
     def handle_commit_failed(self) -> None:
@@ -430,8 +432,9 @@ class Bootstrap:
             case BootstrapPhase.RECOVERING:
                 self._recovery.record_partial_sync(peer, self._now_ms)
 
-    def advance(self, now_ms: int) -> None:
+    def react(self, now: Now) -> None:
         """Apply the timeouts and phase transitions that are due. Call this after every input."""
+        now_ms = now.monotonic_ms
         self._now_ms = now_ms
         self.standalone.advance(now_ms)
         if (join := self._cluster.take_join()) is not None:
@@ -470,7 +473,7 @@ class Bootstrap:
         if health_problems != local.troubles:
             self._table.set_local_member(replace(local, troubles=health_problems))
 
-    def stage_metadata(self) -> None:
+    def stage(self) -> None:
         """Add to the next commit the metadata that resumes the bootstrap after a restart, or delete it."""
         match self.phase:
             case BootstrapPhase.DISCOVERING:
@@ -572,7 +575,7 @@ class Bootstrap:
         # records do not show yet.
         fellow_newcomers = tuple(self._peers.hellos) if self._cluster.is_newcomer else ()
         self._peers.await_fresh_records(fellow_newcomers, now_ms)
-        self.stage_metadata()
+        self.stage()
         self.handle_members(now_ms)
         # A node that serves while it copies cannot yet tell an absent key from one that it has not copied.
         deferred_action = "serve clients" if self.is_unready else "report keys as absent only"
@@ -612,7 +615,7 @@ class Bootstrap:
         self._enter(BootstrapPhase.COMPLETE, self._now_ms)
         self._copy.handle_bootstrap_finished()
         self._peers.handle_bootstrap_finished()
-        self.stage_metadata()
+        self.stage()
         if reason:
             self._effects.log("caught-up", reason=reason)
 

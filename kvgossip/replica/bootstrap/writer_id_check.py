@@ -21,6 +21,7 @@ from collections.abc import Callable, Sequence
 
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
 from kvgossip.replica.clocks.wall_clock import WallClock
+from kvgossip.replica.component import Component
 from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.replica.membership.swim.member_rows import TrackedMember
@@ -34,7 +35,7 @@ MEMBER_DOWN_RETRY_MS = 5_000
 """The delay between checks while one of those members is not live. No requests are sent meanwhile."""
 
 
-class WriterIdCheck:
+class WriterIdCheck(Component):
     """Polls the members until all have confirmed. A newly created writer ID needs no check."""
 
     def __init__(

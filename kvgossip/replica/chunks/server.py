@@ -23,6 +23,8 @@ from kvgossip.config import CHUNK_BYTES, Tuning
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Address, Key
 from kvgossip.replica.chunks.fetcher import DigestOf, VersionId
+from kvgossip.replica.component import Component
+from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.store.interface import Store
 from kvgossip.wire.messages import Chunk, ChunkAsk, InlineEntry, Offer
@@ -47,7 +49,7 @@ Entries of one chunk have their own cache, so that many of them cannot evict a l
 """
 
 
-class ChunkServer:
+class ChunkServer(Component):
     """Reads committed entries for peers. Its methods raise ``CorruptRowError`` for an unreadable row."""
 
     def __init__(
@@ -99,11 +101,11 @@ class ChunkServer:
         self._keep(_cache_of(sender, data), version, data)
         self._outbox.send(sender, Chunk(key, request.digest, offset, data[offset : offset + CHUNK_BYTES]))
 
-    def handle_timer(self, now_ms: int) -> None:
+    def handle_timer(self, now: Now) -> None:
         """Drop the caches that have not been used since the previous sweep."""
-        if now_ms < self._sweep_at_ms:
+        if now.monotonic_ms < self._sweep_at_ms:
             return
-        self._sweep_at_ms = now_ms + IDLE_MS
+        self._sweep_at_ms = now.monotonic_ms + IDLE_MS
         self._last_successor = None
         for cache_id, cache in list(self._caches.items()):
             if not cache.was_used:

@@ -15,6 +15,7 @@ from collections.abc import Collection
 
 from kvgossip.model.ids import ReplicaId
 from kvgossip.replica.clocks.clock_skew import ClockOffsets
+from kvgossip.replica.component import Component
 from kvgossip.replica.interface.effects import EffectQueue, Now
 from kvgossip.replica.writes.group_commit import GroupCommit
 from kvgossip.store.interface import Store
@@ -22,7 +23,7 @@ from kvgossip.store.interface import Store
 META_CORRECTION = "clock-correction"
 
 
-class WallClock:
+class WallClock(Component):
     def __init__(
         self, store: Store, group_commit: GroupCommit, effects: EffectQueue, *, drift_ms_max: int
     ) -> None:

@@ -35,6 +35,7 @@ from kvgossip.model.gc.horizon import HORIZON_NUMBER_MAX, INITIAL_HORIZON, GcHor
 from kvgossip.model.health import Reaction, causes
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import EPHEMERAL_TAG, MemberState
+from kvgossip.replica.component import Component
 from kvgossip.replica.gc.agreement import (
     MS_PER_ROUND_NUMBER,
     RETRY_MS,
@@ -52,6 +53,7 @@ from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.replica.membership.peer_registry import PeerRegistry
 from kvgossip.replica.membership.swim.member_rows import TrackedMember
 from kvgossip.replica.writes.group_commit import GroupCommit
+from kvgossip.replica.writes.pending_batch import PendingBatch
 from kvgossip.store.interface import Store
 from kvgossip.wire import messages
 
@@ -126,7 +128,9 @@ def has_disk_problem(peer: TrackedMember) -> bool:
     return causes(peer.member.troubles, Reaction.CANNOT_STORE)
 
 
-class GcCoordinator:
+class GcCoordinator(Component):
+    is_writer = True
+
     def __init__(
         self,
         peers: PeerRegistry,
@@ -216,8 +220,8 @@ class GcCoordinator:
                 for peer in neighbors if message.is_for_zone else ():
                     self._outbox.send(peer.address, messages.FrontierShare(message.gc_horizon))
 
-    def handle_timer(self, system_now: Now) -> None:
-        """``system_now`` has the uncorrected wall time, to which the peers' clock offsets refer."""
+    def handle_timer(self, now: Now) -> None:
+        system_now = now  # uncorrected, as the peers' clock offsets require
         now = self._now = system_now._replace(wall_ms=self._cluster_time.estimate(system_now))
         self.agreement.handle_timer(now.monotonic_ms, is_catching_up=self._is_catching_up(now.monotonic_ms))
         if now.monotonic_ms < self._next_poll_ms:
@@ -237,12 +241,11 @@ class GcCoordinator:
             number = self._next_number()
             self.agreement.begin(number, others, now.monotonic_ms, self._group(others, number))
 
-    def handle_committed(self) -> None:
+    def handle_committed(self, committed: PendingBatch) -> None:
         """Resume the steps that were waiting for the committed node clock to advance."""
-        self._horizon_state.handle_committed()
+        self._horizon_state.finish_commit()
         self.agreement.handle_committed()
 
-    @property
     def has_work(self) -> bool:
         return self.agreement.has_results or bool(self._peers_ahead)
 
@@ -283,7 +286,7 @@ class GcCoordinator:
 
     def check_invariants(self) -> None:
         self.agreement.check_invariants()
-        assert not self.has_work, "the result of a GC round was not handled"
+        assert not self.has_work(), "the result of a GC round was not handled"
         assert self._horizon_number <= self._horizon_state.latest.number, "the GC horizon has moved backward"
 
     # -- details

@@ -28,6 +28,7 @@ from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.ids import Key, Kind, ReplicaId, kind_of
+from kvgossip.replica.component import Component
 from kvgossip.replica.writes.group_commit import GroupCommit
 from kvgossip.store.interface import Store
 
@@ -36,7 +37,7 @@ META_LATEST_GC_HORIZON = "frontier-heard"
 META_DROPPING_STALE_ROWS = "judged"
 
 
-class GcHorizonState:
+class GcHorizonState(Component):
     """The node's GC horizons. ``effective`` and ``latest`` differ only while the node is behind."""
 
     def __init__(self, store: Store, group_commit: GroupCommit, *, lost_rows: bool) -> None:
@@ -170,7 +171,7 @@ class GcHorizonState:
             self._has_dropped_stale_rows = True
             self._stage_stale_rows_flag()
 
-    def handle_committed(self) -> None:
+    def finish_commit(self) -> None:
         """Adopt the latest horizon if the commit has brought the missing writes."""
         self._is_reset_pending = False
         self._adopt_if_covered()

@@ -22,6 +22,7 @@ from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.gc.deadline import HORIZON_DEADLINE_MIN
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
+from kvgossip.replica.component import Component
 from kvgossip.replica.gc.cluster_time import ClusterTime
 from kvgossip.replica.gc.counter_resets import CounterResets
 from kvgossip.replica.gc.expiry_sweeper import ExpirySweeper
@@ -49,7 +50,9 @@ EXCHANGE_PAUSE_MS_MAX = 30_000
 """How long a scan that makes no progress may keep anti-entropy paused."""
 
 
-class TombstoneCollector:
+class TombstoneCollector(Component):
+    is_writer = True
+
     def __init__(
         self,
         store: Store,
@@ -176,6 +179,10 @@ class TombstoneCollector:
                 self.has_late_rows = True
                 if isinstance(row.entry, CollectionExpiry):  # it may expire elements that are still here
                     self._emptied_ms = 0
+
+    def has_work(self) -> bool:
+        """A pass is due after a new horizon, or when garbage arrives that the horizon has passed."""
+        return self.is_pass_due or self.has_late_rows
 
     def react(self, now: Now) -> None:
         """Restart the timer if there are new late rows.

@@ -10,7 +10,7 @@ local write. An inner node leaves that to its zone's border.
 ``forwarder.py`` passes on the updates that come from peers.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from xxhash import xxh3_64_intdigest
 
@@ -19,6 +19,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.health import Reaction, causes
 from kvgossip.model.ids import Address, Key, StartNumber
 from kvgossip.model.member import Member
+from kvgossip.replica.component import Component
 from kvgossip.replica.gossip.batch_origin import BatchOrigin
 from kvgossip.replica.gossip.batch_rumors import BatchRumors
 from kvgossip.replica.gossip.forwarder import CommittedState, Forwarder
@@ -27,11 +28,11 @@ from kvgossip.replica.gossip.rumor_mongering import RumorMonger
 from kvgossip.replica.gossip.write_queue import WriteQueue, flows_of_commit
 from kvgossip.replica.gossip.zone_writes import PushedWrite, ZoneWrites
 from kvgossip.replica.gossip.zones.sender import ZoneSender
+from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.membership.member_views import read_zone_map
 from kvgossip.replica.membership.swim.member_rows import addresses
 from kvgossip.replica.membership.swim.member_table import MemberTable
 from kvgossip.replica.membership.zone_map import ZoneMap
-from kvgossip.replica.repair.scheduler import ExchangeScheduler
 from kvgossip.replica.writes.pending_batch import MergeJob, StagedRow
 from kvgossip.wire.messages import (
     RouteAnswer,
@@ -47,7 +48,7 @@ from kvgossip.wire.push_kinds import (
 )
 
 
-class Disseminator:
+class Disseminator(Component):
     """Coordinates a node's batches, single-key rumors and cross-zone sender."""
 
     def __init__(
@@ -59,7 +60,11 @@ class Disseminator:
         tuning: Tuning,
         start_number: StartNumber,
         committed: CommittedState,
+        *,
+        request_exchange: Callable[[Address, int], None],
+        request_all_exchanges: Callable[[int], None],
     ) -> None:
+        self._request_exchange, self._request_all_exchanges = request_exchange, request_all_exchanges
         self._table = table
         self._tuning = tuning
         self._rumors = rumors
@@ -110,8 +115,7 @@ class Disseminator:
         """How many updates needed no more gossip, because their writer confirmed their delivery."""
         return self._batches.confirmed_count
 
-    @property
-    def has_dropped_updates(self) -> bool:
+    def has_work(self) -> bool:
         """True if a full queue has dropped an update, which anti-entropy must then deliver."""
         return self._rumors.was_dropped or bool(self._cross_zone.peers_to_sync or self._senders_to_sync)
 
@@ -169,13 +173,13 @@ class Disseminator:
         """Arrange to adopt the clock of a peer whose pushes came too far out of order for the node clock."""
         self._senders_to_sync.append(sender)
 
-    def repair_dropped(self, scheduler: ExchangeScheduler, now_ms: int) -> None:
+    def react(self, now: Now) -> None:
         """Request anti-entropy with the peers for which updates were dropped."""
         if self._rumors.take_dropped():
-            scheduler.request_each(now_ms)
+            self._request_all_exchanges(now.monotonic_ms)
         senders, self._senders_to_sync = self._senders_to_sync, []
         for peer in (*senders, *self._cross_zone.take_peers_to_sync()):
-            scheduler.request(peer, now_ms)
+            self._request_exchange(peer, now.monotonic_ms)
 
     def flush_now(self, now_ms: int) -> None:
         """Send everything at once, because this node is about to leave."""
@@ -285,7 +289,8 @@ class Disseminator:
 
     # -- time
 
-    def handle_timer(self, now_ms: int) -> None:
+    def handle_timer(self, now: Now) -> None:
+        now_ms = now.monotonic_ms
         self._queue.release_held(now_ms)
         self._origin.send_due(now_ms)
         self._batches.handle_timer(now_ms)

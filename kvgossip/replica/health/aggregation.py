@@ -36,6 +36,8 @@ from kvgossip.config import Tuning
 from kvgossip.model.aggregate import NO_MASS, Aggregate, Estimate, Mass, initial_mass
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import Load
+from kvgossip.replica.component import Component
+from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.replica.membership.swim.dissemination import ChooseAddresses
 from kvgossip.wire.messages import EPOCH_MAX, EPOCH_MS_MAX, AggregateAnswer, AggregatePush
@@ -197,7 +199,7 @@ class _Participation(NamedTuple):
     added_own_values: bool
 
 
-class Aggregation:
+class Aggregation(Component):
     def __init__(
         self,
         tuning: Tuning,
@@ -254,7 +256,8 @@ class Aggregation:
             if matches_own_share:
                 self._abandon_epoch_if_superseded(EpochId(message.epoch, message.starter), now_ms)
 
-    def handle_timer(self, now_ms: int) -> None:
+    def handle_timer(self, now: Now) -> None:
+        now_ms = now.monotonic_ms
         running = self._running
         if running is None:
             if now_ms >= self._next_epoch_ms:

@@ -17,6 +17,7 @@ from kvgossip.model.ids import ReplicaId
 from kvgossip.model.member import METRIC_VALUE_MAX, Load
 from kvgossip.replica.bootstrap.phases import Bootstrap
 from kvgossip.replica.clocks.clock_skew import ClockOffsets
+from kvgossip.replica.component import Component
 from kvgossip.replica.health.scrubber import Scrubber
 from kvgossip.replica.interface.effects import EffectQueue, Now
 from kvgossip.replica.interface.status import Stall
@@ -176,7 +177,7 @@ class HealthReporter:
         )
 
 
-class LastBackup:
+class LastBackup(Component):
     """Persists the time of this node's last successful backup."""
 
     def __init__(self, store: Store, group_commit: GroupCommit) -> None:

@@ -22,6 +22,7 @@ from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import CLIENT_KINDS, Key, is_element
+from kvgossip.replica.component import Component
 from kvgossip.replica.interface.effects import EffectQueue, Now
 from kvgossip.replica.interface.status import EntryCounts
 from kvgossip.replica.writes.admission import Admission
@@ -30,7 +31,7 @@ from kvgossip.store.interface import HASH_MAX, Store
 from kvgossip.store.merkle_tree import LeafCorrection, hash_range
 
 
-class Scrubber:
+class Scrubber(Component):
     def __init__(
         self,
         store: Store,

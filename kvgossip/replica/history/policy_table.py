@@ -20,6 +20,7 @@ from kvgossip.model.history.policy import (
 )
 from kvgossip.model.history.record import record_bounds, version_of
 from kvgossip.model.ids import Key, Kind
+from kvgossip.replica.component import Component
 from kvgossip.replica.history.history_rows import HistoryRows, as_register
 from kvgossip.replica.interface.effects import EffectQueue, Now
 from kvgossip.replica.interface.results import NoChange, Rejected, RejectReason, Written
@@ -32,7 +33,7 @@ from kvgossip.store.interface import Store
 _POLICY = int(Kind.POLICY)
 
 
-class PolicyTable:
+class PolicyTable(Component):
     def __init__(self, store: Store, group_commit: GroupCommit, effects: EffectQueue) -> None:
         self._store = store
         self._group_commit = group_commit

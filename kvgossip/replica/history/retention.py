@@ -11,6 +11,7 @@ There are three sources of work, in order of priority:
 """
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple
@@ -27,6 +28,7 @@ from kvgossip.model.history.entry_versions import initial_expiry_ms, is_supersed
 from kvgossip.model.history.policy import VersionLimit
 from kvgossip.model.history.record import Record, Source, decode_record, key_of, record_bounds, version_of
 from kvgossip.model.ids import Key, Kind, ReplicaId
+from kvgossip.replica.component import Component
 from kvgossip.replica.history.history_rows import HistoryRow, HistoryRows
 from kvgossip.replica.history.policy_table import PolicyTable
 from kvgossip.replica.interface.effects import EffectQueue, Now
@@ -67,7 +69,9 @@ class _Arrival(NamedTuple):
     row_key: Key
 
 
-class HistoryCleaner:
+class HistoryCleaner(Component):
+    is_writer = True
+
     def __init__(
         self,
         store: Store,
@@ -76,11 +80,13 @@ class HistoryCleaner:
         admission: Admission,
         effects: EffectQueue,
         *,
+        correct: Callable[[Now], Now],
         tuning: Tuning,
         replica: ReplicaId,
         now_ms: int,
     ) -> None:
         self._store = store
+        self._correct = correct
         self._key_cleaner = KeyCleaner(store, group_commit, table, effects)
         self._admission = admission
         self._effects = effects
@@ -98,7 +104,7 @@ class HistoryCleaner:
         self._next_step_ms = now_ms
         self._is_enabled = group_commit.formats.has_history
         """False until this node stores its first history row, whose commit also sets ``META_HISTORY``."""
-        self.has_work = False
+        self._has_work = False
         """True if there is work that ``react`` has not scheduled yet."""
 
     # -- inputs
@@ -107,32 +113,35 @@ class HistoryCleaner:
         """Queue ``key`` for cleaning. If the queue is full, the periodic scan cleans it instead."""
         if len(self._requested) < QUEUE_MAX:
             self._requested[key] = is_thorough or self._requested.get(key, False)
-        self.has_work = True
+        self._has_work = True
 
-    def handle_committed(self, staged: PendingBatch) -> None:
+    def handle_committed(self, committed: PendingBatch) -> None:
         """Queue the work that the committed rows cause."""
         if not self._is_enabled:
-            self._is_enabled = META_HISTORY in staged.meta
-            self.has_work = self._is_enabled  # the periodic scan now needs a timer
+            self._is_enabled = META_HISTORY in committed.meta
+            self._has_work = self._is_enabled  # the periodic scan now needs a timer
             if not self._is_enabled:
                 return
-        for key, row in staged.rows.items():
+        for key, row in committed.rows.items():
             if key[0] == _RECORD:
                 # ``source`` is the peer that sent the row. Records written locally need no check.
                 if row.source is not None and row.entry is not None and not row.entry.is_tombstone:
                     self._committed.append(key)
-                    self.has_work = True
+                    self._has_work = True
             elif key[0] == _PURGE:  # the rest of the row key is the key that was purged
                 self.request(Key(key[1:]), is_thorough=True)
             elif key[0] == _POLICY and row.is_local_write:
                 # A policy change can affect any key under its prefix, so start the full scan now. Only the
                 # node that accepted the change does so: ``is_local_write`` is False for rows from peers.
                 self._next_scan_ms = 0  # already due
-                self.has_work = True
+                self._has_work = True
+
+    def has_work(self) -> bool:
+        return self._has_work
 
     def react(self, now: Now) -> None:
         """Schedule the checks of new records from peers, and an early full scan if a queue has overflowed."""
-        self.has_work = False
+        self._has_work = False
         committed, self._committed = self._committed, []
         capacity = QUEUE_MAX - len(self._arrived)
         self._arrived += [_Arrival(now.monotonic_ms + self._delay_ms, key) for key in committed[:capacity]]
@@ -140,7 +149,8 @@ class HistoryCleaner:
             self._next_scan_ms = min(self._next_scan_ms, now.monotonic_ms + FIRST_SCAN_MS)
 
     def handle_timer(self, now: Now) -> None:
-        """Run one step if it is due. ``now.wall_ms`` must already be corrected for clock skew."""
+        """Run one step if it is due."""
+        now = self._correct(now)
         due_ms, now_ms = self.next_deadline_ms(), now.monotonic_ms
         if due_ms is None or now_ms < due_ms:
             return

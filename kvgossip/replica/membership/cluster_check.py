@@ -23,6 +23,7 @@ from kvgossip.config import FEATURES, Tuning
 from kvgossip.model.cluster_identity import ClusterIdentity
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
 from kvgossip.model.member import DATA_INCOMPLETE
+from kvgossip.replica.component import Component
 from kvgossip.replica.interface.effects import EffectQueue, Now
 from kvgossip.replica.membership.local_cluster import Contender, Introducer, LocalCluster, is_older
 from kvgossip.replica.membership.merge_rule import Encounter, MergeReason, find_merge_reason, is_young
@@ -60,7 +61,7 @@ class Verdict(Enum):
     """This node must adopt the peer's identity."""
 
 
-class ClusterCheck:
+class ClusterCheck(Component):
     """Describes this node's cluster in outgoing Hellos, and admits or rejects the senders of others."""
 
     def __init__(
@@ -155,7 +156,7 @@ class ClusterCheck:
         if not self.seed_discovery.has_ever_had_data:
             self.first_join_targets.add(address)
 
-    def advance(self, now: Now) -> None:
+    def react(self, now: Now) -> None:
         """Note the time, and settle this node if that is due. Call this after every input."""
         self._wall_ms = now.wall_ms
         if not self.seed_discovery.is_settled:
@@ -164,7 +165,7 @@ class ClusterCheck:
 
     def check_invariants(self) -> None:
         self.local_cluster.check_invariants()
-        self.foreign_nodes.check_invariants()
+        self.seed_discovery.check_invariants()
 
     # -- outgoing Hellos
 
@@ -238,7 +239,7 @@ class ClusterCheck:
         A *quarantined* node has accounts from a backup that nobody has confirmed. It joins no other cluster,
         whose nodes would notice no merge, and would accept those accounts at once.
         """
-        self.advance(now)  # this may be the first input after a long pause
+        self.react(now)  # this may be the first input after a long pause
         self.seed_discovery.seeds.record_sender(sender)
         self.outdated_peers.remove(sender)
         verdict = self._decide(sender, hello, local_start)
@@ -415,7 +416,7 @@ class _ForeignNode:
     has_data: bool = False
 
 
-class ForeignNodes:
+class ForeignNodes(Component):
     """The nodes most recently rejected for belonging to another cluster, by advertised address."""
 
     def __init__(
@@ -488,10 +489,10 @@ class ForeignNodes:
         """Stop tracking ``sender``, which has turned out to belong to this cluster."""
         self._nodes.pop(sender, None)
 
-    def handle_timer(self, now_ms: int) -> None:
+    def handle_timer(self, now: Now) -> None:
         """Log the nodes that are still foreign after ``LOG_DELAY_MS``."""
         for sender, node in self._nodes.items():
-            if node.log_at_ms is not None and now_ms >= node.log_at_ms:
+            if node.log_at_ms is not None and now.monotonic_ms >= node.log_at_ms:
                 node.log_at_ms = None
                 self._log(sender)
 

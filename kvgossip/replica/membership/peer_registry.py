@@ -20,6 +20,7 @@ from kvgossip.model.encoding.members import decode_member, encode_member
 from kvgossip.model.ids import Address, ReplicaId, format_id
 from kvgossip.model.member import INNER_TAG, Member, MemberRow
 from kvgossip.replica.clocks.wall_clock import WallClock
+from kvgossip.replica.component import Component
 from kvgossip.replica.interface.effects import EffectQueue, MemberEvent, Now
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.replica.interface.results import RejectReason
@@ -50,7 +51,7 @@ META_SUCCESSORS = "successors"
 MESSAGES_WITH_RECORDS = (messages.MemberAck, messages.MemberAck2, messages.MemberNews)
 
 
-class PeerRegistry:
+class PeerRegistry(Component):
     def __init__(
         self,
         local_member: LocalMember,
@@ -211,6 +212,9 @@ class PeerRegistry:
         self.membership.table.set_local_member(self._local_member.record())
         self.address_book.handle_new_identity()
 
+    def next_deadline_ms(self) -> int | None:
+        return self.roles.next_deadline_ms()
+
     def handle_timer(self, now: Now) -> None:
         self.membership.handle_timer(now.monotonic_ms)
         self.roles.handle_timer(now.monotonic_ms)
@@ -281,7 +285,6 @@ class PeerRegistry:
 
     def check_invariants(self) -> None:
         self.membership.check_invariants()
-        self.cluster_check.check_invariants()
         table, local = self.membership.table, self._local_member.identity
         is_current = (table.local_member.replica, table.local_member.generation) == (
             local.replica,

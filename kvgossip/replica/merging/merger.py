@@ -23,11 +23,14 @@ A full disk still accepts deletes, since they free space, and changes to account
 Anti-entropy delivers the rest once there is room.
 """
 
+from collections.abc import Callable
+
 from kvgossip.config import CHUNK_BYTES
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.ids import Address
 from kvgossip.replica.chunks.fetcher import ChunkFetcher, TransferOutcome
+from kvgossip.replica.component import Component
 from kvgossip.replica.flow_control.repair_limits import RepairLimits
 from kvgossip.replica.gossip.rumor_mongering import RumorMonger
 from kvgossip.replica.history.backfill import HistoryBackfill
@@ -60,8 +63,10 @@ SUCCESSORS_MAX = 8
 """The most successors per offer. One is normally enough, because the sender keeps it for this node."""
 
 
-class Merger:
+class Merger(Component):
     """Stages entries from peers, and holds the merge jobs that are still fetching large entries."""
+
+    is_writer = True
 
     def __init__(
         self,
@@ -74,7 +79,9 @@ class Merger:
         *,
         backfill: HistoryBackfill,
         early_acks: EarlyAcks,
+        correct: Callable[[Now], Now],
     ) -> None:
+        self._correct = correct
         self._duplicates = duplicates = DuplicateRumors(group_commit, rumors)
         history = MergeHistory(group_commit, backfill, effects)
         self._stager = EntryStager(group_commit, stale_filter, duplicates, history, effects)
@@ -143,7 +150,7 @@ class Merger:
     def handle_timer(self, now: Now) -> None:
         self._early_acks.handle_timer(now.monotonic_ms)
         for outcome in self._chunk_fetcher.handle_timer(now.monotonic_ms):
-            self._finish_transfer(outcome, now)
+            self._finish_transfer(outcome, self._correct(now))
 
     def check_invariants(self) -> None:
         self._chunk_fetcher.check_invariants()

@@ -51,6 +51,7 @@ from kvgossip.model.gc.resurrection import (
     without_deleted,
 )
 from kvgossip.model.ids import Address, Key, Kind, collection_of, element_bounds, is_element
+from kvgossip.replica.component import Component
 from kvgossip.replica.gc.counter_resets import CounterResets
 from kvgossip.replica.gc.horizon_state import GcHorizonState
 from kvgossip.replica.interface.effects import Now
@@ -108,7 +109,7 @@ def _choose_policy(origin: Origin, remote: Entry, current_horizon_id: int) -> St
     return StalePolicy.PUSH_TOMBSTONES if isinstance(origin, FetchOrigin) else StalePolicy.REPORT_TO_SENDER
 
 
-class StaleFilter:
+class StaleFilter(Component):
     def __init__(
         self,
         group_commit: GroupCommit,
@@ -116,12 +117,14 @@ class StaleFilter:
         resets: CounterResets,
         *,
         swept_until_ms: Callable[[int], int],
+        request_exchange: Callable[[Address, int], None],
     ) -> None:
         """``swept_until_ms(wall_ms)`` returns the latest expiry time of a value that may already be gone."""
         self._group_commit = group_commit
         self._horizon_state = horizon_state
         self._resets = resets
         self.swept_until_ms = swept_until_ms
+        self._request_exchange = request_exchange
         self._peers_to_sync: list[Address] = []
 
     def may_be_stale(self, origin: Origin) -> bool:
@@ -203,14 +206,14 @@ class StaleFilter:
             )
         return filtered, local
 
-    @property
-    def has_peers_to_sync(self) -> bool:
+    def has_work(self) -> bool:
         return bool(self._peers_to_sync)
 
-    def take_peers_to_sync(self) -> list[Address]:
-        """Drain the peers that sent seemingly deleted writes. Anti-entropy decides which side is right."""
-        taken, self._peers_to_sync = self._peers_to_sync, []
-        return taken
+    def react(self, now: Now) -> None:
+        """Sync with the peers that sent seemingly deleted writes, which decides which side is right."""
+        peers, self._peers_to_sync = self._peers_to_sync, []
+        for peer in peers:
+            self._request_exchange(peer, now.monotonic_ms)
 
     def check_invariants(self) -> None:
         assert not self._peers_to_sync, "anti-entropy with a stale sender was not requested"

@@ -20,7 +20,8 @@ from typing import NamedTuple
 
 from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.model.member import Member
-from kvgossip.replica.interface.effects import Done, EffectQueue
+from kvgossip.replica.component import Component
+from kvgossip.replica.interface.effects import Done, EffectQueue, Now
 from kvgossip.replica.interface.results import Ticket
 from kvgossip.replica.interface.status import ReadQuorumReport
 from kvgossip.replica.membership.swim.member_table import MemberTable
@@ -130,7 +131,7 @@ class _Queue:
         return min(self.begin_by_ms, newest_ms + max(ROUND_GAP_MS, (newest_ms - oldest_ms) // OPEN_ROUNDS))
 
 
-class ReadQuorum:
+class ReadQuorum(Component):
     def __init__(
         self,
         table: MemberTable,
@@ -184,7 +185,8 @@ class ReadQuorum:
             read = _Read(ticket, now_ms + wait_ms, keys)
             self._queues.setdefault(goal, _Queue()).add(read, now_ms)
 
-    def advance(self, now_ms: int) -> None:
+    def react(self, now: Now) -> None:
+        now_ms = now.monotonic_ms
         for goal, queue in list(self._queues.items()):
             queue.rounds = [round_ for round_ in queue.rounds if self._continue(round_, now_ms)]
             if queue.waiting and now_ms >= queue.next_round_ms():

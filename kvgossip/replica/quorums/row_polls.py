@@ -18,6 +18,7 @@ from kvgossip.errors import CorruptRowError
 from kvgossip.model.ids import Address, Key, ReplicaId, collection_of, is_collection_key, is_element
 from kvgossip.model.member import Member
 from kvgossip.replica.chunks.server import ChunkServer
+from kvgossip.replica.component import Component
 from kvgossip.replica.gc.horizon_state import GcHorizonState
 from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.interface.outbox import Outbox
@@ -79,7 +80,7 @@ class RowPoll:
     """Set when an attempt ends. The user of the poll clears it."""
 
 
-class RowPolls:
+class RowPolls(Component):
     """Both sides of the protocol. Every poll that is opened must be closed."""
 
     def __init__(

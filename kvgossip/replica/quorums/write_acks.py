@@ -31,8 +31,9 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.intervals import Intervals, contains, contains_all, count_within, union
 from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
+from kvgossip.replica.component import Component
 from kvgossip.replica.gossip.zone_writes import PushedWrite
-from kvgossip.replica.interface.effects import Done, EffectQueue
+from kvgossip.replica.interface.effects import Done, EffectQueue, Now
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.replica.interface.results import Ticket
 from kvgossip.replica.interface.status import Contest, MemberAckStatus, WriteAckReport
@@ -175,7 +176,7 @@ class _AckQuery:
         return replace(self, waiters=[waiter], dot=dot, first_counter=dot.counter, responses=responses)
 
 
-class WriteAckTracker:
+class WriteAckTracker(Component):
     """This node's queries. The peers' requests go to ``responder``, which shares the timer."""
 
     def __init__(
@@ -327,11 +328,11 @@ class WriteAckTracker:
             if not are_all_new and query_id in self._queries:
                 self._retry(query_id, query, now_ms)  # the peer had one, has a later one, or has rejected it
 
-    def handle_committed(self, batch: PendingBatch) -> None:
-        if (writer := self._group_commit.writer.id) in batch.changed_writers:
-            self._record_own_commit(batch, writer)
+    def handle_committed(self, committed: PendingBatch) -> None:
+        if (writer := self._group_commit.writer.id) in committed.changed_writers:
+            self._record_own_commit(committed, writer)
         if self.responder.waiting:
-            self.responder.acknowledge(batch)
+            self.responder.acknowledge(committed)
 
     def _pending_at(self, sender: Address, query: _AckQuery) -> ReplicaId | None:
         """Return the queried replica at an address. If another has taken that, the retry will query it."""
@@ -351,7 +352,8 @@ class WriteAckTracker:
 
     # -- time
 
-    def handle_timer(self, now_ms: int) -> None:
+    def handle_timer(self, now: Now) -> None:
+        now_ms = now.monotonic_ms
         if self._wake_ms is None or now_ms < self._wake_ms:
             return
         for query_id, query in list(self._queries.items()):

@@ -27,6 +27,7 @@ from typing import Protocol
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.ids import Address, Key
 from kvgossip.replica.chunks.server import ChunkServer
+from kvgossip.replica.component import Component
 from kvgossip.replica.flow_control.repair_limits import RepairLimits
 from kvgossip.replica.gc.horizon_state import GcHorizonState
 from kvgossip.replica.interface.effects import EffectQueue, Now
@@ -77,7 +78,9 @@ class ExchangeHost(Protocol):
         """
 
 
-class AntiEntropy:
+class AntiEntropy(Component):
+    is_writer = True
+
     def __init__(
         self,
         host: ExchangeHost,
@@ -258,13 +261,13 @@ class AntiEntropy:
             except CorruptRowError as error:
                 self._effects.log_corrupt_row(error, peer=exchange.peer)
         self.zone_router.handle_timer(now.monotonic_ms)
-        self.scheduler.handle_timer(now.monotonic_ms)
+        self.scheduler.run_due(now.monotonic_ms)
 
     def next_deadline_ms(self) -> int | None:
         responder_ms = self._responder.sessions.next_deadline_ms()
         if self._admission.is_closed:
             return responder_ms
-        deadlines = (responder_ms, self.zone_router.next_deadline_ms(), self.scheduler.next_deadline_ms())
+        deadlines = (responder_ms, self.zone_router.next_deadline_ms(), self.scheduler.next_due_ms())
         return min([deadline_ms for deadline_ms in deadlines if deadline_ms is not None])
 
     def check_invariants(self) -> None:

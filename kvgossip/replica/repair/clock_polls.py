@@ -25,6 +25,7 @@ from kvgossip.model.encoding.entries import decode_clock, encode_clock
 from kvgossip.model.gc.horizon import NO_HORIZON
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Member
+from kvgossip.replica.component import Component
 from kvgossip.replica.gc.agreement import CLOCK_BYTES_MAX
 from kvgossip.replica.gc.horizon_state import GcHorizonState
 from kvgossip.replica.interface.outbox import Outbox
@@ -73,7 +74,7 @@ class ClockPoll:
     """The clock and the GC horizon ID that this node must reach to have each peer's writes."""
 
 
-class ClockPolls:
+class ClockPolls(Component):
     """Both sides of the protocol. Every poll that is opened must be closed."""
 
     def __init__(

@@ -30,8 +30,9 @@ from kvgossip.model.gc.horizon import NO_HORIZON, GcHorizon
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import HEALTH_PROBLEMS_MAX, Member
+from kvgossip.replica.component import Component
 from kvgossip.replica.gc.horizon_state import GcHorizonState
-from kvgossip.replica.interface.effects import Done, EffectQueue
+from kvgossip.replica.interface.effects import Done, EffectQueue, Now
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.replica.interface.results import Ticket
 from kvgossip.replica.interface.status import ConvergenceReport, MemberRoot, Stall
@@ -116,7 +117,7 @@ class _Check:
     """The writes of the target that were missing in the latest round, summed over the members."""
 
 
-class ConvergenceChecks:
+class ConvergenceChecks(Component):
     def __init__(
         self,
         table: MemberTable,
@@ -175,8 +176,9 @@ class ConvergenceChecks:
     def has_work(self) -> bool:
         return bool(self._in_round or self._between_rounds)
 
-    def advance(self, now_ms: int) -> None:
+    def react(self, now: Now) -> None:
         """End the rounds that are complete or have timed out, and begin those that are due."""
+        now_ms = now.monotonic_ms
         for roots in self._rounds.take_finished(now_ms):
             self._end_round(self._in_round.pop(roots.sequence), roots, now_ms)
         waiting, self._between_rounds = self._between_rounds, []

@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.health import Reaction, causes
 from kvgossip.model.ids import Address
+from kvgossip.replica.component import Component
 from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.membership.peer_registry import PeerRegistry
 from kvgossip.replica.membership.swim.member_rows import TrackedMember
@@ -47,7 +48,7 @@ class _Probe:
     """The peer's clock, unless it is still unknown or cannot serve as proof."""
 
 
-class Freshness:
+class Freshness(Component):
     def __init__(
         self,
         peers: PeerRegistry,
@@ -137,7 +138,7 @@ class Freshness:
         if report.clock is not None and report.is_vouched:
             probe.target = report.clock
 
-    def advance(self, now: Now) -> None:
+    def react(self, now: Now) -> None:
         """Notice a suspend, and probe peers if that is due."""
         now_ms = now.monotonic_ms
         if self._slept_ms(now):

@@ -20,6 +20,8 @@ from typing import Protocol
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
+from kvgossip.replica.component import Component
+from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.membership.peer_selection import choose_by_zone
 from kvgossip.replica.repair.clock_swap import PeerClocks
 from kvgossip.replica.repair.initiator import Exchange, ExchangePhase
@@ -87,8 +89,10 @@ class ExchangeRouter(Protocol):
     def handle_ended(self, address: Address, phase: ExchangePhase, now_ms: int) -> None: ...
 
 
-class ExchangeScheduler:
+class ExchangeScheduler(Component):
     """Tracks the current exchange and chooses the next one. The *targets* are all live peers."""
+
+    is_writer = True
 
     def __init__(
         self,
@@ -244,8 +248,7 @@ class ExchangeScheduler:
             self._queue.requested.setdefault(peer, Attempt.FIRST)
         self.handle_progress(now_ms)
 
-    @property
-    def has_next(self) -> bool:
+    def has_work(self) -> bool:
         """True if ``handle_progress`` has work: an exchange has finished, or ``is_busy`` held one back."""
         if self.current is not None:
             return self.current.is_finished
@@ -277,7 +280,11 @@ class ExchangeScheduler:
                 # The router has refused this peer and arranges a replacement, so do not retry it here.
                 self._queue.backoffs.pop(peer, None)
 
-    def handle_timer(self, now_ms: int) -> None:
+    def react(self, now: Now) -> None:
+        self.handle_progress(now.monotonic_ms)
+
+    def run_due(self, now_ms: int) -> None:
+        """The timer is that of ``AntiEntropy``, which holds it back while the node cannot write."""
         if self.current is not None:
             self.current.handle_timer(now_ms)
         if now_ms >= self._periodic_at_ms:
@@ -289,7 +296,7 @@ class ExchangeScheduler:
         self._abort_if_blocking_others(now_ms)
         self.handle_progress(now_ms)
 
-    def next_deadline_ms(self) -> int:
+    def next_due_ms(self) -> int:
         deadlines_ms = [self._periodic_at_ms, *self._queue.deadlines_ms()]
         exchange_ms = None if self.current is None else self.current.next_deadline_ms()
         if exchange_ms is not None:

@@ -17,6 +17,7 @@ from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
 from kvgossip.model.ids import Key
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.replica.clocks.wall_clock import WallClock
+from kvgossip.replica.component import Component
 from kvgossip.replica.gc.horizon_state import GcHorizonState
 from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.watches.changes import ChangeReason, RecentChanges, visibly_changed_keys
@@ -112,7 +113,7 @@ def _remove_from(table: _Table, key: Key, target: WatchTarget) -> None:
         del table[key]
 
 
-class WatchRegistry:
+class WatchRegistry(Component):
     def __init__(
         self,
         store: Store,

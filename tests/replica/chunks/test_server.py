@@ -11,6 +11,7 @@ from kvgossip.model.digest import entry_digest
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.replica.chunks.server import IDLE_MS, OFFERED_BYTES_MAX, ChunkServer
+from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.wire.messages import ChunkAsk
 from tests.replica.stores import kv, with_tuning
@@ -74,7 +75,7 @@ def test_a_version_stays_for_as_long_as_a_peer_fetches_it():
     chunks = []
     for step, offset in enumerate(range(0, len(data), CHUNK_BYTES), start=1):
         chunks.append(source.request(offer, offset).data)
-        source.server.handle_timer(step * IDLE_MS)
+        source.server.handle_timer(Now(monotonic_ms=step * IDLE_MS, wall_ms=0))
         if step == 1:
             source.rewrite_until_offers_are_evicted()
             for number in range(60):  # the same peer also fetches more small entries than a cache holds
@@ -111,7 +112,7 @@ def test_idle_versions_are_dropped_and_read_again_on_request():
     source.request(offer)
     for _ in range(2):
         assert source.server.kept_bytes > 0
-        source.server.handle_timer(source.server.next_deadline_ms())
+        source.server.handle_timer(Now(monotonic_ms=source.server.next_deadline_ms(), wall_ms=0))
     assert source.server.kept_bytes == 0
     assert source.fetch(offer) == data
     assert source.read_count == 2

@@ -5,6 +5,7 @@ import pytest
 from kvgossip.config import CHUNK_BYTES
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.replica.chunks.server import IDLE_MS
+from kvgossip.replica.interface.effects import Now
 from kvgossip.wire import messages
 from tests.replica.manual_replica import ManualReplica, kv, with_tuning
 
@@ -30,7 +31,9 @@ class Pair:
 
     def forget_offers(self):
         for sweep in 1, 2:
-            self.server.handle_timer(self.peer.now.monotonic_ms + sweep * IDLE_MS)
+            self.server.handle_timer(
+                Now(monotonic_ms=self.peer.now.monotonic_ms + sweep * IDLE_MS, wall_ms=0)
+            )
 
     def fetch(self):
         """Serve all chunk requests, and return the acknowledgments that ``node`` sends."""

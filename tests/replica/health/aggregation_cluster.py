@@ -13,6 +13,7 @@ from kvgossip.model.aggregate import Aggregate, Mass
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import Load
 from kvgossip.replica.health.aggregation import ROUND_MS, START_DELAY_MS, Aggregation, epoch_ms
+from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.replica.membership.peer_selection import CROSS_ZONE_SHARE
 from kvgossip.wire import codec
@@ -121,7 +122,7 @@ class Cluster:
                 node.aggregation.receive(sender, message, self.now_ms)
             elif self.now_ms == node.timer_ms:
                 node.timer_ms = None
-                node.aggregation.handle_timer(self.now_ms)
+                node.aggregation.handle_timer(Now(monotonic_ms=self.now_ms, wall_ms=0))
             self.flush(node)
         self.now_ms = end_ms
 

@@ -22,6 +22,7 @@ from kvgossip.replica.health.aggregation import (
     TRIES_MAX,
     epoch_ms,
 )
+from kvgossip.replica.interface.effects import Now
 from kvgossip.wire.messages import EPOCH_MAX, AggregateAnswer, AggregatePush
 from tests.replica.health.aggregation_cluster import Cluster, Node, loads, relative_error, run_epoch
 from tests.suites import long
@@ -233,8 +234,8 @@ def running_pair() -> tuple[Node, Node]:
     """Return two nodes. The first has just sent its first share, which has not been delivered."""
     cluster = Cluster([Load(keys=8), Load(keys=4)], seed=1)
     node, peer = cluster.up()
-    node.aggregation.handle_timer(START_DELAY_MS)
-    node.aggregation.handle_timer(START_DELAY_MS)
+    node.aggregation.handle_timer(Now(monotonic_ms=START_DELAY_MS, wall_ms=0))
+    node.aggregation.handle_timer(Now(monotonic_ms=START_DELAY_MS, wall_ms=0))
     return node, peer
 
 
@@ -269,7 +270,7 @@ def test_unacknowledged_share_is_retransmitted_and_finally_reclaimed() -> None:
     assert node.aggregation._running is not None
     while first.sequence in node.aggregation._running._unacked:
         now_ms += ROUND_MS
-        node.aggregation.handle_timer(now_ms)
+        node.aggregation.handle_timer(Now(monotonic_ms=now_ms, wall_ms=0))
         sends += sum(isinstance(m, AggregatePush) and m.sequence == first.sequence for m in take_sent(node))
     assert sends == TRIES_MAX
     assert now_ms - START_DELAY_MS == TRIES_MAX * ACK_TIMEOUT_MS

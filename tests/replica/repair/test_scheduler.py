@@ -105,7 +105,7 @@ class RefusingRouter:
 def test_the_period_is_jittered_around_the_interval() -> None:
     due_ms = []
     for seed in range(200):
-        due = SchedulerDriver(A, seed=seed).scheduler.next_deadline_ms()
+        due = SchedulerDriver(A, seed=seed).scheduler.next_due_ms()
         assert due is not None
         due_ms.append(due)
     assert min(due_ms) >= INTERVAL_MS // 2
@@ -118,11 +118,11 @@ def test_a_live_peer_is_picked_each_period() -> None:
     driver = SchedulerDriver(A, B, C)
     picked = set()
     for _ in range(40):
-        due_ms = driver.scheduler.next_deadline_ms()
+        due_ms = driver.scheduler.next_due_ms()
         assert due_ms is not None
-        driver.scheduler.handle_timer(due_ms - 1)
+        driver.scheduler.run_due(due_ms - 1)
         assert driver.scheduler.current is None
-        driver.scheduler.handle_timer(due_ms)
+        driver.scheduler.run_due(due_ms)
         picked.add(driver.started[-1])
         driver.complete(due_ms)
     assert picked == {A, B, C}
@@ -131,12 +131,12 @@ def test_a_live_peer_is_picked_each_period() -> None:
 
 def test_periodic_round_is_skipped_without_live_peers() -> None:
     driver = SchedulerDriver()
-    due_ms = driver.scheduler.next_deadline_ms()
+    due_ms = driver.scheduler.next_due_ms()
     assert due_ms is not None
-    driver.scheduler.handle_timer(due_ms)
+    driver.scheduler.run_due(due_ms)
     driver.scheduler.request_any(due_ms)
     assert driver.started == []
-    later_ms = driver.scheduler.next_deadline_ms()
+    later_ms = driver.scheduler.next_due_ms()
     assert later_ms is not None
     assert later_ms > due_ms
 
@@ -206,7 +206,7 @@ def test_failed_exchanges_are_retried_with_exponential_backoff() -> None:
         delay_ms = FAILURE_RETRY_MS << min(failure_count, BACKOFF_DOUBLINGS_MAX)
         assert now_ms + delay_ms <= retry_at_ms <= now_ms + 2 * delay_ms
         now_ms = retry_at_ms
-        driver.scheduler.handle_timer(now_ms)
+        driver.scheduler.run_due(now_ms)
         assert driver.scheduler.current is not None
     driver.complete(now_ms)
     driver.scheduler.request(A, now_ms)
@@ -221,14 +221,14 @@ def test_a_peer_that_is_busy_is_tried_again_soon() -> None:
     driver.scheduler.handle_progress(10)
     assert driver.scheduler.current is None
     assert driver.scheduler.postponed_count == 1
-    retry_at_ms = driver.scheduler.next_deadline_ms()
+    retry_at_ms = driver.scheduler.next_due_ms()
     assert retry_at_ms is not None
     assert 10 + BUSY_RETRY_MS_MIN <= retry_at_ms <= 10 + 2 * BUSY_RETRY_MS_MIN
-    driver.scheduler.handle_timer(retry_at_ms)
+    driver.scheduler.run_due(retry_at_ms)
     assert driver.started == [A, A]
     driver.current.handle_closed(is_busy=True)
     driver.scheduler.handle_progress(2_000)
-    assert BUSY_RETRY_MS <= driver.scheduler.next_deadline_ms() - 2_000 <= 2 * BUSY_RETRY_MS
+    assert BUSY_RETRY_MS <= driver.scheduler.next_due_ms() - 2_000 <= 2 * BUSY_RETRY_MS
 
 
 def test_a_node_of_a_large_cluster_never_retries_quickly() -> None:
@@ -236,7 +236,7 @@ def test_a_node_of_a_large_cluster_never_retries_quickly() -> None:
     driver.scheduler.request(A, 0)
     driver.current.handle_closed(is_busy=True)
     driver.scheduler.handle_progress(0)
-    assert driver.scheduler.next_deadline_ms() >= BUSY_RETRY_MS
+    assert driver.scheduler.next_due_ms() >= BUSY_RETRY_MS
 
 
 def test_no_exchange_starts_while_a_peer_is_pushing_entries() -> None:
@@ -245,12 +245,12 @@ def test_no_exchange_starts_while_a_peer_is_pushing_entries() -> None:
     driver.is_receiving = True
     driver.scheduler.request(A, 0)
     assert driver.started == []
-    retry_at_ms = driver.scheduler.next_deadline_ms()
+    retry_at_ms = driver.scheduler.next_due_ms()
     assert retry_at_ms == BUSY_RETRY_MS
-    driver.scheduler.handle_timer(retry_at_ms)
+    driver.scheduler.run_due(retry_at_ms)
     assert driver.started == []
     driver.is_receiving = False
-    driver.scheduler.handle_timer(2 * BUSY_RETRY_MS)
+    driver.scheduler.run_due(2 * BUSY_RETRY_MS)
     assert driver.started == [A]
 
 
@@ -263,7 +263,7 @@ def test_planned_exchanges_with_a_dead_peer_are_canceled() -> None:
     driver.scheduler.request(C, 2)
     driver.scheduler.set_targets([B])
     driver.complete(3)
-    driver.scheduler.handle_timer(1_000)
+    driver.scheduler.run_due(1_000)
     assert driver.started == [A, B]
 
 
@@ -277,7 +277,7 @@ def test_exchange_with_a_dead_peer_is_aborted_and_not_retried() -> None:
     assert driver.started == [A, B]
     driver.complete(2)
     for now_ms in range(0, 60_000, 100):
-        driver.scheduler.handle_timer(now_ms)
+        driver.scheduler.run_due(now_ms)
         if driver.scheduler.current is not None:
             driver.complete(now_ms)
     assert A not in driver.started[1:]
@@ -286,9 +286,9 @@ def test_exchange_with_a_dead_peer_is_aborted_and_not_retried() -> None:
 def test_next_deadline_includes_the_current_exchange() -> None:
     driver = SchedulerDriver(A)
     driver.scheduler.request(A, 0)
-    assert driver.scheduler.next_deadline_ms() == Tuning().exchange_timeout_ms
+    assert driver.scheduler.next_due_ms() == Tuning().exchange_timeout_ms
     driver.side.outbox.take()
-    driver.scheduler.handle_timer(Tuning().exchange_timeout_ms)
+    driver.scheduler.run_due(Tuning().exchange_timeout_ms)
     assert len(driver.side.outbox.take()) == 1, "its timer is the exchange's, too"
 
 
@@ -297,7 +297,7 @@ def test_silent_peer_does_not_block_the_others_forever() -> None:
     driver.scheduler.request(A, 0)
     driver.scheduler.request(B, 0)
     for now_ms in range(0, 20_000, 100):
-        driver.scheduler.handle_timer(now_ms)
+        driver.scheduler.run_due(now_ms)
     assert driver.started[:2] == [A, B]
     assert driver.scheduler.failed_count >= 1
 
@@ -306,7 +306,7 @@ def test_unanswered_open_yields_to_a_requested_peer_after_one_timeout() -> None:
     driver = SchedulerDriver(A, B)
     driver.scheduler.request(A, 0)
     driver.scheduler.request(B, 0)
-    driver.scheduler.handle_timer(Tuning().exchange_timeout_ms)
+    driver.scheduler.run_due(Tuning().exchange_timeout_ms)
     assert driver.started == [A, B]
 
 
@@ -316,7 +316,7 @@ def test_unreachable_peers_do_not_starve_reachable_ones() -> None:
     driver = SchedulerDriver(*unreachable, A)
     synced_ms = []
     for now_ms in range(0, 300_000, 100):
-        driver.scheduler.handle_timer(now_ms)
+        driver.scheduler.run_due(now_ms)
         current = driver.scheduler.current
         if current is None:
             continue
@@ -344,7 +344,7 @@ def test_retries_alternate_with_requested_exchanges() -> None:
     driver.scheduler.request(A, 0)
     driver.scheduler.request(B, 0)
     driver.abort(0)
-    driver.scheduler.handle_timer(driver.retry_at_ms(A))
+    driver.scheduler.run_due(driver.retry_at_ms(A))
     driver.scheduler.request(C, 2_000)
     driver.complete(2_000)
     assert driver.started == [A, B, A]
@@ -358,7 +358,7 @@ def test_constant_requests_do_not_starve_retries() -> None:
     driver.scheduler.request(A, 0)
     driver.abort(0)
     for now_ms in range(0, 10_000, 10):
-        driver.scheduler.handle_timer(now_ms)
+        driver.scheduler.run_due(now_ms)
         driver.scheduler.request_each(now_ms)
         if driver.scheduler.current is not None and driver.scheduler.current.peer != A:
             driver.complete(now_ms)
@@ -375,7 +375,7 @@ def test_random_inputs_keep_the_deadline_in_the_future_and_starve_no_peer(seed: 
 
     def run_for(duration_ms: int) -> None:
         for at_ms in range(now_ms, now_ms + duration_ms, 100):
-            scheduler.handle_timer(at_ms)
+            scheduler.run_due(at_ms)
             if scheduler.current is not None:
                 driver.complete(at_ms)
 
@@ -400,11 +400,11 @@ def test_random_inputs_keep_the_deadline_in_the_future_and_starve_no_peer(seed: 
                 scheduler.handle_synced_by_peer(peer)
             case _:
                 scheduler.request_each(now_ms)
-        due_ms = scheduler.next_deadline_ms()
+        due_ms = scheduler.next_due_ms()
         assert due_ms is not None
         now_ms = max(now_ms, due_ms) if rng.random() < 0.6 else now_ms + rng.randrange(50)
-        scheduler.handle_timer(now_ms)
-        retry_at_ms = scheduler.next_deadline_ms()
+        scheduler.run_due(now_ms)
+        retry_at_ms = scheduler.next_due_ms()
         assert retry_at_ms is not None
         assert retry_at_ms > now_ms
         assert set(scheduler._queue.backoffs) <= set(scheduler._targets)
@@ -428,7 +428,7 @@ def test_retry_is_canceled_when_the_peer_completes_its_own_exchange() -> None:
     driver.scheduler.request(A, 0)
     driver.abort(0)
     driver.scheduler.handle_synced_by_peer(A)
-    driver.scheduler.handle_timer(4_000)
+    driver.scheduler.run_due(4_000)
     assert driver.started == [A]
 
 
@@ -436,7 +436,7 @@ def test_timer_does_not_retry_a_failed_peer_before_its_backoff_has_passed() -> N
     driver = SchedulerDriver(A)
     driver.scheduler.request(A, 0)
     driver.abort(0)
-    driver.scheduler.handle_timer(driver.retry_at_ms(A) - 1)
+    driver.scheduler.run_due(driver.retry_at_ms(A) - 1)
     assert driver.started == [A]
 
 
@@ -444,9 +444,9 @@ def test_waiting_peer_interrupts_neither_a_recent_open_nor_a_repair() -> None:
     driver, timeout_ms = SchedulerDriver(A, B), Tuning().exchange_timeout_ms
     driver.scheduler.request(A, 0)
     driver.scheduler.request(B, 0)
-    driver.scheduler.handle_timer(timeout_ms - 1)
+    driver.scheduler.run_due(timeout_ms - 1)
     driver.find_difference(timeout_ms - 1)
-    driver.scheduler.handle_timer(3 * timeout_ms)
+    driver.scheduler.run_due(3 * timeout_ms)
     assert driver.started == [A]
 
 
@@ -484,7 +484,7 @@ def test_held_exchange_starts_without_a_timer_once_the_node_is_free() -> None:
     driver.is_receiving = True
     driver.scheduler.request(A, 0)
     driver.is_receiving = False
-    assert driver.scheduler.has_next
+    assert driver.scheduler.has_work()
     driver.scheduler.handle_progress(1)
     assert driver.started == [A]
 
@@ -503,6 +503,6 @@ def test_delay_of_a_held_exchange_does_not_restart_when_its_repair_begins() -> N
     driver.is_receiving = True
     driver.scheduler.request(A, 5)
     driver.is_receiving = False
-    driver.scheduler.handle_timer(1_000)
+    driver.scheduler.run_due(1_000)
     driver.find_difference(1_001)
     assert driver.scheduler.delayed_since_ms == 5

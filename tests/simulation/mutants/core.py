@@ -663,9 +663,9 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A commit does not trigger the acknowledgments that peers are waiting for.
     Mutant(
         "member-not-told-of-a-write-that-has-come",
-        "replica/component_hooks.py",
-        "            handle_committed=node.write_acks.handle_committed,\n",
-        "",
+        "replica/quorums/write_acks.py",
+        "    def handle_committed(",
+        "    def unused(",
         "Invariants",
     ),
     # A commit does not resume the GC agreement that was waiting for the node clock to advance.

@@ -21,6 +21,7 @@ from kvgossip.errors import CommitRefusedError, EncodingError, StoreError
 from kvgossip.model.ids import Address, StartNumber
 from kvgossip.replica.bootstrap.snapshots.metadata import plan_ingestion
 from kvgossip.replica.bootstrap.snapshots.source import WINDOW_BLOCKS, chain_checksum, decode_header
+from kvgossip.replica.component import Component
 from kvgossip.replica.gc.horizon_state import GcHorizonState
 from kvgossip.replica.interface.effects import EffectQueue, Now
 from kvgossip.replica.interface.identity import NodeProfile
@@ -71,7 +72,7 @@ class TransferObserver(Protocol):
     def on_snapshot_discarded(self) -> None: ...
 
 
-class SnapshotReceiver:
+class SnapshotReceiver(Component):
     def __init__(
         self,
         store: Store,

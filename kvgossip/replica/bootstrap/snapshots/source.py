@@ -16,7 +16,8 @@ from kvgossip.errors import EncodingError, StoreError
 from kvgossip.model.digest import bytes_digest
 from kvgossip.model.ids import Address
 from kvgossip.replica.bootstrap.snapshots.metadata import is_copyable
-from kvgossip.replica.interface.effects import EffectQueue
+from kvgossip.replica.component import Component
+from kvgossip.replica.interface.effects import EffectQueue, Now
 from kvgossip.replica.interface.identity import NodeProfile
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.replica.writes.group_commit import GroupCommit
@@ -73,7 +74,7 @@ class _Transfer:
     """When to ask again whether the export is ready."""
 
 
-class SnapshotSource:
+class SnapshotSource(Component):
     def __init__(
         self,
         store: Store,
@@ -129,18 +130,18 @@ class SnapshotSource:
     def has_work(self) -> bool:
         return bool(self._transfers) and any(map(self._can_send, self._transfers.values()))
 
-    def send_blocks(self, now_ms: int) -> None:
+    def react(self, now: Now) -> None:
         for peer, transfer in list(self._transfers.items()):
             try:
                 transfer.poll_ms = None
                 while peer in self._transfers and self._can_send(transfer) and transfer.poll_ms is None:
-                    self._send_block(peer, transfer, now_ms)
+                    self._send_block(peer, transfer, now.monotonic_ms)
             except StoreError:  # such as a full disk, on which the store closes its snapshots
                 self._refuse(peer, transfer.session)
 
-    def handle_timer(self, now_ms: int) -> None:
+    def handle_timer(self, now: Now) -> None:
         for peer, transfer in list(self._transfers.items()):
-            if now_ms >= transfer.expires_ms:
+            if now.monotonic_ms >= transfer.expires_ms:
                 self._end(peer)
 
     def next_deadline_ms(self) -> int | None:
