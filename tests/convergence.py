@@ -72,7 +72,7 @@ def key_label(key: Key) -> str:
 
 def replica_rows(replica: Replica) -> Rows:
     """All entries, including tombstones."""
-    rows = replica.scan(Key(b""), None, rows_max=1 << 30, bytes_max=1 << 40)
+    rows = replica.rows.scan(Key(b""), None, rows_max=1 << 30, bytes_max=1 << 40)
     return {key_label(key): entry for key, entry, _ in rows}
 
 

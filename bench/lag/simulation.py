@@ -246,7 +246,7 @@ class Simulation:
                 self._lag_ms = max(self._lag_ms, self._elapsed_ms(since_us))
 
     def _is_replicated(self, dot: Dot) -> bool:
-        return all(node.running._components.group_commit.committed_clock.covers(dot) for node in self._nodes)
+        return all(node.running.group_commit.committed_clock.covers(dot) for node in self._nodes)
 
     def _elapsed_ms(self, since_us: int) -> int:
         return (self._harness.scheduler.now_us - since_us) // MS

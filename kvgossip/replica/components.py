@@ -91,6 +91,7 @@ class Components:
         lost_rows: bool,
         effects: EffectQueue,
         traffic: TrafficStats,
+        element_indexes: ElementIndexes,
         now: Now,
     ) -> None:
         """Load the state in ``store``. Raises ``StoreError`` or ``EncodingError`` if it is unreadable.
@@ -103,6 +104,7 @@ class Components:
         self.outbox = Outbox()
         self.effects = effects
         self.traffic = traffic
+        self.element_indexes = element_indexes
         self._lost_rows = lost_rows
         self._create_write_path(lost_rows)
         self._create_membership(cluster, lost_rows, now)
@@ -212,7 +214,6 @@ class Components:
         )
         self.horizon_state = GcHorizonState(self.store, self.group_commit, lost_rows=lost_rows)
         self.admission = Admission(self.group_commit, self._tuning.staged_bytes_max)
-        self.element_indexes = ElementIndexes(self.store, self.profile.memory_limit_bytes)
         self.rows = RowReader(self.store, self.element_indexes)
         self.clock = WallClock(
             self.store, self.group_commit, self.effects, drift_ms_max=self._tuning.clock_drift_ms_max

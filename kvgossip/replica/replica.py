@@ -57,6 +57,7 @@ from kvgossip.replica.writes.datatypes.routing import keys_read_by
 from kvgossip.replica.writes.operations import Change
 from kvgossip.replica.writes.pending_batch import RumorOrigin
 from kvgossip.replica.writes.transaction import Transaction
+from kvgossip.store.element_index import ElementIndexes
 from kvgossip.store.interface import Batch, Store
 from kvgossip.wire.messages import ChannelMessage, LedgerAsk, LedgerTold, Message, SentinelReferral
 
@@ -91,6 +92,8 @@ class Replica(ReplicaQueries):
         self._rng = rng
         self._cluster_name = secret.cluster
         self._effects, self._traffic = EffectQueue(), TrafficStats()
+        self._element_indexes = ElementIndexes(store, profile.memory_limit_bytes)
+        """They outlast a restart, so that ``rows`` stays valid for a caller that keeps it."""
         self._seed_names: SeedNames | None = None
         self._advertised: dict[Address, Address] = {}
         """What ``handle_advertised`` was told while the store was empty, for a restart after a snapshot."""
@@ -110,34 +113,34 @@ class Replica(ReplicaQueries):
             lost_rows=lost_rows,
             effects=self._effects,
             traffic=self._traffic,
+            element_indexes=self._element_indexes,
             now=now,
         )
         super().__init__(components, self._cluster_name)
         self._registry = components.registry
         self._outbox = components.outbox
-        self._exchanges = components.exchanges
         self._announcer = CommitAnnouncer(components)
         self._commit_handler = CommitHandler(components, self._announcer)
         self._write_lock = WriteLock(components)
         self._inbound = InboundDispatcher(components)
         self._outbound = OutboundSender(components)
-        self._local_member.stage()  # this node's identity, with the new generation
+        self.local_member.stage()  # this node's identity, with the new generation
         self.handle_seeds(profile.seeds, now, self._seed_names)
-        self._bootstrap.start(now)
+        self.bootstrap.start(now)
 
     # -- inputs: clients
 
     def write(self, writes: Sequence[Change], now: Now) -> Ticket:
         """Apply independent changes in order. ``Done`` carries ``WriteOutcomes`` once they are durable."""
-        assert not self._group_commit.is_locked, "a transaction is open"
+        assert not self.group_commit.is_locked, "a transaction is open"
         ticket = self._take_ticket()
-        rejection = self._admission.rejection()
+        rejection = self.admission.rejection()
         if rejection is not None:
-            rejections = self._admission.reject_each(writes, rejection)
+            rejections = self.admission.reject_each(writes, rejection)
             self._effects.add(Done(ticket, WriteOutcomes(tuple(rejections))))
             return ticket
-        prefetched = self._group_commit.prefetch(keys_read_by(writes))
-        outcomes = stage_changes(self._components, writes, prefetched, self._clock.corrected(now))
+        prefetched = self.group_commit.prefetch(keys_read_by(writes))
+        outcomes = stage_changes(self._components, writes, prefetched, self.wall_clock.corrected(now))
         return self._respond_after_commit(ticket, outcomes, now)
 
     def check_convergence(self, now: Now, *, roots_only: bool = False) -> Ticket:
@@ -147,10 +150,10 @@ class Replica(ReplicaQueries):
         first commit is not durable yet.
         """
         ticket = self._take_ticket()
-        if not self._admission.is_started:
+        if not self.admission.is_started:
             self._effects.add(Done(ticket, ConvergenceReport(())))
             return ticket
-        self._components.convergence_checks.begin(ticket, now.monotonic_ms, roots_only=roots_only)
+        self.convergence_checks.begin(ticket, now.monotonic_ms, roots_only=roots_only)
         self._react(now)
         return ticket
 
@@ -160,10 +163,10 @@ class Replica(ReplicaQueries):
         With a ``goal`` (a number of replicas), the report comes when the goal is reached or after ``wait_ms``
         instead.
         """
-        ticket, acks, now_ms = self._take_ticket(), self._components.write_acks, now.monotonic_ms
+        ticket, acks, now_ms = self._take_ticket(), self.write_acks, now.monotonic_ms
         if goal is None or not acks.try_join(ticket, dot, goal, wait_ms, now_ms):
             if goal is not None:
-                self._disseminator.skip_batching_delay(now_ms)
+                self.disseminator.skip_batching_delay(now_ms)
             acks.begin(ticket, dot, goal, wait_ms, now_ms)
         self._react_to_gossip(now, acks)
         return ticket
@@ -175,10 +178,10 @@ class Replica(ReplicaQueries):
         suffice.
         """
         ticket = self._take_ticket()
-        if not self._admission.is_started:
+        if not self.admission.is_started:
             self._effects.add(Done(ticket, ReadQuorumReport()))
             return ticket
-        self._components.read_quorum.begin(ticket, goal, wait_ms, now.monotonic_ms, keys)
+        self.read_quorum.begin(ticket, goal, wait_ms, now.monotonic_ms, keys)
         self._react(now)
         return ticket
 
@@ -190,7 +193,7 @@ class Replica(ReplicaQueries):
         if now.monotonic_ms >= self._next_refresh_ms:
             self._next_refresh_ms = now.monotonic_ms + REFRESH_MS
             self._components.freshness.request(now.monotonic_ms)
-            self._exchanges.scheduler.request_each(now.monotonic_ms)
+            self.exchanges.scheduler.request_each(now.monotonic_ms)
             self._react(now)
 
     def leave(self, now: Now, timeout_ms: int = LEAVE_TIMEOUT_MS, *, will_return: bool = False) -> Ticket:
@@ -201,12 +204,14 @@ class Replica(ReplicaQueries):
         still counts toward a quorum.
         """
         ticket = self._take_ticket()
-        if not self._admission.is_started:  # no peer has heard of this start
-            self._effects.add(Done(ticket, LeaveResult(0, self.count_unconfirmed())))
+        if not self.admission.is_started:  # no peer has heard of this start
+            self._effects.add(
+                Done(ticket, LeaveResult(0, self.graceful_leave.estimate.count_all_pessimistically()))
+            )
             return ticket
         self._components.snapshot_receiver.close()
-        self._components.peers.membership.table.will_return = will_return
-        self._components.graceful_leave.begin(ticket, now.monotonic_ms, timeout_ms)
+        self.peers.membership.table.will_return = will_return
+        self.graceful_leave.begin(ticket, now.monotonic_ms, timeout_ms)
         self._react(now)
         return ticket
 
@@ -225,15 +230,13 @@ class Replica(ReplicaQueries):
         position to resume from. If the client sent an unusable token, ``reset_reason`` tells it why it must
         reload its state. ``on_update`` must not raise or call this replica.
         """
-        watch = self._components.watches.register(
-            target, on_update, token=token, reset_reason=reset_reason, now=now
-        )
-        self._registry.invalidate_deadlines(self._components.watches)
+        watch = self.watches.register(target, on_update, token=token, reset_reason=reset_reason, now=now)
+        self._registry.invalidate_deadlines(self.watches)
         return watch
 
     def end_watch(self, watch: Watch) -> None:
-        self._components.watches.unregister(watch)
-        self._registry.invalidate_deadlines(self._components.watches)
+        self.watches.unregister(watch)
+        self._registry.invalidate_deadlines(self.watches)
 
     # -- inputs: transactions
     #
@@ -250,17 +253,17 @@ class Replica(ReplicaQueries):
         It reads staged rows, including its own writes. If the node is rejecting writes, it reads committed
         rows and has each write rejected. ``write_dispatch.py`` has an example.
         """
-        return open_transaction(self._components, self._clock.corrected(now))
+        return open_transaction(self._components, self.wall_clock.corrected(now))
 
     def suspend_transaction(self, transaction: Transaction) -> None:
         """Allow inputs other than writes. Check ``transaction.failure`` before continuing it."""
         # Add the dots so far to the batch's node clock. Adding them all at the commit could stall the node.
-        self._group_commit.merge_staged_dots()
+        self.group_commit.merge_staged_dots()
         self._write_lock.acquire(transaction)
 
     def abort_transaction(self, rejection: Rejected, now: Now) -> None:
         """Discard the suspended transaction and all other staged writes. No commit may be in flight."""
-        assert not self._group_commit.is_writing
+        assert not self.group_commit.is_writing
         failure = CommitFailure.temporary(rejection.reason, rejection.detail)
         self._commit_handler.discard(failure, now.monotonic_ms)
         self._write_lock.fail_holder(rejection)
@@ -280,7 +283,7 @@ class Replica(ReplicaQueries):
             self._effects.add(Done(ticket, WriteOutcomes(tuple(outcomes))))
         else:
             self._respond_after_commit(ticket, outcomes, now)
-        if self._group_commit.is_locked:  # it was a long transaction
+        if self.group_commit.is_locked:  # it was a long transaction
             self._write_lock.release()
             self._react(now)
         return ticket
@@ -309,7 +312,7 @@ class Replica(ReplicaQueries):
         Raises ``EncodingError`` and changes nothing if there are too many, or one is too long or not
         printable.
         """
-        table = self._peers.membership.table
+        table = self.peers.membership.table
         local = replace(table.local_member, tags=tags)
         local.check()
         was_inner = table.local_member.is_inner
@@ -320,9 +323,9 @@ class Replica(ReplicaQueries):
 
     def set_accounts(self, mode: AccountMode, digest: int, cause: SuspensionCause, now: Now) -> None:
         """Announce which accounts this node accepts."""
-        self._local_member.set_account_mode(mode, cause)
-        self._local_member.accounts_digest = digest
-        table = self._peers.membership.table
+        self.local_member.set_account_mode(mode, cause)
+        self.local_member.accounts_digest = digest
+        table = self.peers.membership.table
         local = replace(table.local_member, account_mode=mode, accounts_digest=digest)
         if local != table.local_member:
             table.set_local_member(local)
@@ -333,18 +336,18 @@ class Replica(ReplicaQueries):
 
         Like ``send``, this is allowed during a transaction, and must be followed by ``flush``.
         """
-        membership = self._peers.membership
+        membership = self.peers.membership
         local = membership.table.local_member
         membership.table.set_local_member(replace(local, redis=offer._replace(version=local.version + 1)))
         membership.send_redis_offer(peer.member for peer in membership.table.live())
 
     def send(self, to: Address, message: SentinelReferral | LedgerAsk | LedgerTold) -> None:
         """Queue a message of a protocol that the runtime implements."""
-        if self._admission.is_started:
+        if self.admission.is_started:
             self._outbox.send(to, message)
 
     def flush(self, now: Now) -> None:
-        if self._admission.is_started:
+        if self.admission.is_started:
             self._react(now)
 
     def move(self, peer: Address, api: str, now: Now) -> None:
@@ -352,12 +355,12 @@ class Replica(ReplicaQueries):
 
         Raises ``EncodingError`` and changes nothing if an address is too long.
         """
-        table = self._peers.membership.table
+        table = self.peers.membership.table
         local = replace(table.local_member, peer=peer, api=api)
         local.check()
-        self._local_member.set_addresses(peer, api)
+        self.local_member.set_addresses(peer, api)
         table.set_local_member(local)
-        self._disseminator.handle_members(now.monotonic_ms)
+        self.disseminator.handle_members(now.monotonic_ms)
         self._react(now)
 
     def forget(self, replica: ReplicaId, now: Now) -> bool:
@@ -365,7 +368,7 @@ class Replica(ReplicaQueries):
 
         Return False if the member is alive, suspect or unknown.
         """
-        is_forgotten = self._peers.membership.forget(replica)
+        is_forgotten = self.peers.membership.forget(replica)
         self._react(now)
         return is_forgotten
 
@@ -376,32 +379,32 @@ class Replica(ReplicaQueries):
         node that is blocked by its disk cannot record the decision, so it holds only until a restart.
         """
         ticket = self._take_ticket()
-        if self._bootstrap.is_disk_blocked:
-            self._bootstrap.declare_complete(now.monotonic_ms)
+        if self.bootstrap.is_disk_blocked:
+            self.bootstrap.declare_complete(now.monotonic_ms)
             self._effects.add(Done(ticket, NoChange()))
             return ticket
-        rejection = self._admission.rejection()
+        rejection = self.admission.rejection()
         if rejection is not None:
             self._effects.add(Done(ticket, rejection))
             return ticket
-        self._bootstrap.declare_complete(now.monotonic_ms)
-        self._group_commit.stage_result(ticket, NoChange())
+        self.bootstrap.declare_complete(now.monotonic_ms)
+        self.group_commit.stage_result(ticket, NoChange())
         self._react(now)
         return ticket
 
     def record_backup(self, taken_ms: int, now: Now) -> None:
         """Record a successful backup of this node's data as of the wall time ``taken_ms``."""
-        self._components.last_backup.record(taken_ms)
+        self.last_backup.record(taken_ms)
         self._react(now)
 
     # -- inputs: network, timer and disk
 
     def receive(self, sender: Address, data: bytes, now: Now) -> None:
         """Handle a frame from the peer at ``sender``. Invalid content is counted and never raises."""
-        if self._admission.is_started:
+        if self.admission.is_started:
             is_only_gossip = self._inbound.receive(sender, data, now)  # a push or its acknowledgment
             if is_only_gossip:
-                self._react_to_gossip(now, self._peers, self._exchanges, self._components.merger)
+                self._react_to_gossip(now, self.peers, self.exchanges, self._components.merger)
             else:
                 self._react(now)
 
@@ -411,13 +414,13 @@ class Replica(ReplicaQueries):
         The failure detector would otherwise blame the peers for the silence. Call this before passing in the
         frames that arrived meanwhile, and ``handle_timer`` after them.
         """
-        if self._admission.is_started:
-            self._peers.membership.detect_local_stall(now.monotonic_ms)
+        if self.admission.is_started:
+            self.peers.membership.detect_local_stall(now.monotonic_ms)
             self._registry.invalidate_all_deadlines()
 
     def set_problem_source(self, read_problems: Callable[[], tuple[str, ...]]) -> None:
         """Tell convergence checks where to read the health problems that are not gossiped."""
-        self._components.convergence_checks.read_problems = read_problems
+        self.convergence_checks.read_problems = read_problems
 
     def begin_catch_up(self, cause: HealthProblem, now: Now, *, is_clock_step: bool = False) -> None:
         """Report that this node has restarted or was paused (``bootstrap/catch_up.py``).
@@ -426,19 +429,19 @@ class Replica(ReplicaQueries):
         """
         if cause is HealthProblem.PAUSED:
             self._components.freshness.handle_pause(now)
-        self._components.catch_up.begin(cause, now.monotonic_ms, is_clock_step=is_clock_step)
-        self._components.watches.handle_catch_up(self._components.catch_up.started_ms, now)
-        self._registry.invalidate_deadlines(self._components.catch_up)
+        self.catch_up.begin(cause, now.monotonic_ms, is_clock_step=is_clock_step)
+        self.watches.handle_catch_up(self.catch_up.started_ms, now)
+        self._registry.invalidate_deadlines(self.catch_up)
 
     def handle_timer(self, now: Now) -> None:
         """Run the work that is due. It is safe to call this early, late or twice."""
         self._commit_handler.handle_timer(now.monotonic_ms)
         if self.is_finishing_transaction:
             self._continue_after_transaction(now)
-        if not self._admission.is_started:
-            self._bootstrap.react(now)
-        elif self._registry.is_only_due(self._disseminator, now.monotonic_ms):
-            self._disseminator.handle_timer(now)
+        if not self.admission.is_started:
+            self.bootstrap.react(now)
+        elif self._registry.is_only_due(self.disseminator, now.monotonic_ms):
+            self.disseminator.handle_timer(now)
             self._react_to_gossip(now)
         else:
             self._registry.handle_timer(now)
@@ -451,15 +454,15 @@ class Replica(ReplicaQueries):
         """
         if not self._components.store.tree.root.row_count:
             self._advertised[dialed] = advertised
-        self._peers.cluster_check.seed_discovery.seeds.record_advertised(dialed, advertised)
-        self._peers.membership.handle_advertised(dialed, advertised)
+        self.peers.cluster_check.seed_discovery.seeds.record_advertised(dialed, advertised)
+        self.peers.membership.handle_advertised(dialed, advertised)
 
     def handle_connected(self, to: Address, now: Now) -> None:
         """Handle a new connection with ``to``, whichever side opened it."""
-        if self._admission.is_started:
-            self._peers.handshake.send_hello(to)
+        if self.admission.is_started:
+            self.peers.handshake.send_hello(to)
             self._components.merger.handle_connected(to, now.monotonic_ms)
-            self._exchanges.handle_connected(to, now.monotonic_ms)
+            self.exchanges.handle_connected(to, now.monotonic_ms)
             self._react(now)
 
     def handle_reconnected(self, to: Address, now: Now) -> None:
@@ -467,9 +470,9 @@ class Replica(ReplicaQueries):
 
         Call this after ``handle_connected``. It only saves waiting for the retransmission timers.
         """
-        if self._admission.is_started:
-            self._disseminator.handle_reconnected(to, now.monotonic_ms)
-            self._exchanges.handle_reconnected(to, now.monotonic_ms)
+        if self.admission.is_started:
+            self.disseminator.handle_reconnected(to, now.monotonic_ms)
+            self.exchanges.handle_reconnected(to, now.monotonic_ms)
             self._components.peer_events.handle_reconnected(to, now.monotonic_ms)
             self._components.snapshot_receiver.handle_reconnected(to, now.monotonic_ms)
             self._react(now)
@@ -477,31 +480,23 @@ class Replica(ReplicaQueries):
     def handle_send_failed(self, to: Address, now: Now) -> None:
         """Handle dropped frames for ``to``. Anti-entropy repairs any data that they carried."""
         self._effects.count("sends_failed")
-        self._peers.handle_send_failed(to, now.monotonic_ms)
+        self.peers.handle_send_failed(to, now.monotonic_ms)
         self._components.cluster_search.handle_send_failed(to)
-        self._disseminator.handle_send_failed(to, now.monotonic_ms)
-        self._exchanges.handle_send_failed(to, now.monotonic_ms)
-        self._components.graceful_leave.handle_send_failed(to)
+        self.disseminator.handle_send_failed(to, now.monotonic_ms)
+        self.exchanges.handle_send_failed(to, now.monotonic_ms)
+        self.graceful_leave.handle_send_failed(to)
         self._components.snapshot_receiver.handle_send_failed(to)
         self._react(now)
 
-    def handle_refused(self, now: Now) -> None:
-        """Record that a running peer has rejected a connection from this node.
-
-        The peer evidently exists, so a node restored from a backup must not assume that it is the sole
-        survivor.
-        """
-        self._bootstrap.handle_rejected(now.monotonic_ms)
-
     def handle_address_refused(self, address: Address, source_ip: str, now: Now) -> None:
         """Record that an authenticated process was refused, because another process has ``address``."""
-        if self._admission.is_started:
-            self._peers.handle_address_refused(address, source_ip, now.monotonic_ms)
+        if self.admission.is_started:
+            self.peers.handle_address_refused(address, source_ip, now.monotonic_ms)
             self._react(now)
 
     def handle_outdated(self, to: Address, now: Now) -> None:
         """Record that the node dialed at ``to`` is too old even for the transport's handshake."""
-        if self._admission.is_started:
+        if self.admission.is_started:
             self._components.peer_events.refuse_outdated(to, None, now.monotonic_ms)
             self._react(now)
 
@@ -512,37 +507,33 @@ class Replica(ReplicaQueries):
         because they lead to this node.
         """
         self._seeds, self._seed_names = tuple(seeds), names
-        self._peers.set_seeds(seeds, names or {})
-        self._components.writer_id_check.set_seeds(self._peers.cluster_check.seed_discovery.seeds.silent())
+        self.peers.set_seeds(seeds, names or {})
+        self._components.writer_id_check.set_seeds(self.peers.cluster_check.seed_discovery.seeds.silent())
 
     def handle_pending_seeds(self, seeds: Sequence[Address], now: Now) -> None:
         """Report the seeds with an open or pending connection.
 
         A node without data waits for their Hello, which tells it whether there is data to copy.
         """
-        self._bootstrap.handle_pending_seeds(seeds)
-        if self._admission.is_started:
+        self.bootstrap.handle_pending_seeds(seeds)
+        if self.admission.is_started:
             self._react(now)
 
     def join(self, address: Address, now: Now) -> None:
         """Merge with the cluster of the node at ``address``, at an operator's request."""
-        self._peers.join(address)
+        self.peers.join(address)
         self._react(now)
 
     def handle_vitals(self, vitals: Vitals, now: Now) -> None:
         """Accept the process and host measurements that the runtime takes every few seconds."""
-        if self._admission.is_started:
+        if self.admission.is_started:
             self._components.health.handle_vitals(vitals, now)
             self._react(now)
 
     def ping_if_silent(self, now: Now) -> None:
         """Prompt silent peers to respond, so that ``hears_no_peer`` is reliable. Call it every second."""
-        if self._admission.is_started and self._peers.membership.ping_if_silent(now.monotonic_ms):
+        if self.admission.is_started and self.peers.membership.ping_if_silent(now.monotonic_ms):
             self._react(now)
-
-    def sample_lag(self, now: Now) -> None:
-        """Take the sample that ``lag`` needs once a second. It has no effects and moves no deadline."""
-        self._components.lag.sample(now)
 
     def route(self, to: Address, message: ChannelMessage, now: Now) -> Send | None:
         """Encode, address and count a message that bypasses the replica. Return None if it has no route."""
@@ -550,7 +541,7 @@ class Replica(ReplicaQueries):
 
     def count_received(self, peer: Address, message: Message, size: int) -> None:
         """Include a frame that bypasses the replica in the traffic statistics."""
-        self._components.traffic.count_received(message, size, is_cross_zone=self._peers.is_cross_zone(peer))
+        self._components.traffic.count_received(message, size, is_cross_zone=self.peers.is_cross_zone(peer))
 
     def handle_committed(self, batch: Batch, now: Now) -> None:
         """Report that the batch of the last ``Commit`` is durable."""
@@ -571,35 +562,35 @@ class Replica(ReplicaQueries):
 
         New writes are rejected until then. The staged ones get their ``Done`` as usual.
         """
-        self._admission.handle_commit_stalled(self._components.profile.tuning.commit_timeout_ms)
-        self._bootstrap.handle_commit_failed()
+        self.admission.handle_commit_stalled(self._components.profile.tuning.commit_timeout_ms)
+        self.bootstrap.handle_commit_failed()
         self._react(now)
 
     def handle_commit_failed(self, batch: Batch, error: StoreError, now: Now) -> None:
         """Report a failed or uncertain commit. All writes staged on top of it are rejected too."""
         rejection = self._commit_handler.fail(error, now.monotonic_ms)
         self._write_lock.fail_holder(rejection)
-        self._bootstrap.handle_commit_failed()
+        self.bootstrap.handle_commit_failed()
         self._react(now)
 
     # -- inputs: snapshot transfer
 
     def has_snapshot_in_transit(self, peer: Address, now: Now) -> bool:
         """Return True if a snapshot, which cannot resume, may depend on the connection with ``peer``."""
-        source, receiver = self._components.snapshot_source, self._components.snapshot_receiver
+        source, receiver = self.snapshot_source, self._components.snapshot_receiver
         return source.is_sending_to(peer, now.monotonic_ms) or receiver.is_receiving_from(peer)
 
     def set_slow_link_source(self, is_link_slow: Callable[[Address], bool]) -> None:
         """Tell the replica how to find out whether a link is too slow for a snapshot."""
-        self._components.snapshot_source.is_link_slow = is_link_slow
+        self.snapshot_source.is_link_slow = is_link_slow
 
     def set_awaited_link_source(self, is_awaiting_link: Callable[[Address], bool]) -> None:
         """Tell the replica how to find out whether the transport is holding back the connection to a peer."""
-        self._peers.membership.failure_detector.is_awaiting_link = is_awaiting_link
+        self.peers.membership.failure_detector.is_awaiting_link = is_awaiting_link
 
     def set_open_aliases(self, aliases: Mapping[Address, Address]) -> None:
         """Give the replica a live map from dialed to advertised addresses, for the links that are open."""
-        self._peers.cluster_check.seed_discovery.seeds.open_aliases = aliases
+        self.peers.cluster_check.seed_discovery.seeds.open_aliases = aliases
 
     @property
     def can_ingest_snapshot(self) -> bool:
@@ -618,14 +609,15 @@ class Replica(ReplicaQueries):
         """
         assert self.can_ingest_snapshot
         earlier = self._components
-        source = earlier.snapshot_receiver.ingest(self._clock.wall_ms(now))
+        source = earlier.snapshot_receiver.ingest(self.wall_clock.wall_ms(now))
         if source is None:
             self._react(now)
             return False
         earlier.admission.close("the replica has not loaded its snapshot: restart this node")
+        self._element_indexes.clear()
         self._traffic.count_ingested(earlier.store.tree.root.row_count)
-        local = self._peers.membership.table.local_member
-        is_awaiting_link = self._peers.membership.failure_detector.is_awaiting_link
+        local = self.peers.membership.table.local_member
+        is_awaiting_link = self.peers.membership.failure_detector.is_awaiting_link
         profile = replace(earlier.profile, peer=local.peer, api=local.api, tags=local.tags, seeds=self._seeds)
         self._start(profile, earlier.store, StartNumber(self._rng.getrandbits(64) or 1), now, lost_rows=False)
         self.set_problem_source(earlier.convergence_checks.read_problems)
@@ -637,8 +629,8 @@ class Replica(ReplicaQueries):
             self._outbox.take()  # nothing is sent before the new generation is durable
         for dialed, advertised in self._advertised.items():
             self.handle_advertised(dialed, advertised)
-        self._components.lag.continue_from(earlier.lag)
-        self._bootstrap.resume_after_snapshot(source, now.monotonic_ms)
+        self.lag.continue_from(earlier.lag)
+        self.bootstrap.resume_after_snapshot(source, now.monotonic_ms)
         return True
 
     # -- outputs
@@ -649,7 +641,7 @@ class Replica(ReplicaQueries):
         If ``may_commit`` is False, no ``Commit`` is emitted, and the open batch keeps collecting writes.
         """
         may_commit = may_commit and not self._announcer.is_announcing
-        batch = self._group_commit.begin_commit() if may_commit and not self._admission.is_closed else None
+        batch = self.group_commit.begin_commit() if may_commit and not self.admission.is_closed else None
         if batch is not None:
             self._effects.add(Commit(batch))
         return self._effects.take()
@@ -660,7 +652,7 @@ class Replica(ReplicaQueries):
             return 0  # already due
         # After a failed commit, this is when the metadata that it lost is staged again.
         restage_ms = self._commit_handler.next_deadline_ms()
-        if not self._admission.is_started:
+        if not self.admission.is_started:
             return restage_ms
         due_ms = self._registry.next_deadline_ms()
         # SWIM always has a deadline, so ``due_ms`` is tested for None only to satisfy the type checker.
@@ -683,8 +675,8 @@ class Replica(ReplicaQueries):
         If the batch has no changes and no commit is in flight (``has_ready_responses``), there is nothing to
         wait for, and ``_react`` responds at once.
         """
-        self._group_commit.stage_result(ticket, WriteOutcomes(tuple(outcomes)))
-        if self._group_commit.has_ready_responses or self._outbox.messages or self._registry.has_work():
+        self.group_commit.stage_result(ticket, WriteOutcomes(tuple(outcomes)))
+        if self.group_commit.has_ready_responses or self._outbox.messages or self._registry.has_work():
             self._react(now)
         return ticket
 
@@ -694,19 +686,19 @@ class Replica(ReplicaQueries):
         These usually involve only the disseminator, which sends the gossip, and the ``affected`` components.
         The cached deadlines of all other components stay valid.
         """
-        if self._group_commit.has_ready_responses or self._registry.has_work():
+        if self.group_commit.has_ready_responses or self._registry.has_work():
             self._react(now)
             return
-        self._registry.invalidate_deadlines(self._disseminator, *affected)
+        self._registry.invalidate_deadlines(self.disseminator, *affected)
         if self._outbox.messages:
             self._outbound.send_all(now)
 
     def _react(self, now: Now) -> None:
         """Let the components react, deliver the responses that need no commit, and flush the outbox."""
         self._registry.react(now)
-        if self._group_commit.has_ready_responses:
-            self._commit_handler.respond(self._group_commit.take_ready_responses(), now.monotonic_ms)
+        if self.group_commit.has_ready_responses:
+            self._commit_handler.respond(self.group_commit.take_ready_responses(), now.monotonic_ms)
             # Those responses may have finished an anti-entropy exchange, so that the next one can start.
-            self._exchanges.scheduler.handle_progress(now.monotonic_ms)
-            self._components.read_quorum.react(now)  # or a row poll
+            self.exchanges.scheduler.handle_progress(now.monotonic_ms)
+            self.read_quorum.react(now)  # or a row poll
         self._outbound.send_all(now)

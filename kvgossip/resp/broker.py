@@ -113,7 +113,7 @@ class Broker:
 
     async def _send(self, deliveries: list[Delivery]) -> None:
         replica = self._node.replica
-        writes = WriteRange.latest_of(replica.writer, replica.clock)
+        writes = WriteRange.latest_of(replica.group_commit.writer.id, replica.group_commit.committed_clock)
         await self.subscribers.deliver(deliveries)
         for publication, topics in deliveries:
             await self._node.streams.time_slices.take()
@@ -150,7 +150,11 @@ class Broker:
 
     def _is_due(self, received: _Received) -> bool:
         writes = received.publication.after
-        return writes is None or writes.is_in(self._node.replica.clock) or monotonic() >= received.deadline_s
+        return (
+            writes is None
+            or writes.is_in(self._node.replica.group_commit.committed_clock)
+            or monotonic() >= received.deadline_s
+        )
 
     async def _match(self, publication: Publication) -> Delivery:
         topics = []

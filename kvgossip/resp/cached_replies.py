@@ -112,7 +112,7 @@ def _run_and_store(
     try:
         reply = yield from as_steps(command.handler(client, *arguments[1:]))
     finally:
-        keyspace.rows, keyspace.caller.recorder = client.node.replica, None
+        keyspace.rows, keyspace.caller.recorder = client.node.replica.rows, None
     if keyspace.result.size_bytes - bytes_before > VALUE_BYTES_MAX + ITEM_BYTES:
         return reply
     if isinstance(reply, bytes) and len(reply) > VALUE_BYTES_MAX:

@@ -29,9 +29,14 @@ async def wait_for_backlog(node: Node, timeout_s: float, is_cancelled: Callable[
     while True:
         # The node clock identifies all writes that this node has now, so it fixes the goal of the pass.
         target_clock, pass_deadline_s = node.replica.status().clock, monotonic() + PASS_S
-        while STOPPING not in node.replica.troubles and (count := node.replica.count_backlog(target_clock)):
+        while STOPPING not in node.replica.troubles and (
+            count := node.replica.graceful_leave.estimate.count_optimistically(target_clock)
+        ):
             if monotonic() >= deadline_s or is_cancelled():
-                return max(count, node.replica.count_backlog(node.replica.status().clock))
+                return max(
+                    count,
+                    node.replica.graceful_leave.estimate.count_optimistically(node.replica.status().clock),
+                )
             node.refresh()  # anti-entropy moves the backlog, and reveals the clocks of the peers
             await asyncio.sleep(_POLL_S)
         # After a slow pass, many new writes may have accumulated, so another pass follows.

@@ -47,7 +47,7 @@ async def leave_cluster(
     if not isinstance(left, LeaveResult):
         # The leave did not finish. Report no notified peers, and estimate the unreplicated writes from
         # earlier anti-entropy exchanges.
-        left = LeaveResult(0, replica.count_unconfirmed())
+        left = LeaveResult(0, replica.graceful_leave.estimate.count_all_pessimistically())
     await wait_until(lambda: not network.transport.has_queued, ANNOUNCE_TIMEOUT_S)
     return left
 

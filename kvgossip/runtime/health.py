@@ -44,7 +44,7 @@ def not_ready_reason(node: Node) -> str | None:
     """Why the node rejects all requests for data, phrased to follow "the node", or None."""
     if node.is_ready:
         return None
-    if node.replica.is_bootstrapping:
+    if node.replica.bootstrap.is_unready:
         return _with_remedy(node, node.replica.why_incomplete)
     return DESCRIPTIONS[HealthProblem.NOT_SERVING]
 
@@ -55,7 +55,7 @@ def explain_incomplete(node: Node) -> str | None:
 
 
 def _with_remedy(node: Node, reason: str | None) -> str | None:
-    if reason is None or (remedy := node.replica.bootstrap_remedy) is None:
+    if reason is None or (remedy := node.replica.bootstrap.remedy) is None:
         return reason
     return f"{reason} ({remedy})"
 
@@ -70,18 +70,18 @@ def _find_service_problems(node: Node) -> Iterator[Finding]:
     if activities := node.failing_activities():
         detail = f"{DESCRIPTIONS[HealthProblem.ACTIVITY_FAILING]}: {', '.join(activities)}"
         yield Finding(HealthProblem.ACTIVITY_FAILING, detail)
-    if correction_ms := replica.clock_correction_ms:
+    if correction_ms := replica.wall_clock.offsets.correction_ms:
         detail = f"has a wrong clock, and corrects it by {correction_ms:+} ms to match its peers"
         yield Finding(HealthProblem.CLOCK_WRONG, detail)
 
 
 def _find_disk_problems(node: Node) -> Iterator[Finding]:
     replica = node.replica
-    problem = replica.disk_problem
+    problem = replica.admission.health_problem
     if problem is not None:
         # All nodes hold the same data, so their disks may fill together. Clients must still read and delete.
-        is_everywhere = replica.commit_stall is None and _are_all_disks_full(node)
-        detail = f"cannot write to its disk: {replica.read_only_because}"
+        is_everywhere = replica.admission.stall is None and _are_all_disks_full(node)
+        detail = f"cannot write to its disk: {replica.admission.read_only_reason}"
         yield Finding(problem, detail, _STEERING if is_everywhere else Reaction.WARNS)
     if (lost_file := node.file_problem) is not None:
         yield Finding(HealthProblem.DISK_FAILED, f"cannot write to its disk: {lost_file}")
@@ -95,38 +95,38 @@ def _find_disk_problems(node: Node) -> Iterator[Finding]:
 
 def _find_peer_problems(node: Node) -> Iterator[Finding]:
     replica, faults = node.replica, node.faults
-    if replica.is_incomplete:
+    if replica.bootstrap.is_incomplete:
         waived = Reaction.DECLINES_SENTINEL if node.settings.serve_incomplete else Reaction.WARNS
         yield _finding(HealthProblem.DATA_INCOMPLETE, explain_incomplete(node))._replace(waived=waived)
     elif reason := explain_incomplete(node):
         yield Finding(HealthProblem.MAYBE_INCOMPLETE, reason)
     if not node.has_joined:
         yield _finding(HealthProblem.NOT_JOINED)
-    if (cause := replica.catch_up_cause) is not None:
-        keeps_clients = replica.clock_step in (ClockStep.UNANSWERED, ClockStep.HARMLESS)
+    if (cause := replica.catch_up.cause) is not None:
+        keeps_clients = replica.catch_up.clock_step in (ClockStep.UNANSWERED, ClockStep.HARMLESS)
         yield Finding(cause, DESCRIPTIONS[cause], _STEERING if keeps_clients else Reaction.WARNS)
-    elif (cause := replica.overdue_catch_up_cause) is not None:
+    elif (cause := replica.catch_up.overdue_cause) is not None:
         yield Finding(cause, DESCRIPTIONS[cause], waived=REACTIONS[cause])
-    if replica.is_merge_refused(node.now()):
+    if replica.peers.cluster_check.is_merge_refused(node.now().monotonic_ms):
         yield _finding(HealthProblem.MERGE_REFUSED)
-    if replica.is_unjoined_copy:
+    if replica.peers.copied_directory.is_marked:
         yield _finding(HealthProblem.DIRECTORY_COPIED)
-    if conflicts := replica.address_conflicts(node.now()):
+    if conflicts := replica.peers.membership.conflicts.lasting(node.now().monotonic_ms):
         yield Finding(HealthProblem.ADDRESS_CONFLICT, "; it also ".join(map(_describe_conflict, conflicts)))
     has_fault_rules = faults is not None and bool(faults.dropping_to or faults.dropping_from)
-    if not replica.has_live_majority and not _is_starting(node):
+    if not replica.peers.membership.table.has_live_majority and not _is_starting(node):
         # The usual remedy would remove healthy members if the cause lies with this node.
         is_own_fault = has_fault_rules or bool(conflicts) or node.refused_because is not None
         yield _finding(HealthProblem.NO_MAJORITY, NO_MAJORITY_SYMPTOM if is_own_fault else None)
     if has_fault_rules:
         yield _finding(HealthProblem.FAULT_RULES)
-    if replica.hears_no_peer(node.now()):
+    if replica.peers.membership.hears_no_peer(node.now().monotonic_ms):
         yield _finding(HealthProblem.ISOLATED)
     elif replica.is_isolated:
         # Every node starts like this, until its first peer responds.
         waived = Reaction.REPORTS_CUT_OFF if _is_starting(node) else Reaction.WARNS
         yield _finding(HealthProblem.ISOLATED)._replace(waived=waived)
-    if replica.stalls:
+    if replica.lag.read_stalls():
         yield _finding(HealthProblem.REPLICATION_STALLED)
     if node.missing_zones.is_detected:
         yield _finding(HealthProblem.ZONES_MISSING)
@@ -151,7 +151,7 @@ def _describe_process(member: Member | None, *, unknown: str) -> str:
 def _is_starting(node: Node) -> bool:
     uptime_ms = node.now().monotonic_ms - node.created_ms
     is_early = uptime_ms < STARTUP_PROBES * node.settings.tuning.probe_interval_ms
-    return is_early or node.replica.catch_up_cause is HealthProblem.CATCHING_UP
+    return is_early or node.replica.catch_up.cause is HealthProblem.CATCHING_UP
 
 
 def _finding(problem: HealthProblem, detail: str | None = None) -> Finding:

@@ -72,7 +72,7 @@ async def _make_change(node: Node, edit: Edit, permit: Permit, origin: Origin | 
 async def _apply(node: Node, change: AccountChange, author: str, origin: Origin | None) -> ChangeId:
     """Store a grant. Enforce a revocation at once, and start to store it."""
     rows = node.accounts.rows
-    body = rows.body_for(change, author, node.replica.cluster_id)
+    body = rows.body_for(change, author, node.replica.peers.local_cluster.identity.id)
     caller, write = Caller(node, origin=origin), write_of(body)
     if not change.is_revocation:
         rejection = node.replica.put_rejection()  # the space that a full disk has left is for revocations
@@ -93,7 +93,7 @@ async def _apply(node: Node, change: AccountChange, author: str, origin: Origin 
 def check_replicated(node: Node) -> None:
     """Raise ``OperationError`` unless this node has a complete copy of the replicated accounts."""
     check_ready(node)
-    if node.replica.is_incomplete:
+    if node.replica.bootstrap.is_incomplete:
         raise OperationError(
             Reason.INCOMPLETE, f"the node {explain_incomplete(node)}; wait, or try another node"
         )

@@ -38,7 +38,7 @@ async def delete_range(caller: Caller, scan: Scan, replicas: ReplicaWait | None 
     check_complete(caller)
     is_collection = is_element(scan.prefix)
     deletion_type = CollectionDelete if is_collection else PrefixDelete
-    deletion = deletion_type(scan, caller.node.replica.clock)
+    deletion = deletion_type(scan, caller.node.replica.group_commit.committed_clock)
     is_complete = False
     try:
         await _delete_in_batches(caller, deletion, replicas)
@@ -63,14 +63,14 @@ async def _delete_in_batches(caller: Caller, deletion: RangeDelete, replicas: Re
     while not deletion.is_done:
         caller.check_may_continue()
         check_complete(caller)
-        changes = deletion.plan(replica, caller.wall_ms())
+        changes = deletion.plan(replica.rows, caller.wall_ms())
         caller.add_to_session(deletion.seen_dots)
         if replicas is not None:
             replicas.record_earlier_writes(deletion.seen_dots)
         if changes:
             outcomes = await write_each(caller, changes, replicas)
             are_written = [isinstance(outcome, Written) for outcome in outcomes]
-            deletion.record(changes, are_written, replica, caller.wall_ms())
+            deletion.record(changes, are_written, replica.rows, caller.wall_ms())
             without_history = [
                 outcome for outcome in outcomes if isinstance(outcome, Written) and outcome.is_unrecorded
             ]

@@ -21,7 +21,7 @@ from kvgossip.service.errors import OperationError, Reason
 
 def can_report_absence(caller: Caller) -> bool:
     node = caller.node
-    return not node.replica.is_incomplete or caller.allows_partial or node.settings.serve_incomplete
+    return not node.replica.bootstrap.is_incomplete or caller.allows_partial or node.settings.serve_incomplete
 
 
 def check_complete(caller: Caller) -> None:
@@ -49,7 +49,7 @@ def find_write_error(
     """
     if can_report_absence(caller) or not depends_on_value(change):
         return None
-    rows: RowSource = caller.node.replica if transaction is None else transaction.rows
+    rows: RowSource = caller.node.replica.rows if transaction is None else transaction.rows
     wall_ms = caller.wall_ms() if transaction is None else transaction.wall_ms
     try:
         view = read_view(rows, change.key, lambda: wall_ms)

@@ -42,7 +42,7 @@ def dependencies_of(
     caller: Caller, change: Change, outcome: Written | NoChange, *, has_caught_up: bool
 ) -> Sequence[Dot]:
     """Return the dependencies of a committed change. Raises ``CorruptRowError``."""
-    rows = caller.node.replica
+    rows = caller.node.replica.rows
     if isinstance(outcome, NoChange):
         return read_view(rows, change.key, caller.wall_ms).dots() if isinstance(change, Write) else ()
     if not isinstance(change, Increment) or change.idempotency_key is None:

@@ -149,7 +149,7 @@ class MergedScan:
                 await asyncio.sleep(0)
                 self._caller.check_may_continue()
                 check_complete(self._caller)
-                scan.read(self._caller.node.replica)
+                scan.read(self._caller.node.replica.rows)
                 self.rows_read += len(scan.rows)
                 self.bytes_read += sum(len(row.data) for row in scan.rows)
                 self._check_held_bytes()
@@ -236,7 +236,7 @@ async def _consume_item(caller: Caller, scan: MergedScan, row: RawRow, key_filte
     wall_ms = caller.wall_ms()
     folder = key_filter.folder_of(row.name)
     if row.kind in COLLECTIONS:
-        expiry = read_collection_expiry(caller.node.replica, row.key) if is_element(row.key) else None
+        expiry = read_collection_expiry(caller.node.replica.rows, row.key) if is_element(row.key) else None
         if not _is_live_element(row, expiry, wall_ms):
             return None
         item = None if folder else await _describe_collection(scan, row, expiry, wall_ms)

@@ -55,7 +55,7 @@ def read_markers(caller: Caller) -> list[Marker]:
     scan = Scan(_ROW_PREFIX)
     markers: list[Marker] = []
     while not scan.is_done:
-        for view in scan.step(caller.node.replica, caller.wall_ms()).views:
+        for view in scan.step(caller.node.replica.rows, caller.wall_ms()).views:
             if view.value is not None:
                 markers.append(msgspec.json.decode(view.value.body, type=Marker))
                 caller.add_to_session(view.dots())

@@ -29,7 +29,7 @@ class SessionToken:
 
         Node clocks are immutable, so a successful check is not repeated while the clock is the same object.
         """
-        clock = replica.clock
+        clock = replica.group_commit.committed_clock
         if self.satisfied_at is not clock and all(
             map(replica.can_serve_session, self.parts or (self.session,))
         ):

@@ -209,7 +209,7 @@ def _check_same_values(fast: Node, routed: Node) -> None:
 
 
 def _values(node: Node) -> dict[Key, tuple[Value, ...]]:
-    rows = node.replica.scan(make_key(Kind.KV, b"\0"), None, rows_max=100_000, bytes_max=1 << 30)
+    rows = node.replica.rows.scan(make_key(Kind.KV, b"\0"), None, rows_max=100_000, bytes_max=1 << 30)
     return {key: live_values(entry, wall_ms=0) for key, entry, _ in rows}
 
 

@@ -98,14 +98,14 @@ def test_a_held_update_is_dropped_if_its_client_has_gone(monkeypatch, query):
         node = await node_with_keys(3)
         try:
             keys = [make_key(Kind.KV, b"k%d" % number) for number in range(3)]
-            before = [node.replica.read(key) for key in keys]
+            before = [node.replica.rows.read(key) for key in keys]
             clients = SimultaneousClients(node, 3)
             await clients.request(
                 b"POST /v1/kv/%b?" + query + b" HTTP/1.1\r\nHost: n\r\n\r\n", disconnecting=[1]
             )
             while not clients.transports[2].output:
                 await asyncio.sleep(0)
-            return [node.replica.read(key) != old for key, old in zip(keys, before, strict=True)]
+            return [node.replica.rows.read(key) != old for key, old in zip(keys, before, strict=True)]
         finally:
             await node.stop()
 

@@ -164,9 +164,9 @@ class ManualReplica:
     def meet(self, other: ManualReplica) -> None:
         """Complete the Hello handshake in both directions."""
         for receiver, sender in ((self, other), (other, self)):
-            receiver_id = receiver.replica._local_member.replica_info()
-            cluster = receiver.replica._peers.local_cluster.identity
-            sender_id = sender.replica._local_member.replica_info()
+            receiver_id = receiver.replica.local_member.replica_info()
+            cluster = receiver.replica.peers.local_cluster.identity
+            sender_id = sender.replica.local_member.replica_info()
             receiver.receive(
                 sender,
                 messages.Hello(
@@ -209,7 +209,7 @@ class ManualReplica:
 
     def bodies(self, key: Key) -> list[bytes]:
         """Return the live values of ``key``, ordered by dot."""
-        entry = self.replica.get(key)
+        entry = self.replica.rows.get(key)
         if entry is None:
             return []
         live = entry.live(self.now.wall_ms)

@@ -154,7 +154,7 @@ def test_corrupt_row_aborts_the_exchange_but_not_client_writes() -> None:
     node.meet(peer)
     peer.meet(node)
     node.commit()
-    scheduler = node.replica._exchanges.scheduler
+    scheduler = node.replica.exchanges.scheduler
     scheduler.request(peer.address, node.ms)
     node.replica.handle_timer(node.now)
     node.pump()

@@ -190,12 +190,12 @@ def test_knowing_only_departed_members_does_not_imply_a_cluster_shutdown() -> No
     n1, gone = pair()
     leave(gone, [n1], within_ms=100)
     run([n1, gone], 2)
-    record = n1.replica._peers.membership.table.record_of(gone.replica.status().replica)
+    record = n1.replica.peers.membership.table.record_of(gone.replica.status().replica)
     assert record is not None
     new = ManualReplica("n3", seeds=["n1"], start=3)
     run([new], 2_000)
     write_orders(new)
-    new.replica._peers.membership.table.merge_record(record, new.ms)
+    new.replica.peers.membership.table.merge_record(record, new.ms)
     assert leave(new, [], within_ms=LEAVE_TIMEOUT_MS).unreplicated_count == 20
 
 
@@ -203,8 +203,8 @@ def test_exchange_of_a_departed_node_does_not_block_the_next_handover() -> None:
     n1, n2, n3 = three_nodes()
     n1.write(kv("old"), b"v")
     run([n1, n2, n3], 1_000)
-    n1.receive(n2, messages.ExchangeOpen(7, 7, 1, 5, 1, n1.replica.gc_horizon.id))
-    assert n1.replica._exchanges._responder.sessions.is_receiving(n1.ms)
+    n1.receive(n2, messages.ExchangeOpen(7, 7, 1, 5, 1, n1.replica.horizon_state.effective.id))
+    assert n1.replica.exchanges._responder.sessions.is_receiving(n1.ms)
     leave(n2, [n1], within_ms=100)
     run([n1, n2], 2)
     write_orders(n3)
@@ -233,11 +233,11 @@ def test_the_backlog_lasts_until_an_exchange_shows_that_a_peer_holds_the_writes(
     n1, n2 = pair()
     write_orders(n2)
     to_hand_over = n2.replica.status().clock
-    assert n2.replica.count_backlog(to_hand_over) == 20
+    assert n2.replica.graceful_leave.estimate.count_optimistically(to_hand_over) == 20
     for _ in range(2):
         n2.replica.request_anti_entropy(n2.now)
         run([n1, n2], 1_000)
-    assert n2.replica.count_backlog(to_hand_over) == 0
+    assert n2.replica.graceful_leave.estimate.count_optimistically(to_hand_over) == 0
 
 
 @pytest.mark.parametrize(("seeds", "backlog"), [([], 0), (["n1"], 20)])
@@ -245,4 +245,4 @@ def test_a_node_without_members_has_a_backlog_only_if_it_has_seeds(seeds: list[s
     n2 = ManualReplica("n2", seeds=seeds)
     run([n2], 2_000)
     write_orders(n2)
-    assert n2.replica.count_backlog(n2.replica.status().clock) == backlog
+    assert n2.replica.graceful_leave.estimate.count_optimistically(n2.replica.status().clock) == backlog

@@ -45,7 +45,7 @@ def busy_node() -> ManualReplica:
     node.replica.watch(WatchTarget((kv("a"),), is_key=True), lambda: None, token=None, now=node.now)
     dot = node.write(kv("a"), b"2").dot
     node.replica.find_copies(dot, node.now, goal=AckGoal(2), wait_ms=1_000)
-    node.replica._components.gc_coordinator.agreement.begin(7, [other.address], node.ms)
+    node.replica.gc_coordinator.agreement.begin(7, [other.address], node.ms)
     node.replica.handle_timer(node.now)
     return node
 

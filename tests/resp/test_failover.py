@@ -145,7 +145,10 @@ def test_a_master_that_was_cut_off_sends_its_clients_to_its_successor():
             == 200
         )
         until(
-            lambda: any(port.node.replica.redis_offer.role is RedisRole.MASTER for port in others),
+            lambda: any(
+                port.node.replica.peers.membership.table.local_member.redis.role is RedisRole.MASTER
+                for port in others
+            ),
             "a takeover",
         )
         assert (named_by(old), pooled("ping")) == (old.port, "PONG")
@@ -233,7 +236,12 @@ def test_each_zone_has_a_master_and_prefers_a_shared_node(capsys):
             ports = [first, b, c]
             until(lambda: [named_by(port) for port in ports] == [port.port for port in ports])
             assert [connect_from(port, "127.0.0.8")("sentinel sentinels a") for port in ports] == [[]] * 3
-            until(lambda: first.node.replica.redis_offer.role is RedisRole.STANDBY, "the first node yields")
+            until(
+                lambda: (
+                    first.node.replica.peers.membership.table.local_member.redis.role is RedisRole.STANDBY
+                ),
+                "the first node yields",
+            )
             main(["members", "--wide", "--url", f"http://127.0.0.1:{first.http.port}"])
             notes = capsys.readouterr().err
             assert "b is the Redis master of the zone eu" in notes

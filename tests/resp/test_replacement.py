@@ -147,7 +147,7 @@ def test_a_ttl_that_runs_out_before_its_commit_is_reported_as_an_expiry(port, mo
     client, subscriber = port.connect(), port.connect()
     client.pipeline("set a v", "incr b", "sadd c m")
     subscriber("subscribe __keyevent@0__:expired")
-    poller, write = port.node.replica._components.watches._expiries, port.node._store.write
+    poller, write = port.node.replica.watches._expiries, port.node._store.write
 
     def write_after_the_next_poll(batch):
         expired_ms = port.node.now().wall_ms + 10

@@ -86,7 +86,7 @@ class LoopbackNode(Node):
         return result
 
     def read(self, name: str) -> Entry | None:
-        return self.replica.get(kv(name))
+        return self.replica.rows.get(kv(name))
 
     def logged(self) -> list[str]:
         """Close the log, and return the names of its events."""

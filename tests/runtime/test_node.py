@@ -169,7 +169,7 @@ def test_a_node_whose_log_lost_records_writes_under_a_new_id(tmp_path: Path) -> 
         for _ in range(2):
             restarted = LoopbackNode("n1", data_dir=tmp_path / "data")
             await restarted.start()
-            assert restarted.replica.writer != first.dot.writer
+            assert restarted.replica.group_commit.writer.id != first.dot.writer
             assert restarted.read("a") is not None
             await restarted.stop()
         assert "log-lost" not in restarted.logged()  # logged only on the first restart
@@ -230,13 +230,13 @@ def test_node_started_on_a_failing_disk_is_read_only_until_it_recovers(
                 patch.setattr(MemoryStore, "write", refuse)
                 await start_nodes(stack, node)
                 assert node.is_ready
-                assert node.replica.get(kv("a")) is None
+                assert node.replica.rows.get(kv("a")) is None
                 result = await node.put(kv("a"), Value(b"v"))
                 assert isinstance(result, Rejected)
                 assert "not now" in result.detail
-                assert "does not talk to its peers" in str(node.replica.read_only_because)
+                assert "does not talk to its peers" in str(node.replica.admission.read_only_reason)
                 assert await node.check() == ConvergenceReport(())
-            await until_async(lambda: node.replica.read_only_because is None)
+            await until_async(lambda: node.replica.admission.read_only_reason is None)
             await node.write("a", "v")
 
     run(main())

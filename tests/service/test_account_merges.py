@@ -71,7 +71,7 @@ def declare_complete(port: Port) -> None:
 
 
 def is_complete(port: Port) -> bool:
-    return port.node.is_ready and not port.node.replica.is_incomplete
+    return port.node.is_ready and not port.node.replica.bootstrap.is_incomplete
 
 
 @pytest.mark.parametrize(
@@ -147,7 +147,7 @@ def test_an_unconfirmed_clone_joins_no_other_cluster(
     restore(cluster, lost, "n2", new_cluster="trial")
     file = marked_file_with_rescue(cluster, "n2")
     clone = cluster.start("n2", is_on_disk=True, accounts=file, cluster="trial")
-    foreign_nodes = clone.node.replica._peers.cluster_check.foreign_nodes
+    foreign_nodes = clone.node.replica.peers.cluster_check.foreign_nodes
     join(clone, live)
     until(lambda: foreign_nodes.addresses or "leaked" in live.node.accounts.ledger, "the nodes have met")
     assert "leaked" not in live.node.accounts.ledger

@@ -58,7 +58,9 @@ def port(cluster: AccountCluster) -> Port:
 def rows_of(port: Port) -> dict[bytes, bytes]:
     end = Key(ROW_PREFIX + b"\xff")
     return dict(
-        on_loop(port, lambda: port.node.replica.scan_bytes(ROW_PREFIX, end, rows_max=99, bytes_max=1 << 20))
+        on_loop(
+            port, lambda: port.node.replica.rows.scan_bytes(ROW_PREFIX, end, rows_max=99, bytes_max=1 << 20)
+        )
     )
 
 

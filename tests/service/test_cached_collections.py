@@ -147,11 +147,14 @@ async def compare(seed):
         node, reads = ends.node, draw_reads(rng, ends)
         for turn in range(25):
             for send, *arguments in reads:
-                horizon = node.replica.gc_horizon
+                horizon = node.replica.horizon_state.effective
                 expected = await ends.uncached(send, *arguments)
                 for _ in range(2):
                     got = await send(*arguments)
-                    assert got == expected or node.replica.gc_horizon is not horizon, ("differs", arguments)
+                    assert got == expected or node.replica.horizon_state.effective is not horizon, (
+                        "differs",
+                        arguments,
+                    )
             node.read_cache.check_invariants()
             if turn == 0:
                 await node.change(members("large", range(40)))
@@ -225,8 +228,12 @@ def test_a_cached_count_adds_all_members_to_the_session_and_a_stream_is_not_serv
             for path in ("set/s?count", "set/s") * 3:
                 await ends.http(path)
             token = SESSION.search(await ends.http("set/s?count", "Kv-Session: new"))[0]
-            observed = decode_session(node.secret, token.decode()).observed.join(node.replica.gc_horizon.seen)
-            assert all(observed.covers(dot) for write in writes for dot in node.replica.get(write.key).dots())
+            observed = decode_session(node.secret, token.decode()).observed.join(
+                node.replica.horizon_state.effective.seen
+            )
+            assert all(
+                observed.covers(dot) for write in writes for dot in node.replica.rows.get(write.key).dots()
+            )
             assert b"x-ndjson" in await ends.http("set/s", "Accept: application/x-ndjson")
 
     asyncio.run(main())

@@ -80,7 +80,7 @@ async def compare(seed):
 
     def gc_state():
         """On a slow host, GC can remove a tombstone between two reads."""
-        return node.replica.gc_horizon, node.replica.status().root
+        return node.replica.horizon_state.effective, node.replica.status().root
 
     def is_converged():
         return node.is_ready and other.is_ready and node.replica.status().root == other.replica.status().root
@@ -192,14 +192,16 @@ def test_a_read_right_after_any_change_returns_that_change():
                 read = node_a.call("GET", path, headers={"Kv-Session": token} if writer is other else {})
                 assert (read.status, read.body, "kv-expires" in read.headers)[: len(expected)] == expected
 
-        until(lambda: node_a.node.replica.get(b"\1k") is None or not warm(node_a, path), "it is collected")
+        until(
+            lambda: node_a.node.replica.rows.get(b"\1k") is None or not warm(node_a, path), "it is collected"
+        )
         assert "kv-deleted" not in node_a.get(path).headers  # the tombstone was garbage-collected
 
         assert node_a.call("POST", "/v1/faults", b'{"drop_to": ["b"], "drop_from": ["b"]}').status == 200
         other.put(path, b"repaired")
         assert warm(node_a, path).status == 404
         node_a.call("DELETE", "/v1/faults")
-        until(lambda: node_a.node.replica.get(b"\1k") is not None, "it is repaired")
+        until(lambda: node_a.node.replica.rows.get(b"\1k") is not None, "it is repaired")
         assert warm(node_a, path).body == b"repaired"
 
         lost = encode_session(node_a.node.secret, Session(NodeClock({7: ((1, 1),)})), INITIAL_HORIZON)
@@ -238,7 +240,7 @@ def test_the_cache_is_emptied_when_all_responses_change(monkeypatch, change):
         warm(server, "/v1/kv/k")
         if change == "seed":
             server.loop.call_soon_threadsafe(
-                lambda: (node._store.reseed(4_711), node.replica._group_commit.handle_reseeded())
+                lambda: (node._store.reseed(4_711), node.replica.group_commit.handle_reseeded())
             )
         else:
             monkeypatch.setattr(type(node.replica), "clock_correction_ms", 5)

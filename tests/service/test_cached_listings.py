@@ -91,11 +91,14 @@ async def compare(seed):
                 for name in ("read one", "read two"):
                     guard.replace_permissions(f"Bearer {name}", Permission.parse(rng.choice(GRANTS)))
                 for request in requests:
-                    state = node.replica.gc_horizon, node.replica.clock
+                    state = node.replica.horizon_state.effective, node.replica.group_commit.committed_clock
                     expected = await ends.uncached(ends.http, *request)
                     for _ in range(2):
                         got = await ends.http(*request)
-                        has_changed = state != (node.replica.gc_horizon, node.replica.clock)
+                        has_changed = state != (
+                            node.replica.horizon_state.effective,
+                            node.replica.group_commit.committed_clock,
+                        )
                         assert got == expected or has_changed, ("differs", request)
                 node.read_cache.check_invariants()
         finally:
@@ -192,8 +195,10 @@ def test_a_session_gets_all_deletes_of_a_listing_with_many_tombstones(monkeypatc
                     patch.setattr(type(node.replica), "clock", NodeClock({}))
                 assert await count_hits(ends, "kv?prefix=a/") == (2 if is_in_clock else 0)
                 token = SESSION.search(await ends.http("kv?prefix=a/", "Kv-Session: new"))[0]
-            observed = decode_session(node.secret, token.decode()).observed.join(node.replica.gc_horizon.seen)
-            assert all(observed.covers(node.replica.get(delete.key).dot) for delete in deletes)
+            observed = decode_session(node.secret, token.decode()).observed.join(
+                node.replica.horizon_state.effective.seen
+            )
+            assert all(observed.covers(node.replica.rows.get(delete.key).dot) for delete in deletes)
 
     asyncio.run(main())
 
@@ -210,7 +215,7 @@ def test_garbage_collection_invalidates_a_listing():
             assert scan.Scan(make_key(Kind.KV, b"a/")).step(recorder, 0).dots
             recorder.store(b"listing", CachedResponse(()))
             assert node.read_cache.find(b"listing") is not None
-            await wait_for(lambda: node.replica.get(key) is None)
+            await wait_for(lambda: node.replica.rows.get(key) is None)
             assert node.read_cache.find(b"listing") is None
         finally:
             await node.stop()

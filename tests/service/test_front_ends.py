@@ -303,7 +303,7 @@ def test_a_range_delete_that_finds_only_tombstones_adds_them_to_the_session():
             await node.delete_prefix("p/")
             again = node.resume()
             assert await again.delete_prefix("p/") == 0
-            (tombstone,) = node._node.replica.get(b"\1p/1").dots()
+            (tombstone,) = node._node.replica.rows.get(b"\1p/1").dots()
             assert decode_session(node._node.secret, again.session).observed.covers(tombstone)
 
     asyncio.run(main())
@@ -330,7 +330,7 @@ def test_an_embedded_node_gives_up_a_lost_session_once_and_keeps_its_later_write
             resumed = node.resume(f"{lost}, not a token!")
             await asyncio.gather(resumed.set("w", 1), resumed.get("q", max_staleness=60))
             observed = decode_session(secret, resumed.session).observed
-            assert observed.covers(node._node.replica.get(b"\1w").dot)
+            assert observed.covers(node._node.replica.rows.get(b"\1w").dot)
             assert node.resume(lost)._caller.can_serve_now()
             await node.get("w")
         assert decode_session(secret, node.session).observed == observed

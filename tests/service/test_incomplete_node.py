@@ -36,7 +36,7 @@ def interrupted(data_dir, **settings):
     """Run a node that was restarted while bootstrapping, and whose source is gone."""
     with redis_port(data_dir=data_dir) as port:
         port.http.call("PUT", "/v1/history/kv?prefix=&keep=1d")
-        stage_meta = port.node.replica._group_commit.stage_meta
+        stage_meta = port.node.replica.group_commit.stage_meta
         redis = port.connect()
         redis.pipeline("SET k 1", "HSET h f 1", "SADD s m")
         port.http.loop.call_soon_threadsafe(stage_meta, phases.META_BOOTSTRAP, phases._STORED_COPYING)
@@ -49,7 +49,7 @@ def interrupted(data_dir, **settings):
         ) as port:
             until(lambda: port.node.is_ready, "the node serves")
             patch.undo()
-            assert port.node.replica.is_incomplete
+            assert port.node.replica.bootstrap.is_incomplete
             yield port
 
 
@@ -69,9 +69,9 @@ def incomplete(monkeypatch):
 
 @contextmanager
 def nothing_written(port):
-    before = port.node.replica.clock
+    before = port.node.replica.group_commit.committed_clock
     yield
-    assert port.node.replica.clock == before
+    assert port.node.replica.group_commit.committed_clock == before
 
 
 HTTP_READS = """kv/x kv/x?max-wait=1 mv/x kv kv?count mv keys set map set/s set/s?count set/s?member=x map/h

@@ -191,7 +191,7 @@ def test_a_restored_node_waits_for_a_survivor_or_an_operator(
     if has_survivor:
         call(first, "DELETE", "/v1/faults")
     else:
-        until(lambda: restored.node.replica.may_skip_wait, "the node has no member left to try")
+        until(lambda: restored.node.replica.bootstrap.may_skip_wait, "the node has no member left to try")
         assert call(restored, "POST", "/v1/cluster/declare-complete", secret="rescue").status == 200
         for response in restored.http.get("/readyz"), call(restored, "GET", "/v1/kv/k", secret="app"):
             assert b"kvgossip account confirm" in response.body

@@ -151,7 +151,7 @@ async def compare(seed, clock):
     await node.start()
     peer = trusting_node(name="n2", seeds=(str(node.peer_bound),), tuning=NO_GC)
     await peer.start()
-    access, registry = AccessControl(node), node.replica._components.watches
+    access, registry = AccessControl(node), node.replica.watches
     clients = [Client(node, kind, rng) for _ in range(16)]
 
     def is_converged():

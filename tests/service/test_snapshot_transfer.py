@@ -27,9 +27,9 @@ def test_a_revoked_account_is_never_accepted(tmp_path: Path, monkeypatch: pytest
         ingest = Engine._ingest_snapshot
 
         def ingest_and_observe(engine: Engine) -> None:
-            modes.append(engine._replica.account_mode)
+            modes.append(engine._replica.local_member.account_mode)
             ingest(engine)
-            modes.append(engine._replica.account_mode)
+            modes.append(engine._replica.local_member.account_mode)
 
         monkeypatch.setattr(Engine, "_ingest_snapshot", ingest_and_observe)
         # One has no file, and the file of the other still has the account.

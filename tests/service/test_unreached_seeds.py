@@ -91,7 +91,7 @@ def test_a_watch_from_the_old_site_is_not_reset(site, horizon):
 
 def test_a_dead_seed_does_not_block_the_watches_of_the_same_cluster(site, monkeypatch):
     site.put("/v1/kv/k", b"v")
-    clock = site.node.replica.clock
+    clock = site.node.replica.group_commit.committed_clock
     for seen in (NodeClock(), clock, clock.join(OLD_WRITES)):
         assert resume(site, seen).status == 200
     monkeypatch.setattr(Replica, "gc_horizon", GcHorizon(20, clock))

@@ -125,7 +125,7 @@ def test_a_collected_tombstone_leaves_the_index(monkeypatch):
         async with front_ends() as ends:
             await ends.node.change([put("a/1"), put("a/2"), put("a/3")])
             await warm(ends, "kv?prefix=a/&keys")
-            cache, read, key = ends.node.read_cache, ends.node.replica.read, put("a/2").key
+            cache, read, key = ends.node.read_cache, ends.node.replica.rows.read, put("a/2").key
             size_before = cache.size_bytes
             await ends.node.change([put("a/2", None)])
             monkeypatch.setattr(ends.node.replica, "read", lambda each: None if each == key else read(each))
@@ -149,7 +149,7 @@ def test_a_listing_with_more_tombstones_than_the_index_holds_is_updated(monkeypa
             response = await ends.http("kv?prefix=a/&keys", "Kv-Session: new")
             assert (body_of(response)["keys"], node.read_cache.hit_count) == (["a/5"], hits_before + 1)
             observed = decode_session(node.secret, SESSION.search(response)[0].decode()).observed
-            assert all(observed.covers(node.replica.get(delete.key).dot) for delete in deletes)
+            assert all(observed.covers(node.replica.rows.get(delete.key).dot) for delete in deletes)
 
     asyncio.run(main())
 

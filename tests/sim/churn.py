@@ -72,13 +72,15 @@ class Churn:
             self._replace(number)
             for node in self._running:
                 report.members_peak = max(report.members_peak, len(self._members(node)))
-                report.tombstones_peak = max(report.tombstones_peak, node.running.gc_status().tombstone_count)
+                report.tombstones_peak = max(
+                    report.tombstones_peak, node.running.gc_coordinator.status().tombstone_count
+                )
             self._harness.cluster.check_components()
             self._watch()
         is_settled = self._harness.wait(self._is_settled, SETTLE_MS_MAX, step_ms=1_000) is not None
         report.is_settled = Convergence(is_settled, self._roots().explain)
         self._watch()
-        rows = self._running[0].running.scan(Key(b""), None, rows_max=replacements, bytes_max=1 << 30)
+        rows = self._running[0].running.rows.scan(Key(b""), None, rows_max=replacements, bytes_max=1 << 30)
         report.keys = {key for key, _, _ in rows}
         return report
 
@@ -117,7 +119,9 @@ class Churn:
         """Make one long poll on the node of median age, which differs on each call."""
         node, report = self._running[NODE_COUNT // 2], self._report
         replica, now = node.running, node.now(self._harness.scheduler.now_us)
-        token = decode_token(node.secret, self._token, replica.find_saved_clock) if self._token else None
+        token = (
+            decode_token(node.secret, self._token, replica.watches.base_clocks.find) if self._token else None
+        )
         reset_reason = RESET_TOKEN_UNKNOWN if self._token and token is None else ""
         watch = replica.watch(_ALL, lambda: None, token=token, reset_reason=reset_reason, now=now)
         while (step := watch.take(now)) is not None:
@@ -128,7 +132,10 @@ class Churn:
                 if entry is not None and not entry.is_tombstone:
                     report.watched_keys.add(key)
             event_tokens, self._token = step.tokens(
-                node.secret, replica.gc_horizon, self._token, replica.checkpoints
+                node.secret,
+                replica.horizon_state.effective,
+                self._token,
+                replica.watches.base_clocks.checkpoints,
             )
             report.token_chars_peak = max(report.token_chars_peak, len(self._token), *map(len, event_tokens))
         replica.end_watch(watch)
@@ -139,7 +146,7 @@ class Churn:
     def _is_settled(self) -> bool:
         return len(self._roots()) == 1 and all(
             [status.state for status in self._members(node)] == ["alive"] * NODE_COUNT
-            and not node.running.gc_status().tombstone_count
+            and not node.running.gc_coordinator.status().tombstone_count
             for node in self._running
         )
 

@@ -16,7 +16,7 @@ def count_sessions(*, is_foreign: bool = True, is_node_later: bool = True, lacks
     cluster = Harness(1, 0).cluster
     (node,) = cluster.nodes
     horizon = replace(INITIAL_HORIZON, number=2)
-    cluster.feed(node, lambda replica, _: replica._components.horizon_state.observe(horizon))
+    cluster.feed(node, lambda replica, _: replica.horizon_state.observe(horizon))
     clients = SessionClients(
         cluster, node.secret, Random, keys=[make_key(Kind.KV, b"k")], count=0, reader_count=1
     )

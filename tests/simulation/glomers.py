@@ -234,7 +234,7 @@ class _GameRunner:
         for key, broadcast in self._observer.broadcasts.items():
             if len(broadcast.visible_at) == self._game.node_count:
                 continue
-            if node.running.get(key) is None:
+            if node.running.rows.get(key) is None:
                 if broadcast.known_us is not None:
                     broadcast.absent_us = now_us
             elif broadcast.known_us is None:
@@ -301,7 +301,7 @@ class _GameRunner:
         )
 
     def _read_all(self, node: SimNode) -> set[Key]:
-        rows = node.running.scan(Key(b""), None, rows_max=ROWS_MAX, bytes_max=1 << 30)
+        rows = node.running.rows.scan(Key(b""), None, rows_max=ROWS_MAX, bytes_max=1 << 30)
         return {key for key, _, _ in rows}
 
 

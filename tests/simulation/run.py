@@ -503,11 +503,15 @@ class Simulation:
         """Describe a node's collectable rows, except those whose timestamp is ahead of any clock."""
         non_registers = self.cluster.oracle.disks[node.name].non_registers
         # Non-registers, such as counters and sets, can be garbage without being tombstones.
-        if not node.running.gc_status().tombstone_count and not non_registers:
+        if not node.running.gc_coordinator.status().tombstone_count and not non_registers:
             return []
         now_us = self._scheduler.now_us
-        wall_ms = min(n.replica.wall_ms(n.now(now_us)) for n in self.cluster.nodes if n.replica is not None)
-        rows = node.running.scan(Key(b""), None, rows_max=KEYS_MAX + len(non_registers), bytes_max=1 << 30)
+        wall_ms = min(
+            n.replica.wall_clock.wall_ms(n.now(now_us)) for n in self.cluster.nodes if n.replica is not None
+        )
+        rows = node.running.rows.scan(
+            Key(b""), None, rows_max=KEYS_MAX + len(non_registers), bytes_max=1 << 30
+        )
         return [
             f"{entry} of {key!r} at {node.name}"
             for key, entry, _ in rows

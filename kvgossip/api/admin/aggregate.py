@@ -17,7 +17,7 @@ async def get(node: Node, request: Request, query: Query) -> BufferedResponse:
     metric = query.get("metric")
     if metric not in METRICS:
         raise ProblemError(Problem.BAD_PARAMETER, f"metric must be one of {', '.join(METRICS)}")
-    estimate = node.replica.aggregate(metric, node.now())
+    estimate = node.replica.aggregation.aggregate(metric, node.now().monotonic_ms)
     if estimate is None:
         detail = (
             "no aggregation round has finished since this node started; rounds run about once a minute, so"

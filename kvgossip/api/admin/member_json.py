@@ -34,12 +34,12 @@ def blocked_peers(node: Node) -> frozenset[Address]:
 
 
 def outdated_peers(node: Node) -> list[OutdatedPeer]:
-    return node.replica.outdated_peers.report(node.now().monotonic_ms)
+    return node.replica.peers.cluster_check.outdated_peers.report(node.now().monotonic_ms)
 
 
 def _outdated_reason(node: Node, peer: OutdatedPeer) -> str:
     reason = f"{OUTDATED_RELEASE}: {UPGRADE_REMEDY}"
-    if node.replica.outdated_peers.is_refused(peer.address):
+    if node.replica.peers.cluster_check.outdated_peers.is_refused(peer.address):
         return reason
     return f"{reason}; it has not responded, so if it is gone for good, remove it with `kvgossip forget`"
 
@@ -48,7 +48,7 @@ def link_states(node: Node) -> dict[Address, LinkState]:
     """Return ``node.links()``, with the causes that the transport cannot see: releases and fault rules."""
     links = node.links()
     refusal = LinkState(last_error=f"{REJECTED_BY_PREFIX}this node: {OUTDATED_RELEASE}")
-    is_refused = node.replica.outdated_peers.is_refused
+    is_refused = node.replica.peers.cluster_check.outdated_peers.is_refused
     links = links | {peer.address: refusal for peer in outdated_peers(node) if is_refused(peer.address)}
     return links | {
         peer: replace(links.get(peer, NO_LINK), last_error=BLOCKED_BY_FAULT_RULES)
@@ -123,7 +123,7 @@ def reused_names(node: Node, statuses: Sequence[MemberStatus]) -> list[Json]:
         status.member.name
         for status in statuses
         if (status.is_stopped or status.state == "down")
-        and not node.replica.is_address_refused(status.member.replica, now)
+        and not node.replica.peers.membership.conflicts.is_refused(status.member.replica, now.monotonic_ms)
         and (status.replaced_by is not None or any(map(status.member.is_namesake_of, live)))
     }
     return [*sorted(names)]

@@ -25,7 +25,7 @@ def finalize_request(
     (``api/streaming_response.py``).
     """
     node.measures.requests[path_label, method, response.status] += 1
-    correction_ms = node.replica.clock_correction_ms
+    correction_ms = node.replica.wall_clock.offsets.correction_ms
     if correction_ms and isinstance(response, BufferedResponse):
         response.add_headers({"Kv-Clock-Correction": str(correction_ms)})
     if node.allowed_origins and isinstance(response, BufferedResponse):

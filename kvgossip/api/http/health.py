@@ -61,7 +61,7 @@ def _report_readiness(node: Node, verdict: Verdict) -> BufferedResponse:
         case Finding(HealthProblem.DISK_STALLED):
             reason = node.why_incomplete
             incomplete = "" if reason is None else f"; {INCOMPLETE_DATA_PREFIX}{reason}"
-            raise ProblemError(Problem.DISK_STALLED, f"{node.replica.read_only_because}{incomplete}")
+            raise ProblemError(Problem.DISK_STALLED, f"{node.replica.admission.read_only_reason}{incomplete}")
         case Finding(HealthProblem.NOT_SERVING, detail):
             raise ProblemError(Problem.NOT_READY, f"the node {detail}; try another node", must_close=True)
         case finding:
@@ -71,11 +71,11 @@ def _report_readiness(node: Node, verdict: Verdict) -> BufferedResponse:
 def _warnings(node: Node, verdict: Verdict) -> Iterator[str]:
     replica = node.replica
     if HealthProblem.CLOCK_WRONG in verdict.problems:
-        correction = f"{replica.clock_correction_ms:+} ms"
+        correction = f"{replica.wall_clock.offsets.correction_ms:+} ms"
         yield f"this node's clock is wrong, and is being corrected by {correction} to match its peers"
     if gossiped := replica.troubles:
         yield f"peers are avoiding this node because it is unhealthy: {', '.join(gossiped)}"
-    if (reason := replica.read_only_because) is not None:
+    if (reason := replica.admission.read_only_reason) is not None:
         yield READ_ONLY_PREFIX + reason
     if (reason := node.why_incomplete) is not None:
         yield INCOMPLETE_DATA_PREFIX + reason

@@ -95,7 +95,7 @@ class RowReader:
             return error
 
     def scan(
-        self, start: Key, end: Key | None, *, rows_max: int, bytes_max: int, reverse: bool
+        self, start: Key, end: Key | None, *, rows_max: int, bytes_max: int, reverse: bool = False
     ) -> list[tuple[Key, Entry, str]]:
         """Keys in order with their entries and versions, as ``Store.scan`` finds them."""
         seed = self._store.digest_seed

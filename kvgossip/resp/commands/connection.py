@@ -170,7 +170,7 @@ async def kvgossip(client: RedisClient, subcommand: bytes, *token: bytes) -> Rep
     resumed = client.server.service.sessions.read(token[0].decode("latin-1")) if token else None
     await Caller(node, session=resumed).wait_until_servable(DEFAULT_WAIT_S)
 
-    session = node.replica.advance_session(Session(node.replica.clock), ())
+    session = node.replica.advance_session(Session(node.replica.group_commit.committed_clock), ())
     return node.replica.session_token(session, node.secret).encode()
 
 

@@ -41,7 +41,7 @@ _FIXED_SETTINGS = {
 
 @COMMANDS.add("time", 1, CommandMode.NO_DATA)
 def time_(client: RedisClient) -> Reply:
-    microseconds = time_ns() // 1_000 + 1_000 * client.node.replica.clock_correction_ms
+    microseconds = time_ns() // 1_000 + 1_000 * client.node.replica.wall_clock.offsets.correction_ms
     return [b"%d" % part for part in divmod(microseconds, 1_000_000)]
 
 

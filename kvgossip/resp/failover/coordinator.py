@@ -289,15 +289,18 @@ class FailoverCoordinator:
     def _check_clock_step(self) -> None:
         if self._stepped_s is None:
             return
-        if self._node.replica.clock_step is ClockStep.PAUSE:
+        if self._node.replica.catch_up.clock_step is ClockStep.PAUSE:
             self._resign()
-        elif self._node.replica.catch_up_cause is None:
+        elif self._node.replica.catch_up.cause is None:
             self._stepped_s = None
 
     def _must_hold(self) -> bool:
         if self._stepped_s is None or not self.is_serving:
             return False
-        return self._node.replica.clock_step is ClockStep.UNANSWERED or monotonic() < self._stepped_s + HOLD_S
+        return (
+            self._node.replica.catch_up.clock_step is ClockStep.UNANSWERED
+            or monotonic() < self._stepped_s + HOLD_S
+        )
 
     def _resign(self) -> None:
         self._stepped_s = None

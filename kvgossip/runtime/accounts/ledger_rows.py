@@ -84,7 +84,7 @@ class LedgerRows:
         rows: list[tuple[Key, bytes]] = []
         start, self.is_damaged = ROW_PREFIX, False
         try:
-            while page := replica.scan_bytes(start, _ROWS_END, rows_max=1_024, bytes_max=1 << 20):
+            while page := replica.rows.scan_bytes(start, _ROWS_END, rows_max=1_024, bytes_max=1 << 20):
                 rows += page
                 start = Key(page[-1][0] + b"\0")
         except KvGossipError:

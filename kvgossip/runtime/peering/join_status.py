@@ -101,9 +101,13 @@ class JoinTracker:
     def _last_dial_result(self, address: Address) -> DialResult:
         result = self._transport.last_dial_result(address)
         # The transport can connect to a node that this node then rejects for its cluster ID or release.
-        if result.state is SeedState.REACHED and self._replica.is_foreign_node(address):
+        if result.state is SeedState.REACHED and self._replica.peers.cluster_check.foreign_nodes.is_at(
+            address
+        ):
             return DialResult(SeedState.REFUSED, f"{OTHER_CLUSTER} {quote(address)}")
-        if result.state is SeedState.REACHED and self._replica.outdated_peers.is_at(address):
+        if result.state is SeedState.REACHED and self._replica.peers.cluster_check.outdated_peers.is_at(
+            address
+        ):
             return DialResult(SeedState.REFUSED, OUTDATED_RELEASE)
         return result
 

@@ -96,7 +96,9 @@ class ReplacedCollections:
         """
         now = read_now()
         replicas = [status.member.replica for status in self._replica.members(now)]
-        lowest_offset_ms = min(self._replica.clock_offset_ms(replica) or 0 for replica in replicas)
+        lowest_offset_ms = min(
+            self._replica.wall_clock.offsets.offset_ms(replica) or 0 for replica in replicas
+        )
         slowest_clock_ms = now.wall_ms + lowest_offset_ms
         # The timestamp can be ahead of this node's wall clock, so compare with the later of the two.
         local_ms = max(stamp_ms(stamp), now.wall_ms)

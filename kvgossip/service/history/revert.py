@@ -119,7 +119,7 @@ async def revert_prefix(
             result.unsynchronized = await synchronize(caller)
         _check_history_was_on(caller, prefix, to_ms)
         result.is_beyond_retention = _is_beyond_retention(caller, prefix, to_ms)
-        result.is_partly_covered = not caller.node.replica.history_policies.covers_all(prefix)
+        result.is_partly_covered = not caller.node.replica.policy_table.policies.covers_all(prefix)
         result.collections = await _find_collections(caller, name_of(prefix))
     has_failed = True
     try:
@@ -148,7 +148,7 @@ def _parse_time(caller: Caller, text: str, other_formats: str = "") -> int:
 
 
 def _check_history_was_on(caller: Caller, prefix: Key, at_ms: int) -> None:
-    policies = caller.node.replica.history_policies.overlapping(prefix)
+    policies = caller.node.replica.policy_table.policies.overlapping(prefix)
     if not policies:
         raise OperationError(
             Reason.NO_HISTORY,
@@ -166,7 +166,7 @@ def _check_history_was_on(caller: Caller, prefix: Key, at_ms: int) -> None:
 
 def _is_beyond_retention(caller: Caller, prefix: Key, at_ms: int) -> bool:
     """True if versions that were current at ``at_ms`` may have expired from the history."""
-    policies = caller.node.replica.history_policies.overlapping(prefix)
+    policies = caller.node.replica.policy_table.policies.overlapping(prefix)
     return any(at_ms < policy.complete_since_ms(caller.wall_ms()) for policy in policies)
 
 
@@ -221,7 +221,7 @@ async def synchronize(caller: Caller) -> list[str]:
     pending = set(names)
     while survey is not None:
         pending -= survey.in_sync
-        pending -= node.replica.synchronized_since(started_ms)  # by anti-entropy
+        pending -= node.replica.convergence_checks.synchronized_since(started_ms)  # by anti-entropy
         if pending.issubset(unreachable) or monotonic() >= deadline_s:
             break
         node.refresh()  # requests an anti-entropy round
@@ -359,7 +359,7 @@ class RevertPage:
         cutoff = last_stamp_of_ms(self._to_ms)
         while not scan.is_done:
             self._check_may_continue()
-            for key, data in scan.raw_step(self._caller.node.replica, STEP_ROWS):
+            for key, data in scan.raw_step(self._caller.node.replica.rows, STEP_ROWS):
                 if decode_entry(key, data).last_stamp > cutoff and not self._has_records(key):
                     step = await self._plan_without_records(key)
                     if step.action is not RevertAction.UNCHANGED:
@@ -371,7 +371,7 @@ class RevertPage:
 
     def _has_records(self, key: Key) -> bool:
         replica = self._caller.node.replica
-        return bool(replica.scan_bytes(*record_bounds(key), rows_max=1, bytes_max=STEP_BYTES))
+        return bool(replica.rows.scan_bytes(*record_bounds(key), rows_max=1, bytes_max=STEP_BYTES))
 
     async def _plan_without_records(self, key: Key) -> RevertStep:
         """Plan from the key's own row. That can show a mere renewal of the TTL, but justifies no write."""
@@ -420,7 +420,7 @@ def _read_changed(caller: Caller, scan: Scan, since_ms: int) -> list[Key]:
     A set or map has changed if one of its rows is newer, tombstones included.
     """
     changed = []
-    for row_key, data in scan.raw_step(caller.node.replica, STEP_ROWS):
+    for row_key, data in scan.raw_step(caller.node.replica.rows, STEP_ROWS):
         entry = decode_entry(row_key, data)
         # Change markers share this kind with idempotency records.
         if row_key[0] == Kind.RECEIPT:

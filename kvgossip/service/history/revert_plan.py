@@ -116,7 +116,7 @@ def _plan_restore(caller: Caller, history: KeyHistory, records: list[Record], wa
     dots = [version.record.id.dot for version in unexpired]
     if view.value is not None and any(_is_only_renewed_since(version) for version in unexpired):
         return RevertStep(view.key, RevertAction.UNCHANGED, dots)
-    values = [read_value(caller.node.replica, view.key, version, wall_ms) for version in unexpired]
+    values = [read_value(caller.node.replica.rows, view.key, version, wall_ms) for version in unexpired]
     if None in values:
         return RevertStep(view.key, RevertAction.PURGED, dots)
     restored = [value for value in values if value is not None]

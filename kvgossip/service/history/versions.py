@@ -86,7 +86,7 @@ class RecordedKeys:
     def next_key(self) -> Key | None:
         """The next key; None after the last one. Raises ``CorruptRowError``."""
         check_complete(self._caller)
-        scan = self._caller.node.replica.scan_bytes
+        scan = self._caller.node.replica.rows.scan_bytes
         for low, high in self._ranges:
             start = max(low, self.position)
             rows = scan(start, high, rows_max=1, bytes_max=STEP_BYTES) if start < high else ()
@@ -111,7 +111,7 @@ async def read_history(caller: Caller, key: Key, *, bytes_max: int | None = None
     Raises ``PageTooLargeError`` once the versions exceed about ``bytes_max``.
     """
     caller.permit.require_key(Action.READ, key)
-    reader = HistoryReader(caller.node.replica, key, find_policy(caller, key), caller.wall_ms())
+    reader = HistoryReader(caller.node.replica.rows, key, find_policy(caller, key), caller.wall_ms())
     step_count = 0
     while not reader.is_done:
         caller.check_may_continue()
@@ -176,7 +176,7 @@ def find_version(versions: Sequence[Version], text: str) -> Version:
 
 def value_of(caller: Caller, key: Key, version: Version) -> Value:
     """Load the full value of a version. Raises ``OperationError`` if it has none."""
-    value = read_value(caller.node.replica, key, version, caller.wall_ms())
+    value = read_value(caller.node.replica.rows, key, version, caller.wall_ms())
     if value is None:
         reason = "is a delete, so it has no value" if version.record.value is None else "has been purged"
         raise OperationError(Reason.NO_VERSION_VALUE, f"version {version.record.id.dot} {reason}")

@@ -66,7 +66,7 @@ def read_fingerprint(keyspace: Keyspace, name: bytes) -> Steps[KeyFingerprint]:
             last_deleted = max(last_deleted, view.entry.stamp)
 
     string = keyspace.read(string_key(keyspace, name))
-    deletes = keyspace.caller.node.replica.observe_deletes(string.key)
+    deletes = keyspace.caller.node.replica.group_commit.deletions.observe(string.key)
     wall_ms, delete_count = keyspace.wall_ms, deletes.count
     if not string.is_deleted:
         add(string)

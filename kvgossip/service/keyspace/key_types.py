@@ -61,7 +61,7 @@ def require_no_collection(keyspace: Keyspace, name: bytes) -> Steps[None]:
 
 def may_be_collection(keyspace: Keyspace, name: bytes) -> bool:
     """Return False if no hash or set can have this name, which saves searching for one."""
-    if not keyspace.caller.node.replica.may_have_collections:
+    if not keyspace.caller.node.replica.group_commit.formats.has_extended_types:
         return False
     # A zero byte in a collection's name must be escaped, which needs the same key prefix as databases do.
     return b"\0" not in name or supports_databases(keyspace)

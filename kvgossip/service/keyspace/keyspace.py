@@ -63,7 +63,7 @@ class Keyspace:
 
         # The state of the current run, which ``begin_run`` resets.
         self.transaction: Transaction | None = None
-        self.rows: RowSource = caller.node.replica
+        self.rows: RowSource = caller.node.replica.rows
         self.wall_ms = 0
         self.cost = 0
         self.is_incomplete = False
@@ -87,7 +87,7 @@ class Keyspace:
             self.rows, self.wall_ms = self.caller.rows, self.caller.wall_ms()
         else:
             self.rows, self.wall_ms = transaction.rows, transaction.wall_ms
-            self.is_incomplete = self.caller.node.replica.is_incomplete
+            self.is_incomplete = self.caller.node.replica.bootstrap.is_incomplete
 
     def on_committed(self) -> None:
         """Record that the last transaction is durable."""
@@ -99,13 +99,17 @@ class Keyspace:
             self.caller.node.nx_conflicts.track(*nx_write)
         self.uncommitted.nx_writes.clear()
         self.uncommitted.atomic_names.clear()
-        self.rows = self.caller.node.replica  # an idle client must not keep its transaction in memory
+        self.rows = self.caller.node.replica.rows  # an idle client must not keep its transaction in memory
         self.transaction = None
 
     @property
     def clock(self) -> NodeClock:
         """The version vector of ``rows``."""
-        return self.caller.node.replica.clock if self.transaction is None else self.transaction.clock()
+        return (
+            self.caller.node.replica.group_commit.committed_clock
+            if self.transaction is None
+            else self.transaction.clock()
+        )
 
     @contextmanager
     def using(self, database: int) -> Iterator[None]:

@@ -74,7 +74,7 @@ class FullReplicaCluster(InstantCluster):
         for cycle in range(1, CYCLES_MAX):
             self.now_ms, pushed_before = started_ms + cycle * CYCLE_MS, self._push_count
             self.fire_timers()
-            still_missing = [node for node in missing if node.replica.get(key) is None]
+            still_missing = [node for node in missing if node.replica.rows.get(key) is None]
             reached_at += [cycle] * (len(missing) - len(still_missing))
             missing = still_missing
             reached.append(count - len(missing))

@@ -57,7 +57,7 @@ def test_bootstrapping_node_rejects_requests_with_reason(
         assert "no complete copy" in str(status["incomplete_because"])
         assert run(joiner, "status") == run(joiner, "status", "--local") == ExitCode.UNHEALTHY
         assert "it is still bootstrapping" in capsys.readouterr().out
-        until(lambda: joiner.node.replica.has_bootstrap_source)
+        until(lambda: joiner.node.replica.bootstrap.has_source)
         assert run(joiner, "declare-complete") == ExitCode.UNHEALTHY
         assert "a complete node is reachable and the copy is in progress" in capsys.readouterr().err
         finish()
@@ -162,7 +162,7 @@ def test_partial_backup_is_marked_and_rewind_requires_allow_partial(
     file = tmp_path / "partial"
     assert run(alone, "backup", "--allow-partial", file) == ExitCode.OK
     assert "may be incomplete" in capsys.readouterr().err
-    assert alone.node.replica.last_backup_ms is None, "the alert about old backups must go on"
+    assert alone.node.replica.last_backup.taken_ms is None, "the alert about old backups must go on"
     for command in (("backup", "--verify", file), ("restore", file, "--into", tmp_path / "data")):
         assert run(alone, *command) == ExitCode.OK
         assert "any of its seeds" in capsys.readouterr().err
@@ -218,10 +218,10 @@ def test_ready_node_cannot_be_declared_complete_while_its_source_is_reachable(
     monkeypatch.setattr(Bootstrap, "is_unready", False)  # as in an established cluster after a join
     with bootstrapping_node(monkeypatch) as (joiner, finish):
         replica = joiner.node.replica
-        until(lambda: joiner.node.is_ready and replica.has_bootstrap_source)
+        until(lambda: joiner.node.is_ready and replica.bootstrap.has_source)
         response = joiner.call("POST", "/v1/cluster/declare-complete")
         assert (response.status, response.problem) == (503, "incomplete")
         assert joiner.get("/v1/kv/missing").problem == "incomplete"
         finish()
-        until(lambda: not replica.is_incomplete)
+        until(lambda: not replica.bootstrap.is_incomplete)
         assert joiner.call("POST", "/v1/cluster/declare-complete").json()["was_incomplete"] is False

@@ -13,7 +13,7 @@ TOLERANCE_MS = 5
 
 def vote(server: RunningServer, offset_ms: int) -> None:
     """Two other nodes vote with their clocks. They are not members, so no later message changes that."""
-    now, clock = server.node.now(), server.node.replica._clock
+    now, clock = server.node.now(), server.node.replica.wall_clock
     others = [ReplicaId(1), ReplicaId(2)]
     for other in others:
         clock.record_peer_time(other, now.wall_ms + offset_ms, now, round_trip_ms=0)

@@ -309,7 +309,7 @@ def test_client_that_does_not_read_causes_backpressure(monkeypatch: pytest.Monke
     read_count = 0
     with serving(memory_node()) as server:
         server.put("/v1/kv/big", b"x" * (1 << 20))
-        read_many = server.node.replica.read_many
+        read_many = server.node.replica.rows.read_many
 
         def count(keys: Sequence[Key]) -> object:
             nonlocal read_count

@@ -14,7 +14,7 @@ from tests.api.server import RunningServer
 
 
 def fill_disk(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server.node.replica._group_commit._store, "full_reason", "no room")
+    monkeypatch.setattr(server.node.replica.group_commit._store, "full_reason", "no room")
 
 
 def test_full_disk_rejects_entire_request_that_stores_a_value(

@@ -32,8 +32,8 @@ def prefix(server):
 def time_between_writes(server):
     """A time after all writes so far, and before all that follow."""
     node = server.node
-    at_ms = node.replica.wall_ms(node.now())
-    until(lambda: node.replica.wall_ms(node.now()) > at_ms, "the clock moves")
+    at_ms = node.replica.wall_clock.wall_ms(node.now())
+    until(lambda: node.replica.wall_clock.wall_ms(node.now()) > at_ms, "the clock moves")
     return format_time(at_ms)
 
 
@@ -305,7 +305,7 @@ def test_writes_on_the_redis_port_are_recorded():
 def test_revert_first_syncs_with_reachable_members(monkeypatch):
     with serving(memory_node("n1", tuning=QUICK)) as n1, joined(n1) as n2:
         n1.put("/v1/history/kv?prefix=&keep=1h", b"")
-        until(lambda: n2.node.replica.history_policies.prefixes != Policies().prefixes)
+        until(lambda: n2.node.replica.policy_table.policies.prefixes != Policies().prefixes)
         monkeypatch.setattr(
             "kvgossip.replica.gossip.disseminator.Disseminator.handle_written", lambda *_: None
         )

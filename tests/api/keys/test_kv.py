@@ -177,4 +177,4 @@ def test_responses_disable_sniffing_and_scripts(server: RunningServer) -> None:
 
 def test_url_path_maps_to_storage_key(server: RunningServer) -> None:
     server.put("/v1/kv/a/b", b"x")
-    assert server.node.replica.get(make_key(Kind.KV, b"a/b")) is not None
+    assert server.node.replica.rows.get(make_key(Kind.KV, b"a/b")) is not None

@@ -101,7 +101,7 @@ def test_aborted_stream_ends_with_problem_and_no_final_chunk(
 ) -> None:
     fill(server, "kv", "torn/", 3)
     monkeypatch.setattr(scan, "STEP_ROWS", 2)
-    read = server.node.replica.scan
+    read = server.node.replica.rows.scan
 
     def corrupt_scan(start: Any, *args: Any, **kwargs: Any) -> Any:
         if start.endswith(b"001\0"):

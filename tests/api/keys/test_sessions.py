@@ -201,7 +201,7 @@ def server_after_gc(request_path_mode):
         with serving(memory_node()) as server:
             server.put("/v1/kv/forgotten", b"1")
             server.call("DELETE", "/v1/kv/forgotten")
-            until(lambda: server.node.replica.gc_horizon != INITIAL_HORIZON, "it forgets")
+            until(lambda: server.node.replica.horizon_state.effective != INITIAL_HORIZON, "it forgets")
             patch.undo()
             yield server
 
@@ -227,8 +227,8 @@ def test_empty_result_records_gc_horizon_in_session(server_after_gc, method, tar
     response = server.call(method, target, body, {"Kv-Session": "new", "Accept": accept or "*/*"})
     token = trailing_token(response) if accept or body else session_of(response)
     session = decode_session(server.node.secret, token)
-    assert session.gc_horizon_id == server.node.replica.gc_horizon.id
-    assert not session.is_satisfied_by(server.node.replica.clock, INITIAL_HORIZON)
+    assert session.gc_horizon_id == server.node.replica.horizon_state.effective.id
+    assert not session.is_satisfied_by(server.node.replica.group_commit.committed_clock, INITIAL_HORIZON)
 
 
 def test_a_delete_by_prefix_belongs_to_the_session(pair):

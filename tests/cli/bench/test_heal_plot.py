@@ -29,7 +29,7 @@ def test_the_estimate_is_within_a_tenth_of_the_peak(target, monkeypatch):
     read_traffic, actual = experiment._Experiment._read_traffic, []
 
     def is_held(node, write):
-        entry = node.replica.get(make_key(write.name.kind, write.name.key.encode()))
+        entry = node.replica.rows.get(make_key(write.name.kind, write.name.key.encode()))
         return entry is not None and write.dot in entry.dots()
 
     async def read_stores_too(self):

@@ -78,7 +78,7 @@ def test_a_write_that_crossed_before_it_was_overwritten_lost_no_conflict(monkeyp
 
     async def record(node, operation):
         key = make_key(operation.name.kind, operation.name.key.encode())
-        if (earlier := node.replica.get(key)) is not None:
+        if (earlier := node.replica.rows.get(key)) is not None:
             overwritten.update(earlier.dots())
         dot, stamp = await write(node, operation)
         acknowledged.append((node, key, dot))
@@ -87,7 +87,7 @@ def test_a_write_that_crossed_before_it_was_overwritten_lost_no_conflict(monkeyp
     monkeypatch.setattr(SimulatedNode, "write", record)
     target = SimulatedTarget(2, None, 1, Tuning(), split=Split(is_one_way=True))
     run = simulate(target, ExperimentPlan(100, 100, 1), 1)
-    gone = {dot for node, key, dot in acknowledged if dot not in node.replica.get(key).dots()}
+    gone = {dot for node, key, dot in acknowledged if dot not in node.replica.rows.get(key).dots()}
     assert 0 < figures_of(run)["lost_writes"] == len(gone - overwritten) < len(gone)
 
 

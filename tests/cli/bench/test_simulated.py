@@ -102,7 +102,7 @@ def test_the_lost_writes_are_the_acknowledged_ones_that_no_node_holds(sizes, mon
 
     monkeypatch.setattr(SimulatedNode, "write", record)
     run = simulate(SimulatedTarget(len(sizes), None, 1, Tuning(), split=Split(sizes)), PLAN, 1)
-    lost = [dot for node, key, dot in acknowledged if dot not in node.replica.get(key).dots()]
+    lost = [dot for node, key, dot in acknowledged if dot not in node.replica.rows.get(key).dots()]
     assert figures_of(run)["lost_writes"] == len(lost) == 20
 
 

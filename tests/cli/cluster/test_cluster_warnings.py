@@ -26,7 +26,7 @@ def n1() -> Iterator[RunningServer]:
 
 
 def add_absent(server: RunningServer, name: str, *, is_stopped: bool = True) -> None:
-    table = server.node.replica._peers.membership.table
+    table = server.node.replica.peers.membership.table
     member = replace(table.local_member, replica=ReplicaId(1), name=name, peer=Address(*free_addresses(1)))
     alive = MemberClaim(member.generation)
     claim = alive.departed(will_return=True) if is_stopped else alive.with_state(MemberState.DOWN)

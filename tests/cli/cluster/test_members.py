@@ -133,7 +133,7 @@ def test_forget_accepts_only_members_that_are_gone(n1: RunningServer, capfd: Cap
 
 def inject_members(server: RunningServer, *members: tuple[str, MemberState]) -> None:
     """Add members in the given states, as if a peer had gossiped them."""
-    table = server.node.replica._peers.membership.table
+    table = server.node.replica.peers.membership.table
     for number, ((name, state), address) in enumerate(
         zip(members, free_addresses(len(members)), strict=True), 1
     ):

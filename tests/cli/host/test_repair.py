@@ -73,7 +73,7 @@ def test_a_member_rejoins_with_its_rows_after_losing_a_metadata_record(tmp_path:
         with serving(member()) as first:
             assert main(check) == ExitCode.OK
             replica = first.node.replica.status().replica
-        cluster_id = peer.node.replica.cluster_id
+        cluster_id = peer.node.replica.peers.local_cluster.identity.id
         with closing(sqlite3.connect(tmp_path / DATABASE)) as connection, connection:
             assert connection.execute("UPDATE meta SET crc = crc + 1 WHERE name = ?", (lost,)).rowcount == 1
         assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.OK
@@ -81,6 +81,10 @@ def test_a_member_rejoins_with_its_rows_after_losing_a_metadata_record(tmp_path:
             until(lambda: repaired.get("/v1/map/user").status == 200)
             repaired.put("/v1/kv/after", b"1")
             until(lambda: peer.get("/v1/kv/after").status == 200)
-            assert repaired.node.replica.cluster_id == peer.node.replica.cluster_id == cluster_id
-            assert repaired.node.replica.may_have_collections
+            assert (
+                repaired.node.replica.peers.local_cluster.identity.id
+                == peer.node.replica.peers.local_cluster.identity.id
+                == cluster_id
+            )
+            assert repaired.node.replica.group_commit.formats.has_extended_types
             assert (repaired.node.replica.status().replica != replica) == (lost in ("cluster", "replica"))

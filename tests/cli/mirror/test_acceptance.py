@@ -411,7 +411,7 @@ def test_a_dry_run_lists_the_changes_and_the_refusal_and_writes_nothing(
 ) -> None:
     world.put(HQ, added="1", changed="1", same="1")
     world.put(BRANCH, changed="2", deleted="1", same="1")
-    clock = world.servers[BRANCH].node.replica.clock
+    clock = world.servers[BRANCH].node.replica.group_commit.committed_clock
     assert world.once(HQ, BRANCH, "--dry-run") == ExitCode.CONFLICT
     output = capfd.readouterr()
     root = world.root
@@ -420,7 +420,7 @@ def test_a_dry_run_lists_the_changes_and_the_refusal_and_writes_nothing(
     assert "--accept-source" in output.err
     assert world.once(HQ, BRANCH, "--dry-run", "--accept-source", "-o", "json") == ExitCode.OK
     assert json.loads(capfd.readouterr().out.splitlines()[0])["action"] == "add"
-    assert world.servers[BRANCH].node.replica.clock == clock
+    assert world.servers[BRANCH].node.replica.group_commit.committed_clock == clock
     assert not list(world.directory.iterdir())
 
 

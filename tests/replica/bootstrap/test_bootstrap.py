@@ -59,18 +59,18 @@ def test_restored_node_serves_after_syncing_deletes_and_peers_keep_their_digest_
     n1.write(mv("a"), None)
     run([n1, n2], 1_000)
     n3 = ManualReplica("n3", store=restore_backup(backup), start=3)
-    assert n3.replica.is_bootstrapping
+    assert n3.replica.bootstrap.is_unready
     assert n3.bodies(kv("a")) == n3.bodies(mv("a")) == [b"1"]
     for _ in range(20_000):
         run([n1, n2, n3], 1)
-        if not n3.replica.is_bootstrapping:
+        if not n3.replica.bootstrap.is_unready:
             break
     assert events(n3) == ["catching-up", "caught-up"]
     assert n3.bodies(kv("a")) == n3.bodies(mv("a")) == []
     run([n1, n2, n3], 12_000)
     assert {node.store.digest_seed for node in (n1, n2, n3)} == {digest_seed}
     assert len(roots([n1, n2, n3])) == 1
-    assert not n3.crash_and_restart(start=4).replica.is_bootstrapping
+    assert not n3.crash_and_restart(start=4).replica.bootstrap.is_unready
 
 
 @pytest.mark.long
@@ -79,12 +79,12 @@ def test_restored_node_keeps_waiting_while_all_other_members_are_down() -> None:
     run([n1, n2], 3_000)
     alone = ManualReplica("n3", store=restore_backup(n1.store), start=3)
     run([alone], 2_000)
-    assert alone.replica.is_bootstrapping
+    assert alone.replica.bootstrap.is_unready
     restarted = alone.crash_and_restart(start=4)
-    assert restarted.replica.is_bootstrapping, "a restart changes nothing"
+    assert restarted.replica.bootstrap.is_unready, "a restart changes nothing"
     run([restarted], 30_000)
-    assert restarted.replica.is_bootstrapping
-    assert restarted.replica.may_skip_wait
+    assert restarted.replica.bootstrap.is_unready
+    assert restarted.replica.bootstrap.may_skip_wait
 
 
 def test_restored_node_keeps_waiting_while_peers_reject_it() -> None:
@@ -93,30 +93,32 @@ def test_restored_node_keeps_waiting_while_peers_reject_it() -> None:
     run([n1, n2], 3_000)
     alone = ManualReplica("n3", store=restore_backup(n1.store), start=3)
     for _ in range(20):
-        alone.replica.handle_refused(alone.now)
+        alone.replica.bootstrap.handle_rejected(alone.now.monotonic_ms)
         run([alone], 5_000)
-        assert alone.replica.is_bootstrapping
+        assert alone.replica.bootstrap.is_unready
     run([alone], 30_000)
-    assert alone.replica.is_bootstrapping, "the peers may merely be unreachable now"
+    assert alone.replica.bootstrap.is_unready, "the peers may merely be unreachable now"
 
 
 def test_backup_without_members_waits_for_its_seeds() -> None:
     n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
     run([n1, n2], 3_000)
     store = restore_backup(n1.store, lists_members=False)
-    assert not ManualReplica("n3", store=store.copy(), start=3).replica.is_bootstrapping, "it has no peers"
+    assert not ManualReplica("n3", store=store.copy(), start=3).replica.bootstrap.is_unready, (
+        "it has no peers"
+    )
     n3 = ManualReplica("n3", store=store, seeds=("n1",), start=3)
     run([n3], 30_000)
-    assert n3.replica.is_bootstrapping
+    assert n3.replica.bootstrap.is_unready
     run([n1, n2, n3], 20_000)
-    assert not n3.replica.is_bootstrapping
+    assert not n3.replica.bootstrap.is_unready
 
 
 KEYS = 600
 
 
 def is_ready(node: ManualReplica) -> bool:
-    return not node.replica.is_bootstrapping
+    return not node.replica.bootstrap.is_unready
 
 
 def is_complete(node: ManualReplica) -> bool:
@@ -578,4 +580,4 @@ def test_node_sets_a_timer_for_the_end_of_its_wait_for_member_records() -> None:
     n1.write(kv("a"), b"1")
     run([n1, n2], 3_000)
     n3 = ManualReplica("n3", store=restore_backup(n1.store.copy()), start=3)
-    assert n3.replica._components.bootstrap.next_deadline_ms() == n3.now.monotonic_ms + DISCOVERY_MS
+    assert n3.replica.bootstrap.next_deadline_ms() == n3.now.monotonic_ms + DISCOVERY_MS

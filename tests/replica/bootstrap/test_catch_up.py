@@ -31,7 +31,7 @@ def restart(node: ManualReplica) -> ManualReplica:
 
 
 def is_catching_up(node: ManualReplica) -> bool:
-    return node.replica.catch_up_cause is not None
+    return node.replica.catch_up.cause is not None
 
 
 def outcomes(node: ManualReplica) -> list[str]:
@@ -49,7 +49,7 @@ def test_a_restarted_node_catches_up_until_it_has_the_writes_that_it_missed() ->
     n1.write(kv("login"), None)
     n2 = restart(n2)
     run([n1, n2], 2 * CONTACT_MS, drops=carries_data)
-    assert n2.replica.catch_up_cause is HealthProblem.CATCHING_UP
+    assert n2.replica.catch_up.cause is HealthProblem.CATCHING_UP
     assert n2.replica.troubles == (), "peers would stop repairing it"
     for _ in range(1_000):
         run([n1, n2], 10)
@@ -63,7 +63,7 @@ def test_writes_after_the_first_contact_do_not_prolong_the_wait() -> None:
     for number in range(100):
         n1.write(kv(f"k{number}"), b"v")
         run([n1, n2], 1)
-    assert not n2.replica.clock.includes(n1.replica.clock)
+    assert not n2.replica.group_commit.committed_clock.includes(n1.replica.group_commit.committed_clock)
     assert outcomes(n2) == ["catch-up-ended"]
 
 
@@ -117,9 +117,9 @@ def test_a_catch_up_that_has_timed_out_is_overdue_while_its_data_can_still_arriv
     n1.write(kv("missed"), b"v")
     n2 = restart(n2)
     run([n1, n2], WAIT_MS_MAX + 1_000, drops=carries_data)
-    assert (n2.replica.catch_up_cause, n2.replica.overdue_catch_up_cause) == (None, HealthProblem.CATCHING_UP)
+    assert (n2.replica.catch_up.cause, n2.replica.catch_up.overdue_cause) == (None, HealthProblem.CATCHING_UP)
     run([n1, n2] if ending == "the data arrives" else [n2], 60_000)
-    assert n2.replica.overdue_catch_up_cause is None
+    assert n2.replica.catch_up.overdue_cause is None
 
 
 @pytest.mark.parametrize("failure", ["crash", "disk"])
@@ -183,10 +183,10 @@ def test_a_clock_step_is_harmless_if_a_peer_responds(stepped_count: int, running
     nodes = cluster(3)[:running_count]
     stepped = nodes[:stepped_count]
     step_clock(*stepped, *stepped)
-    assert {node.replica.clock_step for node in stepped} == {ClockStep.UNANSWERED}
+    assert {node.replica.catch_up.clock_step for node in stepped} == {ClockStep.UNANSWERED}
     for duration_ms in (10, CONTACT_MS):
         run(nodes, duration_ms)
-        assert {node.replica.clock_step for node in stepped} == {ClockStep.HARMLESS}
+        assert {node.replica.catch_up.clock_step for node in stepped} == {ClockStep.HARMLESS}
 
 
 @pytest.mark.parametrize(("size", "wait_ms_max"), [(1, WAIT_MS_MAX), (2, WAIT_MS_MAX), (2, 0)])
@@ -194,18 +194,18 @@ def test_a_clock_step_is_harmless_if_there_is_nobody_to_ask(size: int, wait_ms_m
     node = cluster(size, wait_ms_max)[0]
     run([node], 60_000 if wait_ms_max else 0)
     step_clock(node)
-    assert node.replica.clock_step is ClockStep.HARMLESS
+    assert node.replica.catch_up.clock_step is ClockStep.HARMLESS
     run([node], CONTACT_MS)
-    assert node.replica.clock_step is ClockStep.HARMLESS
+    assert node.replica.catch_up.clock_step is ClockStep.HARMLESS
 
 
 def test_a_clock_step_was_a_pause_if_the_peers_stay_silent() -> None:
     node = cluster(2)[0]
     step_clock(node)
     run([node], SILENCE_MS - 1)
-    assert node.replica.clock_step is ClockStep.UNANSWERED
+    assert node.replica.catch_up.clock_step is ClockStep.UNANSWERED
     run([node], 10)
-    assert node.replica.clock_step is ClockStep.PAUSE
+    assert node.replica.catch_up.clock_step is ClockStep.PAUSE
 
 
 def test_a_clock_step_was_a_pause_if_the_peers_have_given_the_node_up() -> None:
@@ -213,7 +213,7 @@ def test_a_clock_step_was_a_pause_if_the_peers_have_given_the_node_up() -> None:
     run(peers, 60_000)
     step_clock(guest)
     run([guest, *peers], 10)
-    assert guest.replica.clock_step is ClockStep.PAUSE
+    assert guest.replica.catch_up.clock_step is ClockStep.PAUSE
 
 
 def test_a_clock_step_was_a_pause_if_the_node_stays_behind() -> None:
@@ -221,10 +221,10 @@ def test_a_clock_step_was_a_pause_if_the_node_stays_behind() -> None:
     n1.write(kv("missed"), b"v")
     step_clock(n2)
     run([n1, n2], 2 * CONTACT_MS, drops=carries_data)
-    assert n2.replica.clock_step is ClockStep.PAUSE
+    assert n2.replica.catch_up.clock_step is ClockStep.PAUSE
 
 
 def test_a_clock_step_does_not_hide_a_restart() -> None:
     node = restart(cluster(2)[0])
     step_clock(node)
-    assert node.replica.clock_step is ClockStep.PAUSE
+    assert node.replica.catch_up.clock_step is ClockStep.PAUSE

@@ -25,7 +25,7 @@ def without_source() -> tuple[ManualReplica, ManualReplica]:
     copy_partially(old, new)
     run([new], 2 * SOURCE_TIMEOUT_MS)
     assert is_ready(new)
-    assert new.replica.is_incomplete
+    assert new.replica.bootstrap.is_incomplete
     return old, new
 
 
@@ -41,7 +41,7 @@ def test_empty_nodes_wait_for_a_pending_seed_until_it_fails_or_times_out(is_reje
             node.replica.handle_pending_seeds([], node.now)
     else:
         run(new, DISCOVERY_MS)
-    assert all(is_ready(node) and not node.replica.is_incomplete for node in new)
+    assert all(is_ready(node) and not node.replica.bootstrap.is_incomplete for node in new)
 
 
 @pytest.mark.long
@@ -58,13 +58,13 @@ def test_new_site_with_a_write_bootstraps_and_the_old_site_does_not(is_settled: 
     run(new, 2_000)
     if is_settled:
         new[0].replica.join(old.address, new[0].now)
-    cluster_id = old.replica.cluster_id
+    cluster_id = old.replica.peers.local_cluster.identity.id
 
     def is_done() -> bool:
         assert is_ready(old)
-        assert not old.replica.is_incomplete
-        joined = [node for node in new if node.replica.cluster_id == cluster_id]
-        complete = [node for node in joined if not node.replica.is_incomplete]
+        assert not old.replica.bootstrap.is_incomplete
+        joined = [node for node in new if node.replica.peers.local_cluster.identity.id == cluster_id]
+        complete = [node for node in joined if not node.replica.bootstrap.is_incomplete]
         assert all(node.store.tree.root.row_count >= KEYS for node in complete)
         assert all(is_ready(node) == (is_settled or node in complete) for node in joined)
         return complete == new and len(roots([old, *new])) == 1
@@ -74,36 +74,36 @@ def test_new_site_with_a_write_bootstraps_and_the_old_site_does_not(is_settled: 
 
 def test_a_restart_without_seeds_or_members_does_not_complete_a_copy() -> None:
     old, new = node_with_data(), ManualReplica("n2", seeds=("n1",), start=3)
-    run_until(lambda: new.replica.is_incomplete, [old, new], 1_000)
+    run_until(lambda: new.replica.bootstrap.is_incomplete, [old, new], 1_000)
     new.commit()
     restarted = new.crash_and_restart(start=4)
     run([restarted], 2 * SOURCE_TIMEOUT_MS)
-    assert restarted.replica.is_incomplete
+    assert restarted.replica.bootstrap.is_incomplete
 
 
 @pytest.mark.long
 def test_node_has_a_bootstrap_source_only_while_it_can_copy_from_a_complete_peer() -> None:
     old, new = without_source()
-    assert not new.replica.has_bootstrap_source
-    run_until(lambda: new.replica.has_bootstrap_source, [old, new], 10_000)
-    run_until(lambda: not new.replica.is_incomplete, [old, new], 20_000)
-    assert not new.replica.has_bootstrap_source
-    assert not old.replica.has_bootstrap_source
+    assert not new.replica.bootstrap.has_source
+    run_until(lambda: new.replica.bootstrap.has_source, [old, new], 10_000)
+    run_until(lambda: not new.replica.bootstrap.is_incomplete, [old, new], 20_000)
+    assert not new.replica.bootstrap.has_source
+    assert not old.replica.bootstrap.has_source
 
 
 def test_declaring_a_copy_complete_is_durable_and_completes_its_peers() -> None:
     _, new = without_source()
     other = ManualReplica("n3", seeds=("n2",), start=4)
     run([new, other], 3_000)
-    assert other.replica.is_incomplete
+    assert other.replica.bootstrap.is_incomplete
     ticket = new.replica.declare_complete(new.now)
     new.pump()
     assert ticket not in new.results
     new.commit()
     assert new.results[ticket] == NoChange()
     restarted = new.crash_and_restart(start=5, seeds=("n1",))
-    assert not restarted.replica.is_incomplete
-    run_until(lambda: not other.replica.is_incomplete, [restarted, other], 20_000)
+    assert not restarted.replica.bootstrap.is_incomplete
+    run_until(lambda: not other.replica.bootstrap.is_incomplete, [restarted, other], 20_000)
 
 
 @pytest.mark.sampled(1)
@@ -111,7 +111,7 @@ def test_declaring_a_copy_complete_is_durable_and_completes_its_peers() -> None:
 def test_a_watch_is_reset_only_from_a_complete_copy(has_token: bool) -> None:
     old, new = without_source()
     target, wakes = WatchTarget((kv("k"),)), list[None]()
-    token = old.replica.current_watch_position(target, old.now) if has_token else None
+    token = old.replica.watches.current_token(target, old.now) if has_token else None
     watch = new.replica.watch(
         target, lambda: wakes.append(None), token=token, reset_reason=RESET_TOKEN_UNKNOWN, now=new.now
     )

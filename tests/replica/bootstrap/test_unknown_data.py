@@ -47,7 +47,7 @@ def move(node: ManualReplica, host: str, peers: list[ManualReplica]) -> None:
 
 
 def reports_absence(node: ManualReplica) -> bool:
-    return not (node.replica.is_bootstrapping or node.replica.is_incomplete)
+    return not (node.replica.bootstrap.is_unready or node.replica.bootstrap.is_incomplete)
 
 
 def settle(*nodes: ManualReplica) -> None:
@@ -56,7 +56,7 @@ def settle(*nodes: ManualReplica) -> None:
 
 def check_names_the_remedy(node: ManualReplica) -> None:
     assert not reports_absence(node)
-    assert COMMAND in node.replica.bootstrap_remedy
+    assert COMMAND in node.replica.bootstrap.remedy
     assert logged_remedies(node)
 
 
@@ -78,7 +78,7 @@ def test_a_new_node_waits_for_a_silent_seed_and_then_copies_its_data(pair, wait_
     new = start(3, "n1", wait_for_seeds_ms=wait_for_seeds_ms)
     run([new], LONG_MS)
     check_names_the_remedy(new)
-    assert "no response from n1:1" in new.replica.bootstrap_remedy
+    assert "no response from n1:1" in new.replica.bootstrap.remedy
     settle(new, *pair)
     assert new.bodies(kv("a")) == [b"1"]
 
@@ -106,7 +106,7 @@ def test_nodes_behind_nat_learn_their_public_addresses_from_their_peers():
     n1, n2 = start(1, "public1", "public2", "n2"), start(2, "public1", "public2")
     n1.reach("public2:1", n2.address)
     run([n1, n2], LONG_MS)
-    assert "no response from public1:1" in n1.replica.bootstrap_remedy
+    assert "no response from public1:1" in n1.replica.bootstrap.remedy
     check_names_the_remedy(n2)
     n2.reach("public1:1", n1.address)
     settle(n1, n2)
@@ -119,7 +119,7 @@ def test_nodes_behind_nat_still_wait_for_a_seed_that_nobody_has_reached(pair, wa
     nodes = [start(3, *seeds[0]), start(4, *seeds[1])]
     nodes[1].reach("public3:1", nodes[0].address)
     run(nodes, LONG_MS)
-    assert "no response from n1:1:" in nodes[waiter].replica.bootstrap_remedy
+    assert "no response from n1:1:" in nodes[waiter].replica.bootstrap.remedy
     check_names_the_remedy(nodes[1 - waiter])
     settle(*nodes, *pair)
     assert [node.bodies(kv("a")) for node in nodes] == [[b"1"]] * 2
@@ -145,7 +145,7 @@ def test_nodes_behind_one_router_learn_each_others_public_addresses_from_a_third
 def test_a_private_address_of_a_third_node_may_mean_another_host(host):
     n1, _, _ = nodes = behind_one_router("11.0.0.1", host)
     run(nodes, LONG_MS)
-    assert f"no response from {host}:1:" in n1.replica.bootstrap_remedy
+    assert f"no response from {host}:1:" in n1.replica.bootstrap.remedy
 
 
 def test_a_node_is_not_told_that_its_former_address_leads_to_it():
@@ -163,7 +163,7 @@ def test_a_peer_does_not_overrule_what_a_node_has_found_behind_a_load_balancer(p
     n3.reach("balancer:1", pair[0].address)
     n4.reach("balancer:1", n3.address)
     run([n3, n4], LONG_MS)
-    assert "no response from balancer:1" in n3.replica.bootstrap_remedy
+    assert "no response from balancer:1" in n3.replica.bootstrap.remedy
     check_names_the_remedy(n4)
 
 
@@ -215,7 +215,7 @@ def test_a_peer_that_has_moved_is_awaited_while_it_misses_a_seed(pair, is_reacha
 def test_declaring_one_new_node_complete_releases_the_others():
     n1, n2 = start(1, "n2", "n3"), start(2, "n1", "n3")
     run([n1, n2], 5 * DISCOVERY_MS)
-    assert n1.replica.may_skip_wait
+    assert n1.replica.bootstrap.may_skip_wait
     n1.replica.declare_complete(n1.now)
     settle(n1, n2)
 
@@ -235,7 +235,7 @@ def test_restored_nodes_wait_for_a_complete_member(pair, count):
     run(nodes, LONG_MS)
     for node in nodes:
         check_names_the_remedy(node)
-        assert node.replica.may_skip_wait
+        assert node.replica.bootstrap.may_skip_wait
     run_until(lambda: all(map(reports_absence, nodes)), [*nodes, *pair], LONG_MS)
     assert [node.bodies(kv("a")) for node in nodes] == [[]] * count
 
@@ -258,8 +258,8 @@ def test_a_damaged_node_is_incomplete_until_it_has_synced_even_after_a_restart(p
     run([damaged], LONG_MS)
     check_names_the_remedy(damaged)
     damaged = restart(damaged)
-    assert damaged.replica.is_incomplete
-    assert not damaged.replica.is_bootstrapping, "it serves the rows that it has"
+    assert damaged.replica.bootstrap.is_incomplete
+    assert not damaged.replica.bootstrap.is_unready, "it serves the rows that it has"
     settle(damaged, pair[0])
     assert damaged.bodies(kv("a")) == [b"1"]
     run([damaged], 100)
@@ -314,7 +314,7 @@ def test_a_member_that_starts_on_a_full_disk_serves_once_there_is_space(pair):
 def test_a_member_on_a_full_disk_can_be_told_to_serve(pair):
     node = restart(pair[1], commit_startup=False)
     fail_commit(node)
-    assert node.replica.may_skip_wait
+    assert node.replica.bootstrap.may_skip_wait
     ticket = node.replica.declare_complete(node.now)
     node.pump()
     assert node.results[ticket] == NoChange()

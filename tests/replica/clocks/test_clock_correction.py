@@ -91,7 +91,7 @@ def test_clock_is_trusted_immediately_after_host_suspend() -> None:
     run(nodes, 5_000)
     before, slept_ms = nodes[0].now, 3_600_000
     after = Now(before.monotonic_ms, before.wall_ms + slept_ms, suspended_ms=slept_ms)
-    assert nodes[0].replica.wall_ms(after) == after.wall_ms
+    assert nodes[0].replica.wall_clock.wall_ms(after) == after.wall_ms
 
 
 # -- the correction survives the departure of a peer
@@ -116,9 +116,9 @@ def members_in_state(node: ManualReplica, state: str) -> list[Address]:
 
 def read_value(node: ManualReplica, key: Key) -> bytes | None:
     """Return what a GET would return."""
-    entry = node.replica.get(key)
+    entry = node.replica.rows.get(key)
     assert isinstance(entry, LwwRegister)
-    value = entry.live(node.replica.wall_ms(node.now))
+    value = entry.live(node.replica.wall_clock.wall_ms(node.now))
     return None if value is None else value.body
 
 
@@ -139,7 +139,7 @@ def test_expiry_is_unaffected_when_one_of_three_nodes_departs(
     survivor, leaver = [ManualReplica(f"n{i}", seeds=["n0"]) for i in (1, 2)]
     run([skewed, survivor, leaver], 5_000)
     for key, ttl_ms in ((kv("short"), 1_000), (kv("long"), 120_000)):
-        expires_ms = survivor.replica.wall_ms(survivor.now) + ttl_ms
+        expires_ms = survivor.replica.wall_clock.wall_ms(survivor.now) + ttl_ms
         survivor.begin(Write(key, Value(b"session", expires_ms=expires_ms)))
     run([skewed, survivor, leaver], 2_000)
     departs(leaver, [skewed, survivor])
@@ -167,7 +167,7 @@ def cluster_with_fast_clock(count: int = 3) -> list[ManualReplica]:
 
 def error_ms(node: ManualReplica, accurate: ManualReplica) -> int:
     """Return how far the corrected time of ``node`` is ahead of the true time."""
-    return node.replica.wall_ms(node.now) - accurate.now.wall_ms
+    return node.replica.wall_clock.wall_ms(node.now) - accurate.now.wall_ms
 
 
 def test_one_agreeing_peer_restores_the_correction_after_a_restart() -> None:
@@ -264,7 +264,7 @@ def test_clock_corrected_by_one_fast_peer_does_not_sweep_live_values() -> None:
     )  # its clock is right, its hint is not
     run([ahead, misled], 200_000)
     assert misled.replica.status().clock_correction_ms > TEN_YEARS_MS // 2
-    assert [node.replica.get(kv("a")).is_tombstone for node in (ahead, misled)] == [False, False]
+    assert [node.replica.rows.get(kv("a")).is_tombstone for node in (ahead, misled)] == [False, False]
 
 
 # -- late messages

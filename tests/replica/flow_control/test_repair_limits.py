@@ -16,7 +16,7 @@ def test_leaf_ranges_need_a_current_peer_in_the_same_zone_without_a_limit(obstac
         is_cross_zone=lambda _: obstacle == "other zone",
     )
     assert not limits.link_to(peer.address).uses_leaf_ranges, "its bandwidth limit is unknown"
-    info, cluster = peer.replica._local_member.replica_info(), peer.replica._peers.local_cluster.identity
+    info, cluster = peer.replica.local_member.replica_info(), peer.replica.peers.local_cluster.identity
     hello = messages.Hello(
         *(info, info, True, info.start_number, cluster.id, cluster.digest_seed),
         repair_bytes_per_s=10_000 if obstacle == "peer's limit" else 0,

@@ -27,4 +27,4 @@ def three_node_cluster() -> list[ManualReplica]:
 
 def is_collected(node: ManualReplica, key: Key) -> bool:
     """True if nothing is left of a key, not even a tombstone."""
-    return node.replica.get(key) is None
+    return node.replica.rows.get(key) is None

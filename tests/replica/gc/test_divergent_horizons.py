@@ -34,7 +34,9 @@ def test_late_node_of_the_side_with_the_later_horizon_resurrects_nothing(
         early.write(kv(name), b"1")
         early.write(kv(name), None)
         run_apart(sides, 4_000)
-    assert late.replica.gc_status().gc_horizon > deleter.replica.gc_status().gc_horizon
+    assert (
+        late.replica.gc_coordinator.status().gc_horizon > deleter.replica.gc_coordinator.status().gc_horizon
+    )
     late.write(kv("kept"), b"2")
 
     run_apart([[early, deleter], [late]], 15_000)
@@ -45,5 +47,5 @@ def test_late_node_of_the_side_with_the_later_horizon_resurrects_nothing(
     run(nodes, 10_000)
     assert [node.bodies(key) for node in nodes] == [[]] * 3
     assert [node.bodies(kv("kept")) for node in nodes] == [[b"2"]] * 3
-    assert not any(node.replica.gc_status().is_behind for node in nodes)
+    assert not any(node.replica.gc_coordinator.status().is_behind for node in nodes)
     assert len(roots(nodes)) == 1

@@ -55,9 +55,9 @@ def test_write_of_a_forgotten_member_loses_to_a_later_delete(leader: str) -> Non
         lowest = min(node.replica.status().replica for node in nodes)
         candidates = (fast_gc_node("n4", "n1", start=start, ms=nodes[0].ms) for start in range(30, 999))
         nodes.append(next(node for node in candidates if node.replica.status().replica < lowest))
-    horizon = nodes[0].replica.gc_horizon.number
+    horizon = nodes[0].replica.horizon_state.effective.number
     run(nodes, 10_000)
-    assert nodes[0].replica.gc_horizon.number > horizon
+    assert nodes[0].replica.horizon_state.effective.number > horizon
     worker.ms = nodes[0].ms
     run([*nodes, worker], 15_000)
     assert not any(node.bodies(kv("session")) for node in (*nodes, worker))

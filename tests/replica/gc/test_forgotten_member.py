@@ -29,12 +29,12 @@ class SessionClient:
     def read(self, node: ManualReplica, key: Key) -> list[bytes] | None:
         """Return the values, or None if the node is too stale for this session."""
         session, replica = decode_session(SECRET, self.token), node.replica
-        if not session.is_satisfied_by(replica.clock, replica.gc_horizon):
+        if not session.is_satisfied_by(replica.group_commit.committed_clock, replica.horizon_state.effective):
             return None
-        entry = replica.get(key)
+        entry = replica.rows.get(key)
         after = replica.advance_session(session, () if entry is None else entry.dots())
         if after is not session:  # otherwise a client gets the same token back
-            self.token = encode_session(SECRET, after, replica.gc_horizon)
+            self.token = encode_session(SECRET, after, replica.horizon_state.effective)
         return node.bodies(key)
 
 
@@ -84,7 +84,7 @@ def test_watch_resumed_while_stale_rows_are_dropped_misses_no_delete(key: Key) -
     delete_and_collect(others, key)
     run(nodes, 3_000, drops=is_clock_share)
     assert is_collected(isolated, key)
-    assert isolated.replica.gc_status().is_behind
+    assert isolated.replica.gc_coordinator.status().is_behind
     client = WatchClient(isolated, ALL, before.token)
     client.state = before.state
     assert client.read() == []

@@ -28,7 +28,7 @@ def two_node_cluster(tuning: Tuning = TUNING) -> list[ManualReplica]:
 def advance_gc_horizon(nodes: list[ManualReplica]) -> None:
     nodes[0].write(kv("deleted"), None)
     run(nodes, 5_000)
-    assert all(node.replica.get(kv("deleted")) is None for node in nodes)
+    assert all(node.replica.rows.get(kv("deleted")) is None for node in nodes)
 
 
 def is_exchange_open(send: Send) -> bool:
@@ -53,7 +53,7 @@ def test_node_restarted_during_a_sweep_soon_removes_the_expired_values(key: Key,
     nodes[1] = nodes[1].crash_and_restart(start=3, seeds=("n1",))
     run(nodes, 2_900)
     run(nodes, 7_000, drops=lambda send: send.to == nodes[initiator].address and is_exchange_open(send))
-    assert [node.replica.get(key) for node in nodes] == [None, None]
+    assert [node.replica.rows.get(key) for node in nodes] == [None, None]
     assert [node.bodies(kv("later")) for node in nodes] == [[b"x"]] * 2
     assert len(roots(nodes)) == 1
     for node in nodes:
@@ -69,9 +69,9 @@ def test_a_node_that_missed_a_sweep_does_not_wait_for_the_periodic_exchange() ->
     run(nodes, sweep_ms - nodes[0].now.wall_ms - 5_000)
     nodes[1] = nodes[1].crash_and_restart(start=3, seeds=("n1",))
     run(nodes, 5_500)
-    assert [node.replica.get(kv("a")) is None for node in nodes] == [True, False]
+    assert [node.replica.rows.get(kv("a")) is None for node in nodes] == [True, False]
     run(nodes, 3_500)
-    assert [node.replica.get(kv("a")) for node in nodes] == [None, None]
+    assert [node.replica.rows.get(kv("a")) for node in nodes] == [None, None]
 
 
 @pytest.mark.long
@@ -82,14 +82,14 @@ def test_lost_value_is_repaired_unless_a_sweep_may_have_removed_it(ttl_ms: int) 
     n1.begin(Write(kv("a"), Value(b"x", "", sweep_ms + ttl_ms)))
     advance_gc_horizon(nodes)
     run(nodes, sweep_ms - n1.now.wall_ms + 1_000)
-    entry, group_commit = n1.replica.get(kv("a")), other.replica._components.group_commit
+    entry, group_commit = n1.replica.rows.get(kv("a")), other.replica.group_commit
     summary = group_commit.find_summary(kv("a"), {})
     assert summary is not None
     group_commit.stage_removal(kv("a"), summary)
     other.write(kv("b"), b"1")
-    assert other.replica.get(kv("a")) is None
+    assert other.replica.rows.get(kv("a")) is None
     run(nodes, 5_000)
-    assert [node.replica.get(kv("a")) for node in nodes] == [entry] * 2
+    assert [node.replica.rows.get(kv("a")) for node in nodes] == [entry] * 2
 
 
 def test_an_element_that_becomes_a_tombstone_in_a_merge_is_collected_within_seconds(
@@ -104,11 +104,11 @@ def test_an_element_that_becomes_a_tombstone_in_a_merge_is_collected_within_seco
     run(nodes, GRACE_MS - 2_000)
     scanner = slow.replica._components.tombstone_collector._scanner
     monkeypatch.setattr(scanner, "_step_elements", lambda scan, now: scanner._element_scans.popleft())
-    monkeypatch.setattr(slow.replica._components.gc_coordinator, "_read_cleared_ms", lambda: 0)
-    while not n1.replica.gc_horizon.expired_ms > n1.replica.get(collection).expiry.at_ms:
+    monkeypatch.setattr(slow.replica.gc_coordinator, "_read_cleared_ms", lambda: 0)
+    while not n1.replica.horizon_state.effective.expired_ms > n1.replica.rows.get(collection).expiry.at_ms:
         run(nodes, 100)
     for node in nodes:  # prevent a later GC horizon from starting another sweep
-        monkeypatch.setattr(node.replica._components.gc_coordinator, "_should_start_round", lambda: False)
+        monkeypatch.setattr(node.replica.gc_coordinator, "_should_start_round", lambda: False)
     run(nodes, 8_000)
-    assert [node.replica.get(element) for node in nodes] == [None, None]
+    assert [node.replica.rows.get(element) for node in nodes] == [None, None]
     assert len(roots(nodes)) == 1

@@ -34,7 +34,7 @@ def cluster(count: int) -> list[ManualReplica]:
 def test_a_responder_that_is_behind_declines_a_peer_that_lacks_its_latest_horizon(is_behind: bool) -> None:
     n1, n2 = cluster(2)
     latest = GcHorizon(3, MISSING)
-    n1.replica._components.horizon_state.observe(latest)
+    n1.replica.horizon_state.observe(latest)
     n1.take_messages()
     known_id = GcHorizon(2, MISSING).id if is_behind else 0
     n1.receive(n2, messages.ExchangeOpen(1, 2, 3, 1, 4, INITIAL_HORIZON.id, is_behind, known_id))
@@ -55,12 +55,12 @@ def write_and_collect(node: ManualReplica, key: Key) -> messages.RumorPush:
     rumor = rumor_of(node, key)
     node.write(key, None)
     run([node], 10_000)
-    assert node.replica.get(key) is None
+    assert node.replica.rows.get(key) is None
     return rumor
 
 
 def rumor_of(node: ManualReplica, key: Key) -> messages.RumorPush:
-    return messages.RumorPush(1, (messages.InlineEntry(key, encode_entry(node.replica.get(key))),), ())
+    return messages.RumorPush(1, (messages.InlineEntry(key, encode_entry(node.replica.rows.get(key))),), ())
 
 
 def newcomer(name: str, seed: ManualReplica) -> ManualReplica:
@@ -99,7 +99,7 @@ def test_a_deleted_value_that_gossip_brings_during_the_clock_swap_does_not_retur
     run([n1, n2], 5_000, drops=drops)
     assert drops.has_acted
     assert n1.bodies(kv("k")) == n2.bodies(kv("k")) == []
-    assert not n2.replica.gc_status().is_behind
+    assert not n2.replica.gc_coordinator.status().is_behind
 
 
 def test_a_new_write_that_gossip_brings_during_the_clock_swap_does_not_delay_catching_up() -> None:
@@ -114,7 +114,7 @@ def test_a_new_write_that_gossip_brings_during_the_clock_swap_does_not_delay_cat
 
     run_until_acted([n1, n2], drops)
     n2.commit()
-    assert not n2.replica.gc_status().is_behind
+    assert not n2.replica.gc_coordinator.status().is_behind
 
 
 def test_a_deleted_value_that_is_still_being_committed_when_the_horizon_arrives_does_not_return() -> None:
@@ -133,7 +133,7 @@ def test_a_deleted_value_that_is_still_being_committed_when_the_horizon_arrives_
     n2.commit = commit
     run([n1, n2], 5_000)
     assert n1.bodies(kv("k")) == n2.bodies(kv("k")) == []
-    assert not n2.replica.gc_status().is_behind
+    assert not n2.replica.gc_coordinator.status().is_behind
 
 
 def holder_of_deleted(key: Key) -> tuple[ManualReplica, ManualReplica]:
@@ -166,7 +166,7 @@ def test_a_deleted_value_does_not_return_if_its_row_changes_while_the_verdict_is
     assert set(expected) <= set(n2.bodies(key))
     run([n1, n2], 15_000)
     assert n1.bodies(key) == n2.bodies(key) == expected
-    assert not n2.replica.gc_status().is_behind
+    assert not n2.replica.gc_coordinator.status().is_behind
 
 
 @pytest.mark.parametrize("has_lost_verdict", [False, True])
@@ -176,7 +176,7 @@ def test_a_node_does_not_catch_up_with_a_deleted_value_whose_key_is_written_agai
     n1, n2 = holder_of_deleted(kv("k"))
     kind, receiver = (messages.Given, n2) if has_lost_verdict else (messages.Give, n1)
     rewrite = once_before(kind, receiver, lambda: n1.write(kv("k"), b"new"))
-    deleted = n1.replica.gc_horizon.seen
+    deleted = n1.replica.horizon_state.effective.seen
 
     def drops(send: Send) -> bool:
         had_acted = rewrite.has_acted
@@ -186,7 +186,7 @@ def test_a_node_does_not_catch_up_with_a_deleted_value_whose_key_is_written_agai
     for _ in range(15_000):
         run([n1, n2], 1, drops=drops)
         assert n2.bodies(kv("k")), "a key that exists must not look absent"
-        if n2.replica.clock.includes(deleted):
+        if n2.replica.group_commit.committed_clock.includes(deleted):
             break
     assert rewrite.has_acted
     assert n2.bodies(kv("k")) == [b"new"]
@@ -201,8 +201,8 @@ def test_a_node_that_is_behind_keeps_a_tombstone_until_it_has_the_deleted_write(
     n1, n2 = cluster(2)
     latest = GcHorizon(2, MISSING.with_dots([written, deleted]))
     for node in (n1, n2):
-        node.replica._components.horizon_state.observe(latest)
-    n1.replica._components.group_commit.stage_clock(source.replica.clock)
+        node.replica.horizon_state.observe(latest)
+    n1.replica.group_commit.stage_clock(source.replica.group_commit.committed_clock)
     n2.receive(n1, rumor_of(source, kv("k")))
     n2.commit()
     n2.replica.request_anti_entropy(n2.now)
@@ -216,7 +216,7 @@ def test_a_node_that_is_behind_keeps_a_tombstone_until_it_has_the_deleted_write(
 def test_a_later_horizon_keeps_the_applied_writes_of_one_that_never_took_effect() -> None:
     (node,) = cluster(1)
     dot = node.write(kv("k"), b"v").dot
-    state = node.replica._components.horizon_state
+    state = node.replica.horizon_state
     state.observe(GcHorizon(2, MISSING.with_dots([dot])))
     state.observe(GcHorizon(3))
     assert state.latest.seen == NodeClock().with_dots([dot])
@@ -243,8 +243,8 @@ def is_replication(send: Send) -> bool:
 
 def collect_alone(node: ManualReplica, number: int) -> GcHorizon:
     """Let a horizon with only this node's writes take effect, as if it had forgotten its peers."""
-    horizon = GcHorizon(number, node.replica.clock, stamp_at(node.now.wall_ms))
-    node.replica._components.horizon_state.observe(horizon)
+    horizon = GcHorizon(number, node.replica.group_commit.committed_clock, stamp_at(node.now.wall_ms))
+    node.replica.horizon_state.observe(horizon)
     node.advance(1)
     node.commit()
     return horizon
@@ -264,11 +264,11 @@ def test_deleted_keys_do_not_return_if_their_recreated_tombstones_are_collected_
     collect_alone(n1, 2)
     horizon = collect_alone(n2, 3)
     run([n1, n2], 3_000, drops=is_replication)
-    assert all(n1.replica.get(key) is None and n2.bodies(key) for key in keys)
+    assert all(n1.replica.rows.get(key) is None and n2.bodies(key) for key in keys)
     n1.receive(n2, messages.FrontierShare(horizon.encode()))
     run([n1, n2], 40_000, drops=is_gossip)
     assert not [key for key in keys if n1.bodies(key) or n2.bodies(key)]
-    assert not [node for node in (n1, n2) if node.replica.gc_status().is_behind]
+    assert not [node for node in (n1, n2) if node.replica.gc_coordinator.status().is_behind]
 
 
 def test_nodes_that_cannot_catch_up_with_each_other_pause_between_exchanges() -> None:
@@ -276,7 +276,9 @@ def test_nodes_that_cannot_catch_up_with_each_other_pause_between_exchanges() ->
     for node in (n1, n2):
         node.write(kv(node.address), b"v")
         node.store.full_reason = "full"
-    horizon = GcHorizon(5, n1.replica.clock.join(n2.replica.clock))
+    horizon = GcHorizon(
+        5, n1.replica.group_commit.committed_clock.join(n2.replica.group_commit.committed_clock)
+    )
     n1.receive(n2, messages.FrontierShare(horizon.encode()))
     opened = []
 
@@ -302,8 +304,8 @@ def test_a_clock_is_stored_with_its_horizon_although_the_commit_of_that_has_fail
     run([n1, n2], 300, drops=is_gossip)
     n2.store.write(n2.commits.pop(0))
     restarted = n2.crash_and_restart(start=3)
-    assert restarted.replica.clock.covers(deleted)
-    assert restarted.replica._components.horizon_state.latest == horizon
+    assert restarted.replica.group_commit.committed_clock.covers(deleted)
+    assert restarted.replica.horizon_state.latest == horizon
 
 
 def test_a_node_catches_up_with_a_peer_that_lacks_the_horizon_and_can_no_longer_write() -> None:
@@ -312,6 +314,6 @@ def test_a_node_catches_up_with_a_peer_that_lacks_the_horizon_and_can_no_longer_
     n2.put(kv("other"), b"v")
     n2.replica.handle_commit_failed(n2.commits.pop(0), StoreError("I/O error"), n2.now)
     n2.pump()
-    n1.receive(n2, messages.FrontierShare(GcHorizon(5, n2.replica.clock).encode()))
+    n1.receive(n2, messages.FrontierShare(GcHorizon(5, n2.replica.group_commit.committed_clock).encode()))
     run([n1, n2], 1_000, drops=is_gossip)
     assert n1.bodies(kv("k")) == [b"v"]

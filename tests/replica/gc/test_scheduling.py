@@ -24,8 +24,8 @@ def two_nodes() -> list[ManualReplica]:
 
 def adopt_horizon(node: ManualReplica) -> None:
     """Commit a horizon that covers all writes so far, without running the collector."""
-    horizon = GcHorizon(2, node.replica.clock, stamp_at(node.now.wall_ms + 1))
-    node.replica._components.horizon_state.observe(horizon)
+    horizon = GcHorizon(2, node.replica.group_commit.committed_clock, stamp_at(node.now.wall_ms + 1))
+    node.replica.horizon_state.observe(horizon)
     node.write(kv("commit"), b"1")
 
 
@@ -41,7 +41,7 @@ def test_large_cluster_waits_longer_between_rounds(
     for name in ("first", "second"):
         leader.write(kv(name), None)
         run(nodes, 2 * INTERVAL_MS)
-    assert (leader.replica.get(kv("second")) is None) == is_collected
+    assert (leader.replica.rows.get(kv("second")) is None) == is_collected
 
 
 @pytest.mark.parametrize("is_later", [True, False])
@@ -49,7 +49,7 @@ def test_leader_postpones_its_next_round_only_for_a_round_that_replaces_its_own(
     leader, other = two_nodes()
     leader.write(kv("a"), None)
     run([leader], INTERVAL_MS)
-    gc = leader.replica._components.gc_coordinator
+    gc = leader.replica.gc_coordinator
     number, planned_ms = gc.agreement.leader.round.number, gc._next_round_ms
     leader.receive(other, ClockAsk(number + 1 if is_later else number - 1, 0))
     assert (gc._next_round_ms > planned_ms) == is_later
@@ -57,11 +57,11 @@ def test_leader_postpones_its_next_round_only_for_a_round_that_replaces_its_own(
 
 def test_member_that_is_down_is_reported_as_blocking_without_a_round() -> None:
     node, other = two_nodes()
-    assert not node.replica.gc_status().blocked_by
+    assert not node.replica.gc_coordinator.status().blocked_by
     run([node], 15_000)
     node.write(kv("a"), None)
     run([node], INTERVAL_MS)
-    status = node.replica.gc_status()
+    status = node.replica.gc_coordinator.status()
     assert [peer.address for peer in status.blocked_by] == [other.address]
     assert status.blockage is not None
 
@@ -71,7 +71,7 @@ def test_idle_node_replaces_a_committed_timestamp_from_a_fast_clock() -> None:
     node.write(kv("a"), b"1")
     node.wall_ms = WALL_MS
     run([node], INTERVAL_MS)
-    assert WALL_MS <= stamp_ms(node.replica._components.group_commit.hlc.committed) <= node.now.wall_ms
+    assert WALL_MS <= stamp_ms(node.replica.group_commit.hlc.committed) <= node.now.wall_ms
 
 
 # -- the horizon
@@ -79,8 +79,8 @@ def test_idle_node_replaces_a_committed_timestamp_from_a_fast_clock() -> None:
 
 def test_node_that_is_behind_is_dropping_stale_rows_only_once_a_peer_names_one() -> None:
     node = ManualReplica()
-    state = node.replica._components.horizon_state
-    state.observe(GcHorizon(2, node.replica.clock.with_dots([Dot(ReplicaId(7), 1)])))
+    state = node.replica.horizon_state
+    state.observe(GcHorizon(2, node.replica.group_commit.committed_clock.with_dots([Dot(ReplicaId(7), 1)])))
     assert state.is_behind
     assert not state.is_dropping_stale_rows
     state.start_dropping_stale_rows()
@@ -95,7 +95,7 @@ def test_read_only_node_starts_no_pass(is_closed: bool) -> None:
     node = ManualReplica()
     adopt_horizon(node)
     if is_closed:
-        node.replica._components.admission.close("the outcome of a commit is unknown")
+        node.replica.admission.close("the outcome of a commit is unknown")
     collector = node.replica._components.tombstone_collector
     collector.handle_timer(node.now)
     assert collector.is_pass_due == is_closed

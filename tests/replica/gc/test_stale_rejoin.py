@@ -45,7 +45,7 @@ def test_a_deleted_counter_does_not_come_back_with_its_old_sum(key: Key) -> None
     cluster.change(n1, Write(key, None))
     cluster.advance(COLLECTED_MS)
     for node in (n1, n2):
-        assert node.replica.get(key) is None, "the tombstone is kept"
+        assert node.replica.rows.get(key) is None, "the tombstone is kept"
         cluster.restore(node, node.store)  # a restart
     cluster.change(isolated, Increment(key, 1))
     rejoin(cluster)
@@ -65,7 +65,7 @@ def test_a_deleted_sum_stays_deleted_if_an_older_copy_comes_back_first(key: Key,
     cluster.isolate_and_forget(isolated)
     cluster.change(n1, Write(key, None))
     cluster.advance(COLLECTED_MS)
-    assert n1.replica.get(key) is None, "the tombstone is kept"
+    assert n1.replica.rows.get(key) is None, "the tombstone is kept"
     cluster.isolated = frozenset((restored,))
     cluster.restore(restored, backup)
     cluster.change(restored, Increment(key, 30))
@@ -118,7 +118,7 @@ def test_a_restored_node_does_not_bring_back_a_ttl(is_deleted: bool, is_past: bo
     for change in (Write(KEY, None), DropCollection(MAP)) if is_deleted else (Touch(KEY, 0), Touch(MAP, 0)):
         cluster.change(n1, change)
     cluster.advance(COLLECTED_MS)
-    assert n1.replica.get(MAP) is None
+    assert n1.replica.rows.get(MAP) is None
     for key in (KEY, X) if is_deleted else ():
         cluster.change(n1, Increment(key, 5))
     cluster.change(n1, Write(kv("keeps frontiers coming"), Value(b"", "", cluster.wall_ms(n1) + TTL_MS)))
@@ -186,7 +186,7 @@ def test_cluster_behaves_like_a_single_server_after_a_rejoin(seed: int) -> None:
 
 def test_busy_writers_evict_their_own_reset_points_first(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(counter_resets, "BUCKETS", 2)
-    group_commit = ManualReplica().replica._group_commit
+    group_commit = ManualReplica().replica.group_commit
     isolated, busy = ReplicaId(1), ReplicaId(2)
 
     def counter(writer: ReplicaId, last: int, total: int, reset: int, baseline_total: int) -> CounterEntry:

@@ -57,7 +57,7 @@ def test_single_node_collects_a_tombstone(key: Key) -> None:
     assert not is_collected(node, key)
     run([node], 4_000)
     assert is_collected(node, key)
-    status = node.replica.gc_status()
+    status = node.replica.gc_coordinator.status()
     assert (status.tombstone_count, status.oldest_ms) == (0, None)
     node.write(key, b"2")
     assert node.bodies(key) == [b"2"]
@@ -84,7 +84,7 @@ def test_expired_value_is_swept_while_a_member_is_down() -> None:
     n1.commit()
     run([n1, n2], 4_000)
     for node in (n1, n2):
-        entry = node.replica.get(kv("a"))
+        entry = node.replica.rows.get(kv("a"))
         assert entry is not None
         assert entry.is_tombstone
     assert is_collected(isolated, kv("a"))
@@ -117,11 +117,11 @@ def test_gc_proceeds_when_two_members_cannot_reach_each_other() -> None:
 def test_leader_reports_unresponsive_members() -> None:
     nodes, leader = cluster_with_tombstone(frontier_interval_ms=20_000)
     run(nodes, 22_000, drops=lambda send: isinstance(codec.decode(send.data), messages.ClockTold))
-    names = {peer.member.name for peer in leader.replica.gc_status().blocked_by}
+    names = {peer.member.name for peer in leader.replica.gc_coordinator.status().blocked_by}
     assert names == {"n1", "n2", "n3"} - {leader.address.split(":")[0]}
     run(nodes, 30_000)
     assert [is_collected(node, kv("a")) for node in nodes] == [True] * 3
-    assert leader.replica.gc_status().blocked_by == ()
+    assert leader.replica.gc_coordinator.status().blocked_by == ()
 
 
 @pytest.mark.long
@@ -144,7 +144,7 @@ def test_returning_member_resurrects_nothing_and_keeps_its_own_writes(key: Key) 
     isolated.write(kv("only here"), b"2")
     run([n1, n2], 30_000)
     assert not is_collected(n1, key), "a member has not had the delete"
-    (member,) = n1.replica.gc_status().blocked_by
+    (member,) = n1.replica.gc_coordinator.status().blocked_by
     assert member.member.name == "n3"
     for node in (n1, n2):
         assert node.replica.forget(isolated.replica.status().replica, node.now)
@@ -191,11 +191,11 @@ def test_reappearing_tombstone_is_collected_again() -> None:
     n1, n2, _ = nodes = three_node_cluster()
     n1.write(kv("a"), b"1")
     n1.write(kv("a"), None)
-    tombstone = n1.replica.get(kv("a"))
+    tombstone = n1.replica.rows.get(kv("a"))
     assert tombstone is not None
     run(nodes, 12_000)
     assert is_collected(n2, kv("a"))
-    n2.replica._components.group_commit.stage_entry(
+    n2.replica.group_commit.stage_entry(
         kv("a"), tombstone, encode_entry(tombstone), replaced=None, source=None, is_local_write=False
     )
     n2.write(kv("b"), b"1")
@@ -326,7 +326,7 @@ def test_write_on_a_new_node_with_a_slow_clock_beats_a_leftover_tombstone() -> N
     n1.write(kv("a"), None)
     run([n1, n2, n3], 100)
     before = n3.store.reopen()
-    assert n3.replica.get(kv("a")) is not None
+    assert n3.replica.rows.get(kv("a")) is not None
     run([n1, n2, n3], 12_000)
     assert is_collected(n2, kv("a"))
     n4 = fast_gc_node("n4", "n1", start=4, wall_ms=WALL_MS - 20_000)
@@ -382,7 +382,7 @@ def test_rows_from_release_0_1_0_are_collected() -> None:
     write_with_ttl(old, kv("expires"), 500)
     old.write(kv("stays"), b"1")
     new = fast_gc_node(store=as_release_0_1_0(old.store), start=2)
-    assert new.replica.gc_status().tombstone_count == 0, "no row is in the GC index yet"
+    assert new.replica.gc_coordinator.status().tombstone_count == 0, "no row is in the GC index yet"
     run([new], 8_000)
     assert is_collected(new, kv("deleted"))
     assert is_collected(new, kv("expires"))
@@ -400,7 +400,7 @@ def test_member_with_a_failed_disk_is_reported_as_blocking_gc() -> None:
     bad.replica.handle_vitals(Vitals(0, 0, 0), bad.now)
     nodes[0].write(kv("b"), None)
     run(nodes, 10_000)
-    assert [peer.member.name for peer in nodes[0].replica.gc_status().blocked_by] == ["n2"]
+    assert [peer.member.name for peer in nodes[0].replica.gc_coordinator.status().blocked_by] == ["n2"]
 
 
 def test_gc_completes_despite_failed_commits() -> None:
@@ -441,7 +441,10 @@ def test_tombstone_is_collected_only_after_the_horizon_is_durable() -> None:
                 node.replica.handle_committed(batch, node.now)
             node.pump()
     assert failure_count
-    assert node.crash_and_restart(start=2).replica.gc_horizon == node.replica.gc_horizon
+    assert (
+        node.crash_and_restart(start=2).replica.horizon_state.effective
+        == node.replica.horizon_state.effective
+    )
 
 
 def test_corrupt_horizon_record_fails_startup() -> None:
@@ -464,7 +467,7 @@ def test_maximum_horizon_number_from_a_peer_does_no_harm() -> None:
     n1.write(kv("a"), None)
     run([n1], 4_000)  # it would now run a round without any peer
     assert not is_collected(n1, kv("a"))
-    assert n1.replica.gc_status().gc_horizon == HORIZON_NUMBER_MAX
+    assert n1.replica.gc_coordinator.status().gc_horizon == HORIZON_NUMBER_MAX
 
 
 @pytest.mark.long
@@ -496,7 +499,7 @@ def test_new_horizon_ends_running_exchanges_so_late_entries_are_dropped(key: Key
     context = n1.write(key, b"1").context
     late = messages.Give(7, 0, (messages.InlineEntry(key, n1.store.get(key)),), ())
     n1.write(key, None, context=context)
-    n1.receive(n2, messages.ExchangeOpen(7, 0, 1, 1, 0, n1.replica.gc_horizon.id))
+    n1.receive(n2, messages.ExchangeOpen(7, 0, 1, 1, 0, n1.replica.horizon_state.effective.id))
     assert any(isinstance(message, messages.ExchangeOpened) for message in n1.take_messages())
     while not is_collected(n1, key):
         assert n1.ms < 9_000, "the exchange would time out"

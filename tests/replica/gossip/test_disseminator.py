@@ -26,7 +26,7 @@ def idle_cluster(count: int = 3, *, last_zone: str = "", **changes: int) -> list
         ManualReplica(f"n{n}", seeds=("n1",) * (n > 1), tuning=tuning, start=n) for n in range(1, count + 1)
     ]
     if last_zone:
-        table = nodes[-1].replica._peers.membership.table
+        table = nodes[-1].replica.peers.membership.table
         table.set_local_member(replace(table.local_member, zone=last_zone))
     run(nodes, 3_000)
     return nodes
@@ -58,7 +58,7 @@ def take_down(nodes: list[ManualReplica]) -> None:
     for _ in range(60):
         run(others, 1_000)
         run([isolated], 1_000)
-        if all(len(node.replica._peers.membership.live_addresses()) < len(others) for node in others):
+        if all(len(node.replica.peers.membership.live_addresses()) < len(others) for node in others):
             return
     raise AssertionError("it is still live")
 
@@ -94,7 +94,7 @@ def test_receiver_forwards_the_writes_of_a_busy_writer_that_cannot_reach_one_pee
     assert n3.bodies(kv("k0")) == [b"1"], "further pushes do not hold it back for ever"
     run(nodes, 110, partitioned=(n1, n3))
     assert n3.replica.status().entry_count == 25
-    assert n2.replica.suppressed_rumor_count == 0
+    assert n2.replica.disseminator.suppressed_count == 0
 
 
 @pytest.mark.parametrize("is_same_list", [True, False])
@@ -110,7 +110,7 @@ def test_confirmation_counts_only_for_the_same_member_list(is_same_list: bool) -
     n1.write(kv("a"), b"1")
     run(nodes, 90, drops=holds_confirmation)
     n2.receive(n1, held[0] if is_same_list else structs.replace(held[0], members=held[0].members ^ 1))
-    assert n2.replica.suppressed_rumor_count == is_same_list
+    assert n2.replica.disseminator.suppressed_count == is_same_list
 
 
 def test_receiver_forwards_a_write_to_a_member_unknown_to_its_writer() -> None:
@@ -208,7 +208,7 @@ def test_overflow_triggers_anti_entropy_with_a_live_peer() -> None:
 
 def test_a_held_burst_postpones_anti_entropy_for_a_limited_time() -> None:
     n1, n2 = idle_cluster(2)
-    is_delivering = n1.replica._disseminator.is_delivering
+    is_delivering = n1.replica.disseminator.is_delivering
     n1.write(kv("a"), b"1")
     assert not is_delivering(n2.address, 1, n1.ms), "a single push is no burst"
     n1.replica.write([Write(kv(f"k{n}"), Value(bytes(2_000))) for n in range(200)], n1.now)

@@ -70,7 +70,10 @@ def test_import_beyond_the_limit_of_the_queue_is_left_to_anti_entropy():
 
 
 def have_all_dots(nodes):
-    return all(node.replica.clock.includes(nodes[0].replica.clock) for node in nodes)
+    return all(
+        node.replica.group_commit.committed_clock.includes(nodes[0].replica.group_commit.committed_clock)
+        for node in nodes
+    )
 
 
 @pytest.mark.long

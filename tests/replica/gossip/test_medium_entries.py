@@ -45,7 +45,7 @@ def test_burst_on_a_fast_link_waits_for_room_instead_of_being_offered(round_trip
     nodes, links = linked(2, mbit=100, round_trip_ms=round_trip_ms)
     for index in range(20):
         nodes[0].write(kv(str(index)), bytes(SIZE))
-    assert nodes[0].replica._disseminator.unreplicated_count == 20
+    assert nodes[0].replica.disseminator.unreplicated_count == 20
     links.run_until(lambda: len(roots(nodes)) == 1, 1_000)
     assert links.chunk_bytes.total() == 0
 

@@ -30,12 +30,12 @@ def write(nodes: list[ManualReplica], goal: AckGoal, *, wait_ms: int = 1_000):
 
 
 def announce(node: ManualReplica, *troubles: str) -> None:
-    table = node.replica._components.peers.membership.table
+    table = node.replica.peers.membership.table
     table.set_local_member(replace(table.local_member, troubles=troubles))
 
 
 def is_known_reachable(node: ManualReplica, goal: AckGoal) -> bool:
-    return node.replica.is_known_reachable(goal, node.now)
+    return node.replica.write_acks.is_known_reachable(goal, node.now.monotonic_ms)
 
 
 def test_a_probe_takes_one_round_trip_at_a_node_that_is_behind() -> None:
@@ -45,7 +45,7 @@ def test_a_probe_takes_one_round_trip_at_a_node_that_is_behind() -> None:
     assert probe(nodes, ALL, drops=GOSSIP_AND_EXCHANGES).is_goal_reached
     assert nodes[0].now.monotonic_ms == began + 2
     assert not nodes[0].replica.is_current_with_majority(began + 1)
-    assert nodes[0].replica._components.read_quorum.majority_synced_ms is None
+    assert nodes[0].replica.read_quorum.majority_synced_ms is None
 
 
 def test_a_probe_fails_only_if_it_needs_the_silent_member() -> None:

@@ -47,7 +47,7 @@ def test_both_ends_resend_their_pushes(path: str, write_count: int, duration_ms:
 
 def request_exchange(harness: Harness) -> None:
     initiator, responder = harness.nodes
-    scheduler = initiator.running._exchanges.scheduler
+    scheduler = initiator.running.exchanges.scheduler
     harness.cluster.feed(initiator, lambda _, now: scheduler.request(responder.address, now.monotonic_ms))
     harness.write(initiator, "another input")
 
@@ -71,7 +71,7 @@ def test_an_exchange_repeats_its_lost_request(lost: type) -> None:
 def test_no_slot_stays_reserved_for_a_peer_that_has_no_reason_to_ask_again(event: str) -> None:
     harness = Harness(2, 1, warmup_ms=1_000)
     peer, node = harness.nodes
-    exchanges, now_ms = node.running._exchanges, node.now(harness.scheduler.now_us).monotonic_ms
+    exchanges, now_ms = node.running.exchanges, node.now(harness.scheduler.now_us).monotonic_ms
     for refused_ms in range(now_ms - PATIENCE_MS, now_ms + 1, 100):
         exchanges._responder.sessions.record_refused(peer.address, refused_ms)
     if event == "equal roots":
@@ -94,7 +94,7 @@ def test_an_exchange_resends_its_lost_clock() -> None:
     harness.run(10)
     request_exchange(harness)
     harness.run(500)
-    exchange = writer.running._exchanges.scheduler.current
+    exchange = writer.running.exchanges.scheduler.current
     assert not exchange.is_finished
     reconnect(harness)
     harness.run_and_check(SOON_MS)
@@ -107,7 +107,7 @@ def test_an_unopened_exchange_is_postponed_briefly() -> None:
     lose_frames(harness)
     request_exchange(harness)
     harness.run(500)
-    exchange = node.running._exchanges.scheduler.current
+    exchange = node.running.exchanges.scheduler.current
     assert exchange.phase is ExchangePhase.OPENING
     harness.network.intercept = None
     harness.cluster.feed(node, lambda replica, now: replica.handle_reconnected(peer.address, now))
@@ -218,7 +218,7 @@ def test_a_peer_that_is_not_a_live_member_gets_no_exchange_for_its_link() -> Non
     node = harness.nodes[0]
     node.running.set_awaited_link_source(lambda address: True)
     harness.cluster.feed(node, lambda replica, now: replica.handle_reconnected(address_of(9), now))
-    assert node.running._exchanges.scheduler.exchange_with(address_of(9)) is None
+    assert node.running.exchanges.scheduler.exchange_with(address_of(9)) is None
 
 
 def test_links_that_return_in_turns_start_one_exchange_per_interval(monkeypatch) -> None:

@@ -90,7 +90,9 @@ def test_dots_of_losing_writes_reach_every_node_clock(value_bytes: int) -> None:
             harness.cluster.requests.write(node, kv("k"), value, None, lambda _: None)
         harness.run(3)
     harness.run(300)
-    assert not any(harness.cluster.oracle.missing(node.running.clock) for node in harness.nodes)
+    assert not any(
+        harness.cluster.oracle.missing(node.running.group_commit.committed_clock) for node in harness.nodes
+    )
 
 
 @pytest.mark.parametrize(("counter", "is_forwarded"), [(2, True), (900, False)], ids=["recorded", "dropped"])

@@ -77,7 +77,7 @@ def test_sick_peer_does_not_delay_a_second_copy(sync_ms: int) -> None:
     for counter, size in enumerate(SIZES * 4):
         writer.write(kv(str(counter)), bytes(size))
         replica = writer.replica.status().replica
-        dot = Dot(replica, writer.replica._group_commit.committed_clock.max_counter(replica))
+        dot = Dot(replica, writer.replica.group_commit.committed_clock.max_counter(replica))
         ticket = writer.replica.find_copies(dot, writer.now, goal=AckGoal(2), wait_ms=50)
         writer.pump()
         sites.run(50)
@@ -89,7 +89,7 @@ def test_sick_peer_does_not_delay_a_second_copy(sync_ms: int) -> None:
 @pytest.mark.parametrize("problem", [HealthProblem.DISK_STALLED, HealthProblem.DISK_FULL])
 def test_writer_ignores_the_backlog_of_a_peer_that_cannot_store(problem: HealthProblem) -> None:
     sites = Sites("n1 n2 n3")
-    table = sites["n3"].replica._peers.membership.table
+    table = sites["n3"].replica.peers.membership.table
     member = table.local_member
     table.set_local_member(replace(member, version=member.version + 1, troubles=(problem.value,)))
     writer = sites["n1"]
@@ -121,4 +121,4 @@ def test_distant_or_narrow_link_keeps_its_gateway(delay_ms: int, bytes_per_ms: i
     for index, size in enumerate([100, 30_000, 100, 30_000]):
         delay_of_write(sites, "a1", "b2", str(index), size)
         sites.run(1_000)
-    assert sites["a1"].replica._disseminator._cross_zone.sent_count == 4
+    assert sites["a1"].replica.disseminator._cross_zone.sent_count == 4

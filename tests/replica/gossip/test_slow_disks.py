@@ -134,8 +134,8 @@ def test_pointer_does_not_overtake_a_short_burst_even_if_it_is_rewritten(zones, 
     for release in "12":
         keys += cluster.load(90_000 // size, size, f"app/{release}/")
         [pointer] = cluster.load(1, 10, "current")
-    latest = cluster.writer.running.get(pointer)
-    assert cluster.wait(lambda: cluster.nodes[-1].running.get(pointer) == latest, 600, step_ms=1)
+    latest = cluster.writer.running.rows.get(pointer)
+    assert cluster.wait(lambda: cluster.nodes[-1].running.rows.get(pointer) == latest, 600, step_ms=1)
     assert all(cluster.has_key(cluster.nodes[-1], key) for key in keys)
 
 

@@ -48,7 +48,7 @@ def test_large_values_cross_a_narrow_link_once_and_small_writes_overtake_them(af
     for size in (10, 10_000):
         key = kv(f"small/{size}")
         n1.write(key, bytes(size))
-        links.run_until(lambda key=key: n2.replica.read(key) is not None, 2_000)  # type: ignore[misc]
+        links.run_until(lambda key=key: n2.replica.rows.read(key) is not None, 2_000)  # type: ignore[misc]
     links.run_until(lambda: len(roots(nodes)) == 1, 50_000 - (n1.ms - started_ms))
     links.run(3_000)
     assert links.chunk_bytes[n2.address] < 5_200_000

@@ -41,7 +41,7 @@ def test_gossip_alone_adds_superseded_dots_to_every_node_clock(key: bytes, pause
         context = result.context
         run(nodes, pause_ms, drops=is_exchange)
     run(nodes, 50, drops=is_exchange)
-    assert [node.replica.clock.covers_all(written) for node in peers] == [True, True]
+    assert [node.replica.group_commit.committed_clock.covers_all(written) for node in peers] == [True, True]
 
 
 def test_writes_superseded_within_one_batch_reach_every_node_clock() -> None:
@@ -53,8 +53,8 @@ def test_writes_superseded_within_one_batch_reach_every_node_clock() -> None:
     assert isinstance(outcomes, WriteOutcomes)
     run(nodes, 50, drops=is_exchange)
     dots = [outcome.dot for outcome in outcomes.per_change]  # type: ignore[union-attr]
-    assert n2.replica.clock.covers_all(dots)
-    assert n3.replica.clock.covers_all(dots)
+    assert n2.replica.group_commit.committed_clock.covers_all(dots)
+    assert n3.replica.group_commit.committed_clock.covers_all(dots)
 
 
 def test_superseded_dots_of_a_rejected_entry_are_ignored() -> None:
@@ -68,7 +68,7 @@ def test_superseded_dots_of_a_rejected_entry_are_ignored() -> None:
     )
     node.receive(peer, push)
     node.commit()
-    clock = node.replica.clock
+    clock = node.replica.group_commit.committed_clock
     assert [clock.covers(Dot(ReplicaId(7), counter)) for counter in (1, 2)] == [False, True]
 
 

@@ -32,7 +32,7 @@ def cluster(zones: str, fanout: int = 4, **changes: object) -> list[ManualReplic
 
 
 def announce(node: ManualReplica, **changes: object) -> None:
-    table = node.replica._peers.membership.table
+    table = node.replica.peers.membership.table
     table.set_local_member(replace(table.local_member, **changes))
 
 
@@ -92,7 +92,7 @@ def test_write_that_loses_to_a_concurrent_one_still_reaches_every_node_clock(zon
     nodes = cluster(zones, fanout)
     dots = [node.write(kv("a"), node.address.encode()).dot for node in nodes]
     run(nodes, 50)
-    assert all(node.replica.clock.covers(dot) for node in nodes for dot in dots)
+    assert all(node.replica.group_commit.committed_clock.covers(dot) for node in nodes for dot in dots)
     assert len(roots(nodes)) == 1
 
 
@@ -105,8 +105,8 @@ def test_hot_key_returns_to_batches_after_a_large_version(zones: str, fanout: in
         run(nodes, 1)
         dots.append(nodes[0].write(kv("a"), b"1").dot)
     run(nodes, 500)
-    assert nodes[0].replica._disseminator._batches.peers.sent_count >= 10
-    assert all(node.replica.clock.covers(dot) for node in nodes for dot in dots)
+    assert nodes[0].replica.disseminator._batches.peers.sent_count >= 10
+    assert all(node.replica.group_commit.committed_clock.covers(dot) for node in nodes for dot in dots)
 
 
 def test_forwarder_passes_on_a_write_that_it_already_had() -> None:
@@ -223,7 +223,9 @@ def test_lost_writes_reach_every_node_clock_past_a_frozen_node(zones: str, fanou
         others = [node for node in nodes if node is not frozen]
         dots = [node.write(kv(frozen.address), node.address.encode()).dot for node in others]
         run(others, 3_000, drops=lambda send: isinstance(codec.decode(send.data), messages.ExchangeOpen))
-        assert all(node.replica.clock.covers(dot) for node in others for dot in dots), frozen.address
+        assert all(
+            node.replica.group_commit.committed_clock.covers(dot) for node in others for dot in dots
+        ), frozen.address
         frozen.advance(3_000)
         run(nodes, 5_000)
 

@@ -23,7 +23,7 @@ def nodes() -> list[ManualReplica]:
 
 def test_no_estimate_exists_before_the_first_epoch() -> None:
     node = ManualReplica()
-    assert node.replica.aggregate("keys", node.now) is None
+    assert node.replica.aggregation.aggregate("keys", node.now.monotonic_ms) is None
 
 
 def test_every_node_estimates_the_cluster_wide_metrics(nodes: list[ManualReplica]) -> None:
@@ -33,7 +33,7 @@ def test_every_node_estimates_the_cluster_wide_metrics(nodes: list[ManualReplica
             ("memory_bytes", 1_000, 5_000, 15_000),
             ("disk_free_bytes", 10, 50, 150),
         ):
-            estimate = node.replica.aggregate(metric, node.now)
+            estimate = node.replica.aggregation.aggregate(metric, node.now.monotonic_ms)
             assert estimate is not None
             assert (estimate.minimum, estimate.maximum) == (least, most)
             assert estimate.count == pytest.approx(NODES, rel=0.01)
@@ -44,14 +44,14 @@ def test_every_node_estimates_the_cluster_wide_metrics(nodes: list[ManualReplica
 
 def test_keys_are_read_when_the_epoch_begins(nodes: list[ManualReplica]) -> None:
     """All five keys had replicated by then, although no measurements were reported afterward."""
-    estimate = nodes[0].replica.aggregate("keys", nodes[0].now)
+    estimate = nodes[0].replica.aggregation.aggregate("keys", nodes[0].now.monotonic_ms)
     assert estimate is not None
     assert (estimate.minimum, estimate.maximum) == (NODES, NODES)
 
 
 def test_unknown_metric_error_lists_the_valid_metrics(nodes: list[ManualReplica]) -> None:
     with pytest.raises(ValueError, match=", ".join(METRICS)):
-        nodes[0].replica.aggregate("spoons", nodes[0].now)
+        nodes[0].replica.aggregation.aggregate("spoons", nodes[0].now.monotonic_ms)
 
 
 @pytest.mark.long

@@ -98,13 +98,13 @@ def test_the_expiry_of_a_whole_collection_is_not_replication_lag(
     nodes = [first, slow]
     scanner = slow.replica._components.tombstone_collector._scanner
     monkeypatch.setattr(scanner, "_step_elements", lambda scan, now: scanner._element_scans.popleft())
-    monkeypatch.setattr(slow.replica._components.gc_coordinator, "_read_cleared_ms", lambda: 0)
+    monkeypatch.setattr(slow.replica.gc_coordinator, "_read_cleared_ms", lambda: 0)
     run(nodes, 2_000)
     first.begin(change)
     first.begin(Touch(collection, first.now.wall_ms + 500))
     run(nodes, 2_000)
-    assert slow.replica.get(change.key) is not None
+    assert slow.replica.rows.get(change.key) is not None
     assert (first.lags_ms, len(slow.lags_ms)) == ([], 2)
     run(nodes, 60_000)
-    assert [node.replica.get(change.key) for node in nodes] == [None, None]
+    assert [node.replica.rows.get(change.key) for node in nodes] == [None, None]
     assert (first.lags_ms, len(slow.lags_ms)) == ([], 2)

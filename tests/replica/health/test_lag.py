@@ -56,7 +56,7 @@ class Pair:
                 node.replica.handle_vitals(Vitals(0, 0, 0), node.now)
                 node.pump()
             if self._samples and node.ms % SAMPLE_INTERVAL_MS == 0:
-                node.replica.sample_lag(node.now)
+                node.replica.lag.sample(node.now)
             node.advance(self.step_ms)
             node.commit()
         for index, sender in enumerate(self.nodes):
@@ -100,7 +100,7 @@ class Pair:
 
 
 def lag_of(node: ManualReplica) -> Lag | None:
-    return node.replica.lag(node.now)
+    return node.replica.lag.read(node.now.monotonic_ms)
 
 
 def write(node: ManualReplica, numbers: Iterable[int], body: bytes = b"x" * 100) -> list[Key]:

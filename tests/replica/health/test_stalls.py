@@ -47,7 +47,7 @@ def run_s(pair: Pair, seconds: int, each_second: Callable[[], object] = lambda: 
 
 
 def stalls(node: ManualReplica) -> list[tuple[str, StallCause]]:
-    return [(stall.name, stall.cause) for stall in node.replica.stalls]
+    return [(stall.name, stall.cause) for stall in node.replica.lag.read_stalls()]
 
 
 def logged(node: ManualReplica) -> list[tuple[str, dict[str, str | int]]]:

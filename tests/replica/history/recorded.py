@@ -29,7 +29,7 @@ def cluster(count=2, tuning=None, **policy):
 
 def read_history(node, key):
     replica = node.replica
-    reader = HistoryReader(replica, key, replica.history_policies.find(key), node.now.wall_ms)
+    reader = HistoryReader(replica, key, replica.policy_table.policies.find(key), node.now.wall_ms)
     while not reader.is_done:
         reader.step()
     return reader.finish()
@@ -45,5 +45,5 @@ def version_states(node, key):
 
 def stored_records(node, key):
     """Return the values of the record rows that are not tombstones, oldest first."""
-    rows = node.replica.scan(*record_bounds(key), rows_max=100_000, bytes_max=1 << 30)
+    rows = node.replica.rows.scan(*record_bounds(key), rows_max=100_000, bytes_max=1 << 30)
     return [entry.value for _, entry, _ in rows if entry.value is not None]

@@ -133,7 +133,7 @@ def test_delete_on_a_full_disk_succeeds_and_is_flagged_as_unrecorded(node):
     assert [event.name for event in node.events if "unrecorded" in event.name] == ["write-unrecorded"]
     assert apply(node, Purge(KEY)).reason is RejectReason.DISK_FULL
     assert set_policy(node, b"\1config/", 0).dot
-    assert not node.replica.history_policies.prefixes
+    assert not node.replica.policy_table.policies.prefixes
 
 
 def write_during_partition(nodes, *writes):
@@ -178,7 +178,7 @@ def test_longer_retention_does_not_apply_retroactively(node):
     at_ms = node.now.wall_ms + 5
     node.ms += 10
     set_policy(node, b"\1config/", 24 * HOUR_MS)
-    policy = node.replica.history_policies.find(KEY)
+    policy = node.replica.policy_table.policies.find(KEY)
     assert policy.complete_since_ms(at_ms + HOUR_MS) <= at_ms
     assert at_ms < policy.complete_since_ms(at_ms + 2 * HOUR_MS) <= at_ms + 5
 
@@ -197,7 +197,7 @@ def test_a_delete_whose_tombstone_is_collected_is_still_the_parent_of_the_next_w
     n1.write(KEY, b"1")
     n1.write(KEY, None)
     run(nodes, 20_000)
-    assert n2.replica.get(KEY) is None
+    assert n2.replica.rows.get(KEY) is None
     assert version_states(n2, KEY) == [(None, "current"), (b"1", "replaced")]
     n2.write(KEY, b"2")
     assert version_states(n2, KEY) == [(b"2", "current"), (None, "replaced"), (b"1", "replaced")]
@@ -209,7 +209,7 @@ def test_a_delete_that_gc_records_in_a_pending_commit_is_the_parent_of_the_next_
     node.write(KEY, b"0")
     delete = node.write(KEY, None)
     set_policy(node)
-    staging = node.replica._group_commit
+    staging = node.replica.group_commit
     while not staging.has_staged(KEY):
         node.commit()
         node.ms = max(node.ms + 1, node.replica.next_deadline_ms())
@@ -226,7 +226,7 @@ def test_a_delete_that_gc_records_in_a_pending_commit_is_the_parent_of_the_next_
 def test_the_retention_of_a_value_that_has_expired_counts_from_its_expiry(node):
     expires_ms = node.now.wall_ms + 10_000
     apply(node, Write(KEY, Value(b"1", "", expires_ms)))
-    while not node.replica.get(KEY).is_tombstone:
+    while not node.replica.rows.get(KEY).is_tombstone:
         run([node], 100)
     node.write(KEY, b"2")
     assert [value.expires_ms for value in stored_records(node, KEY)] == [expires_ms + HOUR_MS, 0]
@@ -236,7 +236,7 @@ def test_after_an_extension_the_history_is_complete_only_as_far_as_the_shorter_p
     node.ms += 5 * HOUR_MS
     extended_ms = node.now.wall_ms
     set_policy(node, b"\1config/", 10 * HOUR_MS)
-    policy = node.replica.history_policies.find(KEY)
+    policy = node.replica.policy_table.policies.find(KEY)
     found = [policy.complete_since_ms(extended_ms + hours * HOUR_MS) for hours in (0, 3, 12)]
     assert found == [extended_ms - HOUR_MS, extended_ms, extended_ms + 2 * HOUR_MS]
 
@@ -250,7 +250,7 @@ def test_writes_that_were_collected_while_history_was_off_make_no_version_look_l
     run(nodes, 10, partitioned=nodes)
     n1.write(KEY, None)  # replaces the first value, and wins over the second
     run(nodes, 20_000)
-    assert n1.replica.get(KEY) is None
+    assert n1.replica.rows.get(KEY) is None
     set_policy(n1)
     n1.write(KEY, b"3")
     assert dict(version_states(n1, KEY))[b"1"] == "unknown"

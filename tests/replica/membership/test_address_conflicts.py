@@ -30,7 +30,7 @@ def redial(nodes: list[ManualReplica], ms: int) -> list[bool]:
         nodes[0].replica.handle_address_refused(nodes[2].address, SOURCE_IP, nodes[0].now)
         nodes[0].pump()
         run(nodes, 1_000)
-        reports.append(bool(nodes[0].replica.address_conflicts(nodes[0].now)))
+        reports.append(bool(nodes[0].replica.peers.membership.conflicts.lasting(nodes[0].now.monotonic_ms)))
     return reports
 
 
@@ -48,13 +48,13 @@ def test_no_node_forgets_a_refused_member_until_it_stops(name: str, tuning: Tuni
     reports = redial(nodes, FORGET_MS + 10_000)
     assert is_listed(owner, nodes) == [True] * 3
     assert all(reports[OVERLAP_MS_MAX // 1_000 :])
-    [conflict] = nodes[0].replica.address_conflicts(nodes[0].now)
+    [conflict] = nodes[0].replica.peers.membership.conflicts.lasting(nodes[0].now.monotonic_ms)
     assert conflict.holder is not None
     assert conflict.refused is not None
     assert (conflict.holder.replica, conflict.refused.replica) == (replica_of(nodes[2]), replica_of(owner))
     assert (conflict.address, conflict.refused_ip) == (owner.address, SOURCE_IP)
     run(nodes, EXPIRY_MS + 2_000)
-    assert not nodes[0].replica.address_conflicts(nodes[0].now)
+    assert not nodes[0].replica.peers.membership.conflicts.lasting(nodes[0].now.monotonic_ms)
     assert is_listed(owner, nodes) == [False] * 3
 
 
@@ -63,7 +63,7 @@ def test_a_replacement_with_a_brief_overlap_raises_nothing_and_is_forgotten_on_t
     assert not any(redial(nodes, OVERLAP_MS_MAX))
     for _ in range((FORGET_MS - OVERLAP_MS_MAX) // 1_000 + 2):
         run(nodes, 1_000)
-        assert not nodes[0].replica.address_conflicts(nodes[0].now)
+        assert not nodes[0].replica.peers.membership.conflicts.lasting(nodes[0].now.monotonic_ms)
     assert is_listed(owner, nodes) == [False] * 3
 
 
@@ -81,4 +81,4 @@ def test_the_conflict_ends_when_the_refused_process_gets_the_address_back() -> N
     owner.replica.handle_connected(nodes[0].address, owner.now)
     owner.pump()
     run([*nodes[:2], owner], 1_000)
-    assert not nodes[0].replica.address_conflicts(nodes[0].now)
+    assert not nodes[0].replica.peers.membership.conflicts.lasting(nodes[0].now.monotonic_ms)

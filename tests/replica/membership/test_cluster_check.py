@@ -49,17 +49,17 @@ def test_foreign_node_at_a_known_address_is_not_mistaken_for_the_member() -> Non
     """Otherwise data for that member would be sent to the foreign node."""
     n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
     run([n1, n2], 3_000)
-    assert n1.replica._peers.address_book.is_handshake_complete(n2.address)
+    assert n1.replica.peers.address_book.is_handshake_complete(n2.address)
     foreign = ManualReplica("n2", start=22, wall_ms=WALL_MS + 60_000)
-    local_id = n1.replica._local_member.replica_info()
-    foreign_id = foreign.replica._local_member.replica_info()
+    local_id = n1.replica.local_member.replica_info()
+    foreign_id = foreign.replica.local_member.replica_info()
     n1.receive(
         foreign,
         messages.Hello(
             foreign_id, None, False, local_id.start_number, bytes(range(16)), 7, features=FEATURES
         ),
     )
-    assert n1.replica._peers.address_book.replica_at(n2.address) is None
+    assert n1.replica.peers.address_book.replica_at(n2.address) is None
 
 
 @pytest.mark.long
@@ -185,7 +185,7 @@ def test_node_created_after_a_secret_change_adopts_the_digest_seed() -> None:
         assert [node.bodies(kv(name)) for name in "abc"] == [[b"1"], [b"2"], [b"3"]]
         node.store.check_invariants()
         node.replica.check_invariants()
-    found = n2.replica.read(kv("a"))
+    found = n2.replica.rows.read(kv("a"))
     data = n2.store.get(kv("a"))
     assert found is not None
     assert data is not None

@@ -20,7 +20,7 @@ def acts_alone(node: ManualReplica) -> bool:
     node.write(kv("gone"), b"1")
     node.write(kv("gone"), None)
     run([node], 10_000)
-    has_collected = node.replica.gc_status().tombstone_count == 0
+    has_collected = node.replica.gc_coordinator.status().tombstone_count == 0
     is_current = node.replica.staleness_ms(node.now) == 0
     assert has_collected == is_current == copies([node], MAJORITY)[0]
     return has_collected

@@ -37,8 +37,8 @@ def shares_writes(writer: ManualReplica, reader: ManualReplica, *others: ManualR
     key = kv(f"written at {writer.now.wall_ms}")
     writer.write(key, b"1")
     run([writer, reader, *others], 30_000)
-    assert writer.replica.get(key) is not None
-    return reader.replica.get(key) is not None
+    assert writer.replica.rows.get(key) is not None
+    return reader.replica.rows.get(key) is not None
 
 
 @pytest.mark.parametrize("is_stopped", [False, True])
@@ -51,14 +51,14 @@ def test_a_copy_sends_nothing_even_after_a_restart(is_stopped: bool) -> None:
     for _ in range(2):
         copy = start(copy, "staging", COPY)
         assert run([copy], 30_000) == 0
-        assert copy.replica.is_unjoined_copy
+        assert copy.replica.peers.copied_directory.is_marked
 
 
 @pytest.mark.parametrize(("host", "inode"), [("elsewhere", ORIGINAL), ("n1", COPY)])
 def test_a_directory_with_only_a_new_address_or_only_a_new_inode_rejoins(host: str, inode: int) -> None:
     n1, n2, n3 = production()
     moved = start(n1, host, inode)
-    assert not moved.replica.is_unjoined_copy
+    assert not moved.replica.peers.copied_directory.is_marked
     assert shares_writes(moved, n2, n3)
 
 
@@ -77,7 +77,7 @@ def test_a_copy_joins_on_request_and_for_good(request_: str) -> None:
         copy = start(copy, "n1", COPY)
     assert shares_writes(copy, n3, n2)
     assert set(states(copy).values()) == {"alive"}
-    assert not start(copy, "elsewhere", COPY).replica.is_unjoined_copy
+    assert not start(copy, "elsewhere", COPY).replica.peers.copied_directory.is_marked
 
 
 def test_a_copy_whose_seed_is_the_running_original_becomes_another_member() -> None:
@@ -100,11 +100,11 @@ def test_a_new_node_joins_a_copy_only_once_the_old_members_are_forgotten() -> No
     new = ManualReplica("new", seeds=["staging"], start=7, wall_ms=copy.now.wall_ms)
     assert not shares_writes(copy, n2, n1, n3, new)
     run([copy, new], 60_000)
-    assert new.replica.get(kv("user")) is None
+    assert new.replica.rows.get(kv("user")) is None
     assert all(copy.replica.forget(replica, copy.now) for replica in list(table_of(copy).peers))
     assert not shares_writes(copy, n2, n1, n3, new)
-    assert new.replica.get(kv("user")) is not None
-    assert not copy.replica.is_unjoined_copy
+    assert new.replica.rows.get(kv("user")) is not None
+    assert not copy.replica.peers.copied_directory.is_marked
 
 
 def test_copies_of_several_members_find_each_other_but_not_the_original_cluster() -> None:
@@ -114,9 +114,9 @@ def test_copies_of_several_members_find_each_other_but_not_the_original_cluster(
     assert shares_writes(first, second, n1, n2, n3)
     third = start(n3, "s3", COPY, seeds=("s1",))
     assert not shares_writes(third, n3, n1, n2, first, second)
-    assert not any(copy.replica.is_unjoined_copy for copy in (first, second, third))
+    assert not any(copy.replica.peers.copied_directory.is_marked for copy in (first, second, third))
 
 
 def test_the_copy_of_a_single_node_is_not_marked() -> None:
     single = start(ManualReplica(), "n1", ORIGINAL)
-    assert not start(single, "staging", COPY).replica.is_unjoined_copy
+    assert not start(single, "staging", COPY).replica.peers.copied_directory.is_marked

@@ -21,7 +21,7 @@ MEMBERSHIP_MESSAGES = (
 
 
 def table_of(node: ManualReplica) -> MemberTable:
-    return node.replica._peers.membership.table
+    return node.replica.peers.membership.table
 
 
 def cluster(count: int, tuning: Tuning | None = None) -> list[ManualReplica]:
@@ -108,7 +108,7 @@ def test_clock_offsets_come_from_pings_and_acks() -> None:
     ]
     run(nodes, 5_000)
     other = table_of(nodes[1]).local_member.replica
-    offset_ms = nodes[0].replica.clock_offset_ms(other)
+    offset_ms = nodes[0].replica.wall_clock.offsets.offset_ms(other)
     assert offset_ms is not None
     assert abs(offset_ms - 9_000) <= 5
 

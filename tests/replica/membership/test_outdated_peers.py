@@ -13,12 +13,12 @@ from tests.replica.manual_replica import ManualReplica, kv, run, with_tuning
 
 
 def greet(node, sender, features=FEATURES_MIN - 1):
-    hello = sender.replica._peers.handshake._new_hello(node.address)
+    hello = sender.replica.peers.handshake._new_hello(node.address)
     node.receive(sender, structs.replace(hello, features=features))
 
 
 def named(node):
-    return [peer.address for peer in node.replica.outdated_peers.report(node.ms)]
+    return [peer.address for peer in node.replica.peers.cluster_check.outdated_peers.report(node.ms)]
 
 
 def log_count(node):
@@ -26,7 +26,7 @@ def log_count(node):
 
 
 def table(node):
-    return node.replica._peers.membership.table
+    return node.replica.peers.membership.table
 
 
 @pytest.fixture
@@ -54,14 +54,14 @@ def test_new_node_is_incomplete_until_its_seed_is_upgraded(old, refuser):
     run([new], 100)
     new = new.crash_and_restart(start=2, seeds=["old"])
     run([new], 4 * SOURCE_TIMEOUT_MS)
-    assert new.replica.is_incomplete
+    assert new.replica.bootstrap.is_incomplete
     new.write(kv("b"), b"2")
     greet(new, old)
     run([new, old], 2 * SOURCE_TIMEOUT_MS)
-    assert not new.replica.is_incomplete
-    assert not old.replica.is_incomplete
+    assert not new.replica.bootstrap.is_incomplete
+    assert not old.replica.bootstrap.is_incomplete
     assert (new.bodies(kv("a")), old.bodies(kv("b"))) == ([b"1"], [b"2"])
-    assert not new.replica.outdated_peers.is_refused(old.address)
+    assert not new.replica.peers.cluster_check.outdated_peers.is_refused(old.address)
 
 
 def test_new_nodes_do_not_complete_each_other(old):
@@ -71,7 +71,7 @@ def test_new_nodes_do_not_complete_each_other(old):
     run(nodes, 2 * SOURCE_TIMEOUT_MS)
     nodes[0].write(kv("b"), b"2")
     run(nodes, 2 * SOURCE_TIMEOUT_MS)
-    assert all(node.replica.is_incomplete for node in nodes)
+    assert all(node.replica.bootstrap.is_incomplete for node in nodes)
 
 
 def test_supported_seed_with_data_suffices(old, pair):
@@ -79,16 +79,16 @@ def test_supported_seed_with_data_suffices(old, pair):
     new = ManualReplica("new", seeds=["old", "n1"])
     greet(new, old)
     run([new, *pair], 5_000)
-    assert not new.replica.is_incomplete
+    assert not new.replica.bootstrap.is_incomplete
 
 
 def test_operator_can_end_the_wait(old):
     new = ManualReplica("new", seeds=["old"])
     greet(new, old)
-    assert "declare-complete" in new.replica.bootstrap_remedy
+    assert "declare-complete" in new.replica.bootstrap.remedy
     new.replica.declare_complete(new.now)
     greet(new, old)
-    assert not new.replica.is_incomplete
+    assert not new.replica.bootstrap.is_incomplete
 
 
 def test_stray_node_is_logged_once_and_named_while_it_dials(old, pair):
@@ -96,7 +96,7 @@ def test_stray_node_is_logged_once_and_named_while_it_dials(old, pair):
     for _ in range(3):
         greet(node, old)
     assert (named(node), log_count(node)) == ([old.address], 1)
-    assert not node.replica.is_incomplete
+    assert not node.replica.bootstrap.is_incomplete
     run(pair, SILENT_MS_MAX)
     assert not named(node)
 
@@ -104,7 +104,7 @@ def test_stray_node_is_logged_once_and_named_while_it_dials(old, pair):
 def test_lowest_supported_level_is_admitted(pair):
     greet(*pair, features=FEATURES_MIN)
     assert not named(pair[0])
-    assert pair[0].replica.has_live_majority
+    assert pair[0].replica.peers.membership.table.has_live_majority
 
 
 def test_downgraded_member_is_ignored_but_counted_until_it_is_forgotten(pair):
@@ -117,10 +117,10 @@ def test_downgraded_member_is_ignored_but_counted_until_it_is_forgotten(pair):
         node.receive(peer, message)
     node.commit()
     assert not node.bodies(kv("b"))
-    assert not node.replica.has_live_majority
+    assert not node.replica.peers.membership.table.has_live_majority
     node.advance(3_000)
     assert {type(message) for message in node.take_messages()} == {Hello}
-    assert node.replica._peers.membership.forget(table(peer).local_member.replica)
+    assert node.replica.peers.membership.forget(table(peer).local_member.replica)
     run([node], 2_000)
     assert not named(node)
 
@@ -148,16 +148,16 @@ def test_nodes_behind_a_waiting_node_wait_with_it(old, order, remedy):
     if order == "write first":
         first.write(kv("b"), b"2")
     run(nodes, 2 * SOURCE_TIMEOUT_MS)
-    assert [node.replica.is_incomplete for node in nodes] == [True] * 3
+    assert [node.replica.bootstrap.is_incomplete for node in nodes] == [True] * 3
     if remedy == "upgrade":
         nodes[-1].write(kv("c"), b"3")
         run(nodes, 5_000)
-        assert all(node.replica.is_incomplete for node in nodes)
+        assert all(node.replica.bootstrap.is_incomplete for node in nodes)
         nodes.append(old)
     else:
         first.replica.declare_complete(first.now)
     run(nodes, 2 * SOURCE_TIMEOUT_MS)
-    assert not any(node.replica.is_incomplete for node in nodes)
+    assert not any(node.replica.bootstrap.is_incomplete for node in nodes)
     if remedy == "upgrade":
         assert all(node.bodies(kv("a")) and node.bodies(kv("c")) for node in nodes)
 
@@ -170,11 +170,11 @@ def test_tombstone_gc_waits_for_an_outdated_member(old):
     node.receive(peer, MemberNews(records=(Record(member, table(old).claim),), claims=()))
     node.write(kv("a"), None)
     run(nodes, 30_000)
-    assert all(each.replica.get(kv("a")) is not None for each in nodes)
-    assert [each.address for each in node.replica.gc_status().blocked_by] == [old.address]
-    assert node.replica._peers.membership.forget(member.replica)
+    assert all(each.replica.rows.get(kv("a")) is not None for each in nodes)
+    assert [each.address for each in node.replica.gc_coordinator.status().blocked_by] == [old.address]
+    assert node.replica.peers.membership.forget(member.replica)
     run(nodes, 30_000)
-    assert node.replica.get(kv("a")) is None
+    assert node.replica.rows.get(kv("a")) is None
 
 
 @pytest.mark.parametrize("has_data", [True, False])
@@ -185,7 +185,7 @@ def test_join_with_an_outdated_node_interrupts_only_an_empty_node(old, has_data)
     node.replica.join(old.address, node.now)
     greet(node, old)
     assert named(node) == [old.address]
-    assert node.replica.is_incomplete is not has_data
+    assert node.replica.bootstrap.is_incomplete is not has_data
     run([node, old], 2 * SOURCE_TIMEOUT_MS)  # it has been upgraded
     assert node.bodies(kv("a")) == [b"1"]
-    assert not node.replica.is_incomplete
+    assert not node.replica.bootstrap.is_incomplete

@@ -24,7 +24,9 @@ def single_node() -> ManualReplica:
 
 
 def reporting(nodes: list[ManualReplica]) -> list[ManualReplica]:
-    return [node for node in nodes if node.replica.is_merge_refused(node.now)]
+    return [
+        node for node in nodes if node.replica.peers.cluster_check.is_merge_refused(node.now.monotonic_ms)
+    ]
 
 
 @pytest.mark.sampled(1)
@@ -66,5 +68,5 @@ def test_a_stranger_that_dials_once_is_not_reported() -> None:
     pair, single = settled_pair("a", 1), single_node()
     pair[0].replica.handle_connected(single.address, pair[0].now)
     run([*pair, single], 7_000)
-    assert single.replica.is_foreign_node(pair[0].address)
+    assert single.replica.peers.cluster_check.foreign_nodes.is_at(pair[0].address)
     assert not reporting([single])

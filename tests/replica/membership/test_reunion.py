@@ -83,8 +83,13 @@ def test_an_unrelated_node_at_the_address_of_a_stopped_member_is_not_disturbed()
     nodes, stranger = stranger_at_stopped_address()
     for _ in range(12):
         run([*nodes, stranger], 5_000)
-        assert not any(node.replica.is_merge_refused(node.now) for node in (*nodes, stranger))
-    assert any(stranger.replica.is_foreign_node(node.address) for node in nodes), "it was contacted"
+        assert not any(
+            node.replica.peers.cluster_check.is_merge_refused(node.now.monotonic_ms)
+            for node in (*nodes, stranger)
+        )
+    assert any(stranger.replica.peers.cluster_check.foreign_nodes.is_at(node.address) for node in nodes), (
+        "it was contacted"
+    )
     assert not any("cluster-differs" in names_of_events(node) for node in (*nodes, stranger))
     assert (stranger.bodies(kv("ours")), nodes[0].bodies(kv("theirs"))) == ([], [])
     assert list(states(stranger)) == ["other"]
@@ -92,14 +97,14 @@ def test_an_unrelated_node_at_the_address_of_a_stopped_member_is_not_disturbed()
 
 def test_only_an_address_that_nothing_else_needs_counts_as_stopped() -> None:
     n1, n2, n3 = cluster(3)
-    assert not n2.replica.is_stopped_address(n3.address)
+    assert not n2.replica.peers.membership.is_stopped_address(n3.address)
     depart(n3, [n1, n2])
     depart(n1, [n2])
-    assert n2.replica.is_stopped_address(n3.address)
-    assert not n2.replica.is_stopped_address(n1.address), "it is a seed"
+    assert n2.replica.peers.membership.is_stopped_address(n3.address)
+    assert not n2.replica.peers.membership.is_stopped_address(n1.address), "it is a seed"
     successor = ManualReplica("n3", display_name="new", seeds=["n2"], start=30, wall_ms=n2.now.wall_ms)
     run([n2, successor], 3_000)
-    assert not n2.replica.is_stopped_address(n3.address)
+    assert not n2.replica.peers.membership.is_stopped_address(n3.address)
 
 
 def test_a_node_still_reports_its_own_seed_although_that_only_looks_for_a_stopped_member() -> None:
@@ -108,5 +113,5 @@ def test_a_node_still_reports_its_own_seed_although_that_only_looks_for_a_stoppe
     run([stranger, partner], 3_000)
     stranger.replica.handle_seeds([nodes[1].address], stranger.now)
     run([*nodes, stranger, partner], 20_000)
-    assert stranger.replica.is_merge_refused(stranger.now)
+    assert stranger.replica.peers.cluster_check.is_merge_refused(stranger.now.monotonic_ms)
     assert "cluster-differs" in names_of_events(stranger)

@@ -23,7 +23,7 @@ def start(name: str, names: dict[str, list[str]], **options) -> ManualReplica:
 
 
 def is_settled(node: ManualReplica) -> bool:
-    return node.replica._peers.cluster_check.seed_discovery.is_settled
+    return node.replica.peers.cluster_check.seed_discovery.is_settled
 
 
 ONE_HOST_PER_NAME = {
@@ -130,13 +130,13 @@ def test_a_load_balancer_is_shared_once_it_has_led_to_this_cluster(earlier_targe
         n1.replica.handle_advertised("balancer:1", n2.address)
     run([n1, n2], 3_000)
     n1.replica.handle_advertised("balancer:1", "n3:1")
-    seeds = n1.replica._peers.cluster_check.seed_discovery.seeds
+    seeds = n1.replica.peers.cluster_check.seed_discovery.seeds
     assert seeds.is_shared_with("n3:1") == (earlier_target != "no node")
 
 
 def test_a_reported_alias_lapses_when_a_node_advertises_that_address() -> None:
     n1, n2 = ManualReplica("n1", seeds=["n3"]), ManualReplica("n2", seeds=["n1"], start=2)
-    seeds = n1.replica._peers.cluster_check.seed_discovery.seeds
+    seeds = n1.replica.peers.cluster_check.seed_discovery.seeds
     n2.reach("n3:1", n1.address)
     run([n1, n2], 3_000)
     assert seeds.silent() == []
@@ -146,7 +146,7 @@ def test_a_reported_alias_lapses_when_a_node_advertises_that_address() -> None:
 
 def test_a_reported_alias_lapses_when_its_address_is_no_longer_a_seed() -> None:
     n1, n2 = ManualReplica("n1", seeds=["n3"]), ManualReplica("n2", seeds=["n1"], start=2)
-    seeds = n1.replica._peers.cluster_check.seed_discovery.seeds
+    seeds = n1.replica.peers.cluster_check.seed_discovery.seeds
     n2.reach("n3:1", n1.address)
     run([n1, n2], 3_000)
     assert seeds.silent() == []

@@ -42,7 +42,7 @@ def colors(nodes):
 
 
 def is_ready(node):
-    return not node.replica.is_bootstrapping
+    return not node.replica.bootstrap.is_unready
 
 
 CLUSTERS = {
@@ -64,8 +64,8 @@ def test_leftover_keys_stay_out_of_the_cluster_of_the_seeds_until_a_join(kind, o
     assert set(colors(cluster)) == {"production"}
     assert all(map(is_ready, cluster))
     assert "its seed p" in trial.replica.why_incomplete
-    assert "move its data directory" in trial.replica.bootstrap_remedy
-    assert "kvgossip join p" in trial.replica.bootstrap_remedy
+    assert "move its data directory" in trial.replica.bootstrap.remedy
+    assert "kvgossip join p" in trial.replica.bootstrap.remedy
 
     trial.replica.join(cluster[0].address, trial.now)
     run([*cluster, trial], 6_000)

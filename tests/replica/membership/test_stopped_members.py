@@ -230,6 +230,6 @@ def test_a_member_that_ran_beside_another_of_its_name_is_not_replaced(is_witness
 def test_members_that_are_alive_only_on_disk_make_no_majority() -> None:
     n1, n2, _ = cluster(3)
     n1 = n1.crash_and_restart(start=10)
-    assert not n1.replica.has_live_majority
+    assert not n1.replica.peers.membership.table.has_live_majority
     run([n1, n2], 2_000)
-    assert n1.replica.has_live_majority
+    assert n1.replica.peers.membership.table.has_live_majority

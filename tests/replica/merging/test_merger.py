@@ -65,7 +65,7 @@ def test_invalid_entry_is_isolated_and_logged() -> None:
     assert node.bodies(kv("good")) == [b"1"]
     assert node.replica.status().counters["entries_refused"] == 2
     assert sum(event.name == "entry-refused" for event in node.events) == 2
-    assert node.replica.get(kv("bad")) is None
+    assert node.replica.rows.get(kv("bad")) is None
 
 
 def test_a_frame_of_garbage_is_counted_and_changes_nothing() -> None:
@@ -92,8 +92,8 @@ def test_exchange_with_a_rejected_entry_does_not_merge_the_peer_clock() -> None:
     def load_all_corrupt(keys: Sequence[Key]) -> list[messages.InlineEntry | messages.Offer | None]:
         return [load_corrupt(key) for key in keys]
 
-    peer.replica._exchanges._load = load_all_corrupt
-    peer.replica._exchanges._responder._responses._load = load_all_corrupt
+    peer.replica.exchanges._load = load_all_corrupt
+    peer.replica.exchanges._responder._responses._load = load_all_corrupt
     peer.replica._components.rumors.delivery._load = load_corrupt
     run([node, peer], 30_000)
     assert corrupted["count"] > 0
@@ -155,7 +155,7 @@ def test_mv_key_filled_to_its_limit_on_five_partitioned_nodes_replicates() -> No
     run(nodes, 20_000, drops=lambda send: nodes[0].ms % 3 == 0)
     run(nodes, 10_000)
     assert len(roots(nodes)) == 1
-    entries = [node.replica.get(mv("full")) for node in nodes]
+    entries = [node.replica.rows.get(mv("full")) for node in nodes]
     entry = entries[3]
     assert isinstance(entry, MvRegister)
     assert len(entry.siblings) == 20

@@ -32,9 +32,11 @@ def node_after_gc() -> ManualReplica:
     components = node.replica._components
     components.group_commit.stage_dots([OLD])
     node.write(kv("commit"), b"1")
-    horizon = GcHorizon(2, node.replica.clock, stamp_at(WALL_MS), CLEARED_MS, CLEARED_MS)
+    horizon = GcHorizon(
+        2, node.replica.group_commit.committed_clock, stamp_at(WALL_MS), CLEARED_MS, CLEARED_MS
+    )
     components.horizon_state.observe(horizon)
-    assert node.replica.gc_horizon == horizon
+    assert node.replica.horizon_state.effective == horizon
     return node
 
 
@@ -44,11 +46,11 @@ def ttl_row(dot: Dot, at_ms: int, written_ms: int = WRITTEN_MS) -> CollectionExp
 
 def fetch(node: ManualReplica, key: Key, remote: Entry, *, is_sender_behind: bool) -> Entry | None:
     """Merge ``remote`` as if anti-entropy had fetched it, and return what is stored afterward."""
-    origin = FetchOrigin(1, 1, node.replica.gc_horizon.id, is_sender_behind)
+    origin = FetchOrigin(1, 1, node.replica.horizon_state.effective.id, is_sender_behind)
     entries = (InlineEntry(key, encode_entry(remote)),)
     node.replica._components.merger.begin(PEER, origin, entries, (), node.now)
     node.write(kv("commit"), b"1")
-    return node.replica.get(key)
+    return node.replica.rows.get(key)
 
 
 def filter_push(
@@ -56,7 +58,9 @@ def filter_push(
 ) -> tuple[Entry | None, int | None]:
     """Return what the filter leaves of a pushed entry, and the verdict for its sender."""
     components = node.replica._components
-    origin = GiveOrigin(1, 1, horizon_id=node.replica.gc_horizon.id, is_sender_behind=is_sender_behind)
+    origin = GiveOrigin(
+        1, 1, horizon_id=node.replica.horizon_state.effective.id, is_sender_behind=is_sender_behind
+    )
     job = MergeJob(PEER, origin, bytearray(1))
     summary = components.group_commit.find_summary(key, {})
     filtered, _ = components.stale_filter.apply(job, 0, key, summary, remote, node.now)

@@ -50,7 +50,7 @@ def run_until_done(nodes, reader, ticket, **options):
 
 
 def stop_vouching(node: ManualReplica) -> None:
-    node.replica._components.group_commit._open_batch.record_omitted(WRITER, [(5, 5)])
+    node.replica.group_commit._open_batch.record_omitted(WRITER, [(5, 5)])
     node.write(kv("commit"), b"1")
 
 
@@ -128,7 +128,7 @@ def test_rounds_do_not_pile_up_in_a_partition_and_short_waits_still_end_on_time(
     for _ in range(2_000):
         begin(n1, wait_ms=60_000)
         n1.advance(10)
-    assert len(n1.replica._components.read_quorum._queues[MAJORITY].rounds) < 80
+    assert len(n1.replica.read_quorum._queues[MAJORITY].rounds) < 80
     ticket = begin(n1, wait_ms=100)
     n1.advance(100)
     assert ticket in n1.results
@@ -179,7 +179,7 @@ def test_exchange_that_began_before_the_read_does_not_count() -> None:
 
 def commit_dots(node: ManualReplica, counters, *, many: bool = False) -> bool:
     """Commit these dots of ``WRITER``, and return whether the clock is then complete."""
-    group_commit = node.replica._components.group_commit
+    group_commit = node.replica.group_commit
     (group_commit.stage_many_dots if many else group_commit.stage_dots)([Dot(WRITER, c) for c in counters])
     node.write(kv("commit"), b"1")
     return group_commit.is_clock_complete
@@ -191,7 +191,7 @@ def test_clock_is_incomplete_until_it_covers_what_it_dropped_even_after_a_restar
     assert commit_dots(node, [*range(1, 2 * CLOCK_RANGES_MAX - 1, 2), top])
     assert not commit_dots(node, [top - 100], many=many)
     assert not commit_dots(node, range(1, 2 * CLOCK_RANGES_MAX))
-    assert len(node.replica.clock.ranges[WRITER]) == 2, "far below the limit"
+    assert len(node.replica.group_commit.committed_clock.ranges[WRITER]) == 2, "far below the limit"
     node = node.crash_and_restart(start=2)
     assert not commit_dots(node, [])
     assert commit_dots(node, [top - 100]), "gaps that were never stored here do not matter"
@@ -216,7 +216,7 @@ def test_clock_is_incomplete_while_it_is_rebuilt() -> None:
     node = ManualReplica()
     node.write(kv("k"), b"1")
     node = ManualReplica(store=node.store.reopen(), start=2, lost_rows=True)
-    group_commit = node.replica._components.group_commit
+    group_commit = node.replica.group_commit
     assert not group_commit.is_clock_complete
     run([node], 3_000)
     assert group_commit.is_clock_complete

@@ -113,7 +113,7 @@ def test_lost_response_is_requested_again():
 
 def test_write_that_was_applied_and_is_gone_is_neither_restored_nor_counted():
     reader, writer = nodes = behind()
-    reader.replica._components.group_commit.stage_dots(writer.replica.get(KEY).dots())
+    reader.replica.group_commit.stage_dots(writer.replica.rows.get(KEY).dots())
     reader.write(kv("commit"), b"1")
     report, _ = read(nodes)
     assert (report.is_goal_reached, reader.bodies(KEY)) == (False, [])
@@ -121,7 +121,7 @@ def test_write_that_was_applied_and_is_gone_is_neither_restored_nor_counted():
 
 def test_row_that_does_not_fit_on_the_disk_is_not_counted(monkeypatch):
     nodes = behind()
-    monkeypatch.setattr(type(nodes[0].replica._components.group_commit), "disk_full_reason", "no space")
+    monkeypatch.setattr(type(nodes[0].replica.group_commit), "disk_full_reason", "no space")
     assert not read(nodes)[0].is_goal_reached
 
 

@@ -213,13 +213,13 @@ def test_member_that_recovers_during_the_wait_is_queried() -> None:
 
 def test_query_ids_are_not_reused_after_a_restart() -> None:
     n1, other = nodes = cluster(2)
-    first = query_acks(n1, Dot(n1.replica.writer, 1 << 60), AckGoal(2), wait_ms=60_000)
-    [number] = n1.replica._components.write_acks._queries
+    first = query_acks(n1, Dot(n1.replica.group_commit.writer.id, 1 << 60), AckGoal(2), wait_ms=60_000)
+    [number] = n1.replica.write_acks._queries
     run(nodes, 10)
     restarted = n1.crash_and_restart(start=2)
     run([restarted, other], 2_000)
-    query_acks(restarted, Dot(restarted.replica.writer, 1 << 60), AckGoal(2), wait_ms=60_000)
-    assert number not in restarted.replica._components.write_acks._queries
+    query_acks(restarted, Dot(restarted.replica.group_commit.writer.id, 1 << 60), AckGoal(2), wait_ms=60_000)
+    assert number not in restarted.replica.write_acks._queries
     assert first not in n1.results
 
 
@@ -234,7 +234,7 @@ def test_relative_goals_fail_before_the_node_has_found_its_cluster() -> None:
 @pytest.mark.parametrize("goal", [AckGoal(Quorum.ALL), None])
 def test_only_a_query_with_a_goal_skips_the_batching_delay(goal: AckGoal | None) -> None:
     writer = cluster(3)[0]
-    pace = writer.replica._components.disseminator._origin._pacer
+    pace = writer.replica.disseminator._origin._pacer
     pace.pause_ends_ms = writer.now.monotonic_ms + 80
     query_acks(writer, writer.write(kv("a"), b"1").dot, goal)
     writer.advance(10)
@@ -246,7 +246,7 @@ def test_a_member_that_lacks_an_earlier_write_of_a_range_does_not_count() -> Non
     n1, other = nodes = cluster(2)
     first, last = n1.write(kv("a"), b"1").dot, n1.write(kv("b"), b"2").dot
     run(nodes, 100)
-    intervals = other.replica.clock.ranges
+    intervals = other.replica.group_commit.committed_clock.ranges
     all_intervals, intervals[last.writer] = intervals[last.writer], ((last.counter, last.counter),)
     tickets = [
         query_acks(n1, last, goal, wait_ms=20)
@@ -384,7 +384,7 @@ def test_peer_reports_its_part_even_without_room_and_soon_forgets_the_request(mo
     n2.receive(n1, RumorPush(1, push.entries[:1], ()))
     run(nodes, 2_000, drops=lambda send: is_push(send) or is_exchange(send))
     assert report_of(n1, ticket).is_goal_reached
-    assert not n2.replica._components.write_acks.responder.waiting
+    assert not n2.replica.write_acks.responder.waiting
 
 
 @pytest.mark.parametrize("seed", range(12))

@@ -51,7 +51,7 @@ def test_joining_node_receives_each_entry_about_once() -> None:
 def test_only_some_of_many_new_peers_are_synced_immediately(count: int, least: int, most: int) -> None:
     """Two hundred simultaneous exchanges would overload a joining node, and make peers suspect it."""
     node = ManualReplica("n1")
-    exchanges, scheduler = node.replica._exchanges, node.replica._exchanges.scheduler
+    exchanges, scheduler = node.replica.exchanges, node.replica.exchanges.scheduler
     peers = [Address(f"{'am'[i % 2]}{i}:1") for i in range(count)]
     scheduler.set_targets(peers)
     for peer in peers:
@@ -117,13 +117,15 @@ def test_bootstrap_converges_even_if_the_node_clock_hits_its_interval_limit() ->
     seen: list[tuple[int, int, int]] = []
 
     def observe(_: Send) -> bool:
-        ranges = joiner.replica.clock.ranges.get(source.replica.writer, ())
+        ranges = joiner.replica.group_commit.committed_clock.ranges.get(
+            source.replica.group_commit.writer.id, ()
+        )
         seen.append((joiner.store.tree.root.row_count, joiner.store.tree.leaf_count, len(ranges)))
         return False
 
     run([source, joiner], 2_000, drops=observe)
     assert len(roots([source, joiner])) == 1
-    assert joiner.replica.clock == source.replica.clock
+    assert joiner.replica.group_commit.committed_clock == source.replica.group_commit.committed_clock
     assert any(range_count == CLOCK_RANGES_MAX for _, _, range_count in seen)
     assert any(rows < 8_192 and leaves == 12_000 // 32 for rows, leaves, _ in seen), "the tree grew late"
     joiner.store.check_invariants()
@@ -194,9 +196,9 @@ def test_hash_collision_never_makes_a_clock_cover_a_missing_key(
         for node in nodes:
             clock = node.replica.status().clock
             for key, dot in zip(keys, dots, strict=True):
-                assert node.replica.get(key) is not None or not clock.covers(dot), f"{node.ms} ms"
+                assert node.replica.rows.get(key) is not None or not clock.covers(dot), f"{node.ms} ms"
     assert len(roots([a, b])) == 1
-    assert all(node.replica.get(key) for node in nodes for key in keys)
+    assert all(node.replica.rows.get(key) for node in nodes for key in keys)
 
 
 def test_lost_pushes_among_three_nodes_do_not_wait_for_periodic_anti_entropy() -> None:
@@ -237,7 +239,7 @@ def test_arrival_events_report_the_path_of_each_write():
 def test_failed_send_aborts_an_exchange_and_a_late_response_releases_the_peer() -> None:
     n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
     run([n1, n2], 3_000)
-    scheduler = n1.replica._exchanges.scheduler
+    scheduler = n1.replica.exchanges.scheduler
     n1.replica.request_anti_entropy(n1.now)
     n1.pump()
     [request] = [message for message in n1.take_messages() if isinstance(message, messages.ExchangeOpen)]

@@ -29,7 +29,7 @@ class Cluster:
         self.round_count = self.poll_count = 0
 
     def cover(self, *ranges):
-        self.node.replica._components.group_commit.stage_clock(NodeClock({OLD: ranges}))
+        self.node.replica.group_commit.stage_clock(NodeClock({OLD: ranges}))
         self.node.pump()
         self.node.commit()
 
@@ -149,7 +149,7 @@ def test_naming_a_horizon_does_not_prove_having_its_writes(cluster):
 
     def n3():
         if cluster.round_count == 3:
-            cluster.node.replica._components.horizon_state.observe(horizon)
+            cluster.node.replica.horizon_state.observe(horizon)
             cluster.cover((1, 6))
         return {"gc_horizon_id": horizon.id}
 
@@ -174,7 +174,7 @@ def test_a_survey_of_the_roots_takes_one_round(cluster):
 
 
 def test_an_incomplete_node_does_not_prolong_its_check(cluster):
-    table = cluster.node.replica._components.peers.membership.table
+    table = cluster.node.replica.peers.membership.table
     table.local_member = replace(table.local_member, troubles=(HealthProblem.DATA_INCOMPLETE,))
     assert not cluster.check(dict).converged
     assert cluster.round_count == 1

@@ -54,7 +54,7 @@ class Pair:
         self.assert_converged()
 
     def interrupt(self, *, is_pull: bool, entry_count: int) -> None:
-        exchanges = self.open(is_pull=is_pull).replica._exchanges
+        exchanges = self.open(is_pull=is_pull).replica.exchanges
         while len(self.keys_sent(is_delta=True)) < entry_count:
             self.run(1)
         exchanges.scheduler.abort_current()
@@ -73,10 +73,10 @@ class Pair:
 
     def assert_converged(self) -> None:
         assert len(roots(self.nodes)) == 1
-        first, second = (node.replica._group_commit.committed_clock for node in self.nodes)
+        first, second = (node.replica.group_commit.committed_clock for node in self.nodes)
         assert first == second
         for node in self.nodes:
-            node.replica._group_commit.check_invariants()
+            node.replica.group_commit.check_invariants()
             node.store.check_invariants()
 
 
@@ -170,7 +170,7 @@ def test_interrupted_transfer_resumes_after_the_last_committed_key(
     pair = Pair()
     write(pair.ahead, sample(ROW_COUNT), b"new")
     pair.interrupt(is_pull=is_pull, entry_count=ROW_COUNT // 2)
-    assert not pair.behind.replica._group_commit.is_clock_complete
+    assert not pair.behind.replica.group_commit.is_clock_complete
     missing = [key for key in KEYS if pair.behind.bodies(key) == [b"old"]]
     pair.sent = []
     pair.run(5_000)
@@ -198,11 +198,11 @@ def test_bandwidth_limit_holds_and_the_lag_shows_what_remains(is_pull: bool) -> 
     pair.run(4_000)  # the writes become overdue
     pair.open(is_pull=is_pull)
     for _ in range(4):
-        pair.behind.replica.sample_lag(pair.behind.now)
+        pair.behind.replica.lag.sample(pair.behind.now)
         pair.run(1_000)
     sent_count = len(pair.keys_sent(is_delta=True))
     assert 2 * bytes_per_s < sent_count * 1_000 < 6 * bytes_per_s
-    lag = pair.behind.replica._components.lag.read(pair.behind.ms)
+    lag = pair.behind.replica.lag.read(pair.behind.ms)
     assert lag is not None
     assert lag.missing_entries == pytest.approx(1_000 - sent_count, abs=64)
     pair.run(12_000)
@@ -213,13 +213,13 @@ def test_bandwidth_limit_holds_and_the_lag_shows_what_remains(is_pull: bool) -> 
 def test_disk_that_fills_up_ends_the_transfer_and_adopts_no_clock(is_pull: bool) -> None:
     pair = Pair()
     write(pair.ahead, KEYS, b"new")
-    clock = pair.behind.replica._group_commit.committed_clock
+    clock = pair.behind.replica.group_commit.committed_clock
     pair.behind.store.full_reason = "full"
     pair.open(is_pull=is_pull)
     pair.run(30)
     assert len(pair.keys_sent(is_delta=True)) < ROW_COUNT // 4
     pair.run(500)
-    assert pair.behind.replica._group_commit.committed_clock == clock
+    assert pair.behind.replica.group_commit.committed_clock == clock
 
 
 def test_node_that_has_missed_a_gc_horizon_pulls_a_delta_and_drops_its_deleted_rows() -> None:
@@ -231,7 +231,7 @@ def test_node_that_has_missed_a_gc_horizon_pulls_a_delta_and_drops_its_deleted_r
     for key in changed[:20]:
         pair.ahead.write(key, None)
     run([pair.ahead], 3 * TUNING.frontier_interval_ms)
-    assert pair.ahead.replica.get(changed[0]) is None, "the tombstones were collected"
+    assert pair.ahead.replica.rows.get(changed[0]) is None, "the tombstones were collected"
     store, ms = pair.behind.store.reopen(), pair.ahead.ms
     pair.behind = ManualReplica("n2", store=store, start=3, tuning=TUNING, ms=ms, delta_dots_min=DOTS_MIN)
     pair.nodes, pair.sent = [pair.ahead, pair.behind], []

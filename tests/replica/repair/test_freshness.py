@@ -113,7 +113,7 @@ def test_staleness_stays_low_without_reads_and_no_sync_is_claimed() -> None:
     run(nodes, 20_000)
     assert all(map(is_collecting, nodes))
     assert max(map(staleness_ms, nodes)) <= 1_100
-    assert not n1.replica._components.convergence_checks.synchronized_since(began_ms)
+    assert not n1.replica.convergence_checks.synchronized_since(began_ms)
 
 
 def test_a_write_that_gossip_missed_is_repaired_during_a_pass() -> None:
@@ -225,7 +225,7 @@ def test_nodes_that_cannot_store_a_write_grow_stale(
         start_scan(nodes)
     for node in sick:
         if fault == "disk-full":
-            monkeypatch.setattr(type(node.replica._group_commit), "disk_full_reason", _full_unless(healthy))
+            monkeypatch.setattr(type(node.replica.group_commit), "disk_full_reason", _full_unless(healthy))
         else:
             monkeypatch.setattr(node, "commit", lambda: None)
         node.replica.handle_vitals(Vitals(0, 0, 0, (fault,)), node.now)
@@ -234,7 +234,7 @@ def test_nodes_that_cannot_store_a_write_grow_stale(
     written_ms = healthy.ms
     for _ in range(8):
         for node in sick:
-            node.replica._exchanges.scheduler.request(sick[node is sick[0]].address, node.ms)
+            node.replica.exchanges.scheduler.request(sick[node is sick[0]].address, node.ms)
             refresh(node)
         run(nodes, 500)
     for node in sick:
@@ -243,7 +243,7 @@ def test_nodes_that_cannot_store_a_write_grow_stale(
 
 
 def _full_unless(healthy: ManualReplica) -> property:
-    return property(lambda self: None if self is healthy.replica._group_commit else "no space")
+    return property(lambda self: None if self is healthy.replica.group_commit else "no space")
 
 
 @pytest.mark.long
@@ -257,7 +257,7 @@ def test_an_exchange_that_rejected_an_entry_counts_as_no_sync():
     began_ms = reader.now(harness.scheduler.now_us).monotonic_ms
     harness.run(60_000)
     assert not harness.has_key(reader, key)
-    assert not reader.running.synchronized_since(began_ms)
+    assert not reader.running.convergence_checks.synchronized_since(began_ms)
     assert reader.running.staleness_ms(reader.now(harness.scheduler.now_us)) >= 60_000
     reader.disk.store.full_reason = None
     harness.run(60_000)

@@ -10,10 +10,10 @@ from tests.replica.repair.test_exchange_merges import exchange, two_nodes
 def test_lost_row_is_repaired_and_not_taken_for_a_collected_delete(is_pushed: bool) -> None:
     holder, damaged = two_nodes()
     dot = holder.write(kv("k"), b"v").dot
-    damaged.replica._components.group_commit.stage_clock(holder.replica.clock)
+    damaged.replica.group_commit.stage_clock(holder.replica.group_commit.committed_clock)
     damaged.pump()
     damaged.commit()
-    assert damaged.replica.clock.covers(dot)
+    assert damaged.replica.group_commit.committed_clock.covers(dot)
     assert damaged.bodies(kv("k")) == []
     exchange(*((holder, damaged) if is_pushed else (damaged, holder)))
     assert holder.bodies(kv("k")) == damaged.bodies(kv("k")) == [b"v"]

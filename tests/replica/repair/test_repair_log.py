@@ -104,7 +104,7 @@ def test_a_small_repair_after_a_partition_is_logged_despite_routine_ones(nodes):
 def test_a_repair_that_breaks_off_is_logged_as_incomplete(nodes):
     write(nodes[0], [kv("k")], b"v")
     sync(nodes, drops=lambda message: isinstance(message, messages.Given))
-    nodes[0].replica._exchanges.scheduler.abort_current()
+    nodes[0].replica.exchanges.scheduler.abort_current()
     run(nodes, 2_000, drops=lambda send: isinstance(codec.decode(send.data), messages.ExchangeOpen))
     assert [take_repairs(node)[0]["outcome"] for node in nodes] == ["incomplete"] * 2
 

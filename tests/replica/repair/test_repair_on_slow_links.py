@@ -81,7 +81,7 @@ def test_new_write_overtakes_the_first_window_on_a_slow_link() -> None:
     links = SlowLinks([n1, n2], mbit=1)
     links.run_until(lambda: links.queued_ms_max > 3_000, 2_000)
     n1.write(kv("new"), b"")
-    links.run_until(lambda: n2.replica.get(kv("new")) is not None, 1_000)
+    links.run_until(lambda: n2.replica.rows.get(kv("new")) is not None, 1_000)
 
 
 @pytest.mark.long
@@ -105,7 +105,7 @@ def test_window_grows_only_on_a_high_latency_link(
     outstanding = [0]
 
     def is_done() -> bool:
-        exchanges = [node.replica._exchanges.scheduler.current for node in (n1, n2)]
+        exchanges = [node.replica.exchanges.scheduler.current for node in (n1, n2)]
         if min(node.store.tree.root.row_count for node in (n1, n2)) > 500:  # the link has been measured
             outstanding.extend(len(exchange._in_flight._requests) for exchange in exchanges if exchange)
         return are_equal(n1, n2)
@@ -157,7 +157,7 @@ def test_new_writes_overtake_a_throttled_repair(size: int) -> None:
     links = SlowLinks([n1, n2], mbit=10)
     links.run(5_000)
     n1.write(kv("new"), bytes(size))
-    links.run_until(lambda: n2.replica.get(kv("new")) is not None, 600)
+    links.run_until(lambda: n2.replica.rows.get(kv("new")) is not None, 600)
     assert not are_equal(n1, n2)
 
 

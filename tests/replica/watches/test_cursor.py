@@ -50,8 +50,8 @@ def test_watch_can_skip_the_current_state():
     node.write(kv("a"), b"1")
     node.begin(Write(kv("b"), Value(b"x", "", node.now.wall_ms + 1_000)))
     node.commit()
-    position = node.replica.current_watch_position(ALL, node.now)
-    client = WatchClient(node, token=encode_token(SECRET, position, node.replica.gc_horizon))
+    position = node.replica.watches.current_token(ALL, node.now)
+    client = WatchClient(node, token=encode_token(SECRET, position, node.replica.horizon_state.effective))
     assert client.read() == []
     assert client.resets == []
     node.write(kv("c"), b"1")
@@ -172,7 +172,7 @@ def test_client_that_missed_a_collected_delete_is_reset():
     client.read()
     n1.write(kv("a"), None)
     run(nodes, 12_000)
-    assert n1.replica.get(kv("a")) is None
+    assert n1.replica.rows.get(kv("a")) is None
     resumed = WatchClient(third, token=client.token)
     assert resumed.read() == ["b"]
     assert resumed.resets == [RESET_TOMBSTONES_COLLECTED]
@@ -209,7 +209,7 @@ def test_expiry_during_a_disconnect_is_delivered():
     run([node], 600)
     assert WatchClient(node, token=client.token).read() == ["a"]
     run([node], 20_000)
-    assert node.replica.get(kv("a")) is None
+    assert node.replica.rows.get(kv("a")) is None
     late = WatchClient(node, token=client.token)
     late.read()
     assert late.resets in ([RESET_EXPIRED_COLLECTED], [RESET_TOMBSTONES_COLLECTED])
@@ -274,7 +274,7 @@ def test_overflowed_watch_is_woken_when_the_node_has_caught_up(monkeypatch):
     node, unseen = ManualReplica(), NodeClock().with_dots([Dot(ReplicaId(9), 9)])
     client = WatchClient(node)
     client.read()
-    horizon_state = node.replica._components.horizon_state
+    horizon_state = node.replica.horizon_state
     horizon_state.observe(GcHorizon(5, unseen))
     horizon_state.start_dropping_stale_rows()
     for number in range(20):
@@ -282,7 +282,7 @@ def test_overflowed_watch_is_woken_when_the_node_has_caught_up(monkeypatch):
     assert client.read() == [], "the node is still dropping stale rows"
     node.replica.check_invariants()
     wake_count = client.wake_count
-    node.replica._group_commit.stage_clock(unseen)
+    node.replica.group_commit.stage_clock(unseen)
     node.write(kv("z"), b"1")
     assert client.wake_count == wake_count + 1
     assert client.read() == [*(f"{number:02}" for number in range(20)), "z"]
@@ -404,7 +404,7 @@ def test_corrupt_row_stops_the_token_from_advancing(monkeypatch):
     node = ManualReplica()
     client = WatchClient(node)
     client.read()
-    before = decode_token(SECRET, client.token, node.replica.find_saved_clock).clock
+    before = decode_token(SECRET, client.token, node.replica.watches.base_clocks.find).clock
     node.write(kv("a"), b"1")
     node.write(kv("b"), b"1")
     get_many, get = node.store.get_many, node.store.get
@@ -417,11 +417,11 @@ def test_corrupt_row_stops_the_token_from_advancing(monkeypatch):
     monkeypatch.setattr(node.store, "get_many", fail)
     monkeypatch.setattr(node.store, "get", lambda key: fail([key]) and get(key))
     assert client.read() == ["b"]
-    assert decode_token(SECRET, client.token, node.replica.find_saved_clock).clock == before
+    assert decode_token(SECRET, client.token, node.replica.watches.base_clocks.find).clock == before
     monkeypatch.undo()
     node.write(kv("a"), b"2")
     assert client.read() == ["a"]
-    assert decode_token(SECRET, client.token, node.replica.find_saved_clock).clock != before
+    assert decode_token(SECRET, client.token, node.replica.watches.base_clocks.find).clock != before
 
 
 @pytest.mark.sampled(4)
@@ -439,7 +439,7 @@ def test_watch_survives_a_disconnect_after_any_event(seed, monkeypatch):
         client.state, remaining = state, rng.randrange(1, 8) if disconnects < 20 else 10_000
         while (step := client.watch.take(node.now)) is not None:
             tokens, _ = step.tokens(
-                SECRET, node.replica.gc_horizon, "" if step.reset_reason else client.token
+                SECRET, node.replica.horizon_state.effective, "" if step.reset_reason else client.token
             )
             if step.changes and remaining <= len(step.changes):
                 client.take(step._replace(changes=step.changes[:remaining]))
@@ -469,7 +469,7 @@ def test_expiry_swept_first_by_a_peer_is_delivered():
     client = WatchClient(n1)
     client.read()
     assert client.state == {"a": b"1"}
-    entry = n1.replica.get(kv("a"))
+    entry = n1.replica.rows.get(kv("a"))
     for node in nodes:
         node.ms += 90_000  # fire no timer, so the node does not poll
     data = encode_entry(entry.after_expiry(n1.now.wall_ms))

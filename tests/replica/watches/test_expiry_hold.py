@@ -102,7 +102,7 @@ def test_writes_and_deletes_arrive_but_not_an_outdated_renewal():
     for send in buffered:
         fleet.node.receive_bytes(fleet.peer, send.data)
     commit_each(fleet.node, [Write(kv("flag"), Value(b"on")), Write(kv("dead"), None)])
-    assert fleet.node.replica.get(kv("brief")) is not None
+    assert fleet.node.replica.rows.get(kv("brief")) is not None
     assert client.read() == ["flag", "dead"]
     assert fleet.catch_up(client)[-1] == {"flag", "live"}
 
@@ -112,7 +112,7 @@ def test_a_client_that_moves_during_the_catch_up_learns_of_the_expiry_there():
     client = fleet.follow()
     fleet.interrupt(duration_ms=120_000)
     run([fleet.node], 1_000)
-    token = encode_token(SECRET, client.watch.current_token(), fleet.node.replica.gc_horizon)
+    token = encode_token(SECRET, client.watch.current_token(), fleet.node.replica.horizon_state.effective)
     moved = WatchClient(fleet.peer, token=token)
     moved.state = client.state
     moved.read()
@@ -136,7 +136,9 @@ def test_clients_that_want_only_changes_and_resumed_ones_without_expired_keys_do
     token = fleet.follow(FLAGS).token
     fleet.interrupt(HealthProblem.CATCHING_UP)
     replica = fleet.node.replica
-    current = encode_token(SECRET, replica.current_watch_position(ALL, fleet.node.now), replica.gc_horizon)
+    current = encode_token(
+        SECRET, replica.watches.current_token(ALL, fleet.node.now), replica.horizon_state.effective
+    )
     clients = (
         fleet.follow(FLAGS, token),
         fleet.follow(ALL, current),
@@ -295,7 +297,7 @@ def test_a_dead_key_is_reported_even_if_a_sweep_has_removed_it_meanwhile():
     fleet.node.replica._components.tombstone_collector.sweeper._sweep_until(fleet.expires_ms + 1)
     fleet.node.replica.handle_timer(fleet.node.now)
     fleet.run(9_000, drops=carries_data)
-    assert fleet.node.replica.get(kv("dead")).value is None, "there was no sweep"
+    assert fleet.node.replica.rows.get(kv("dead")).value is None, "there was no sweep"
     assert not fleet.follow().is_caught_up
     assert client.read() == []
     states = fleet.catch_up(client)

@@ -70,7 +70,7 @@ def test_watches_without_memory_for_their_queues_still_reach_the_right_state(mon
     monkeypatch.setattr(registry, "COLLECTED_KEYS_MAX", 50)
     monkeypatch.setattr("kvgossip.replica.watches.delivery.STEP_ROWS", 8)
     rng, node, state = Random(seed), ManualReplica(), {}
-    budget = node.replica.watch_queue_budget
+    budget = node.replica.watches.queue_budget
     budget.bytes_max = 6_000
     clients = [WatchClient(node, WatchTarget((kv("k"), kv(f"own {number % 3}")))) for number in range(9)]
     for turn in range(30):
@@ -91,7 +91,7 @@ def test_watches_without_memory_for_their_queues_still_reach_the_right_state(mon
 
 def test_a_stalled_watch_gives_way_before_one_that_reads_and_an_ended_one_frees_its_queue():
     node = ManualReplica()
-    budget = node.replica.watch_queue_budget
+    budget = node.replica.watches.queue_budget
     budget.bytes_max = 10_000
     stalled, reader = caught_up_client(node), caught_up_client(node)
     for first in range(0, 100, 10):

@@ -29,7 +29,7 @@ def test_a_watch_on_one_key_leaves_no_prefix_length_to_look_up():
     node = ManualReplica()
     client = WatchClient(node, WatchTarget((kv("a"),), is_key=True))
     node.replica.end_watch(client.watch)
-    assert list(node.replica._components.watches._index._prefix_lengths) == []
+    assert list(node.replica.watches._index._prefix_lengths) == []
 
 
 def test_distant_expiries_do_not_crowd_out_that_of_a_second_sibling(monkeypatch):

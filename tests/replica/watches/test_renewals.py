@@ -80,7 +80,7 @@ def test_a_collection_that_expires_while_its_touch_is_being_committed_comes_back
         stage_in_old_format(node.replica, collection)
         node.pump()
         node.commit()
-    assert bool(node.replica.get(collection).expiry.ttl_history) == has_ttl_history
+    assert bool(node.replica.rows.get(collection).expiry.ttl_history) == has_ttl_history
     of_all = WatchClient(node, WatchTarget((Key(bytes([kind])),), spans_collections=True))
     of_one = WatchClient(node, WatchTarget((element_bounds(collection)[0],), collection=collection))
     of_all.read()
@@ -89,7 +89,7 @@ def test_a_collection_that_expires_while_its_touch_is_being_committed_comes_back
     node.replica.handle_timer(node.now)
     for client in (of_all, of_one):
         assert [change.is_caused_by_expiry for change in take_changes(client)] == [True]
-    token = encode_token(SECRET, of_one.watch.current_token(), node.replica.gc_horizon)
+    token = encode_token(SECRET, of_one.watch.current_token(), node.replica.horizon_state.effective)
     node.commit()
     assert [(change.key, change.is_ttl_only) for change in take_changes(of_all)] == [(collection, False)]
     for client in (of_one, WatchClient(node, of_one.watch.target, token)):
@@ -128,7 +128,10 @@ def test_a_renewal_wakes_only_the_watches_that_deliver_it_but_extends_every_toke
     assert client.wake_count == includes_renewals
     assert client.read() == ["a"] * includes_renewals
     token = client.watch.current_token()
-    assert (token.expires_ms, token.clock) == (expires_ms + LONG_MS, node.replica.clock)
+    assert (token.expires_ms, token.clock) == (
+        expires_ms + LONG_MS,
+        node.replica.group_commit.committed_clock,
+    )
 
     node.ms += SHORT_MS + LONG_MS
     node.replica.handle_timer(node.now)

@@ -15,7 +15,7 @@ def caught_up_client(node, target=ALL):
 
 
 def retained_count(node):
-    return len(node.replica._components.watches._source.shared_reads._reads)
+    return len(node.replica.watches._source.shared_reads._reads)
 
 
 def test_watches_with_different_positions_share_a_read_but_not_a_token():

@@ -23,7 +23,7 @@ ALL_SETS = WatchTarget((Key(bytes([Kind.SET])),), spans_collections=True)
 def test_a_delete_that_ties_with_a_ttl_is_reported_once(
     target: WatchTarget, does_ttl_win: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    nodes = sorted(cluster(2), key=lambda node: node.replica.writer, reverse=not does_ttl_win)
+    nodes = sorted(cluster(2), key=lambda node: node.replica.group_commit.writer.id, reverse=not does_ttl_win)
     deleting, watched = nodes
     deleting.write(make_element_key(SET, b"a"), b"")
     apply(deleting, Touch(SET, deleting.now.wall_ms + HOUR_MS))
@@ -35,7 +35,7 @@ def test_a_delete_that_ties_with_a_ttl_is_reported_once(
         apply(watched, Touch(SET, watched.now.wall_ms + 2 * HOUR_MS))
     token = take_token(watched, target)
     run(nodes, 1_000)
-    expiry = watched.replica.get(SET).expiry
+    expiry = watched.replica.rows.get(SET).expiry
     assert (expiry.permanent_cutoff, bool(expiry.at_ms)) == (expiry.stamp, does_ttl_win)
     assert "s" in resume(watched, token, target)[1]
     assert resume(watched, take_token(watched, target), target) == ([], [])
@@ -45,14 +45,16 @@ def test_a_delete_that_ties_with_a_ttl_is_reported_once(
 @pytest.mark.parametrize("is_deleter_first", [True, False])
 @pytest.mark.parametrize("ttl_ms", [0, 2 * HOUR_MS], ids=["removed", "renewed"])
 def test_a_delete_never_ties_with_a_ttl(target: WatchTarget, is_deleter_first: bool, ttl_ms: int) -> None:
-    nodes = sorted(cluster(2), key=lambda node: node.replica.writer, reverse=not is_deleter_first)
+    nodes = sorted(
+        cluster(2), key=lambda node: node.replica.group_commit.writer.id, reverse=not is_deleter_first
+    )
     deleting, watched = nodes
     deleting.write(make_element_key(SET, b"a"), b"")
     apply(deleting, Touch(SET, deleting.now.wall_ms + HOUR_MS))
     run(nodes, 1_000)
     apply(deleting, DropCollection(SET))
     apply(watched, Touch(SET, ttl_ms and watched.now.wall_ms + ttl_ms))
-    assert deleting.replica.get(SET).stamp != watched.replica.get(SET).stamp
+    assert deleting.replica.rows.get(SET).stamp != watched.replica.rows.get(SET).stamp
     token = take_token(watched, target)
     run(nodes, 1_000)
     assert "s" in resume(watched, token, target)[1]

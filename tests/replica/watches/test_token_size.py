@@ -82,7 +82,7 @@ def test_many_new_writers_trigger_a_gc_horizon_without_any_delete() -> None:
     node = ManualReplica(tuning=with_tuning(frontier_interval_ms=1_200))
     lengths = []
     for start in range(2, NEW_DOT_INTERVALS_MAX + 3):
-        assert node.replica.gc_horizon == INITIAL_HORIZON
+        assert node.replica.horizon_state.effective == INITIAL_HORIZON
         node = node.crash_and_restart(start=start)
         node.write(kv("key"), b"value")
         for _ in range(3):
@@ -91,5 +91,5 @@ def test_many_new_writers_trigger_a_gc_horizon_without_any_delete() -> None:
             lengths.append(len(client.token))
             node.advance(1_200)
             node.commit()
-    assert node.replica.gc_horizon != INITIAL_HORIZON
+    assert node.replica.horizon_state.effective != INITIAL_HORIZON
     assert lengths[-1] < 100 < max(lengths)

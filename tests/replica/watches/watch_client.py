@@ -17,7 +17,7 @@ class WatchClient:
 
     def __init__(self, node: ManualReplica, target: WatchTarget = ALL, token: str = "") -> None:
         self.node, self.wake_count, self.state, self.events = node, 0, {}, []
-        position = decode_token(SECRET, token, node.replica.find_saved_clock) if token else None
+        position = decode_token(SECRET, token, node.replica.watches.base_clocks.find) if token else None
         reset_reason = RESET_TOKEN_UNKNOWN if token and position is None else ""
         self.watch: Watch = node.replica.watch(
             target, self.wake, token=position, reset_reason=reset_reason, now=node.now
@@ -45,7 +45,7 @@ class WatchClient:
             if live:
                 self.state[key[1:].decode()] = live.body if isinstance(live, Value) else len(live)
         _, self.token = step.tokens(
-            SECRET, self.node.replica.gc_horizon, "" if step.reset_reason else self.token
+            SECRET, self.node.replica.horizon_state.effective, "" if step.reset_reason else self.token
         )
         self.is_caught_up = step.is_caught_up
         return [key[1:].decode() for key, *_ in step.changes]

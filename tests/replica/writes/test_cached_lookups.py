@@ -102,7 +102,7 @@ def test_lookups_agree_with_scans_among_merges_failures_gc_and_restarts(seed, mo
 
 def look_up(node, name, *, times):
     """Return the last of several results, each of which advances a build."""
-    lookup = node.replica._group_commit.collection_filter.possible_kinds
+    lookup = node.replica.group_commit.collection_filter.possible_kinds
     return [lookup(name) for _ in range(times)][-1]
 
 

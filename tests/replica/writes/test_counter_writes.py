@@ -33,7 +33,7 @@ def apply(node, change):
 
 
 def body(node, key):
-    found = node.replica.read(key)
+    found = node.replica.rows.read(key)
     value = None if found is None else found[0].live(node.now.wall_ms)
     return None if value is None else value.body
 
@@ -93,13 +93,13 @@ def test_a_touch_moves_the_expiry_and_keeps_the_version():
     node = ManualReplica()
     expires_ms = node.now.wall_ms + 1_000
     apply(node, Write(VISITS, Value(b"ada", "", expires_ms)))
-    _, version = node.replica.read(VISITS)
+    _, version = node.replica.rows.read(VISITS)
     touched = apply(node, Touch(VISITS, expires_ms + 5_000, Condition(if_match=(version,))))
     assert isinstance(touched, Written)
     assert (touched.etag, touched.expires_ms) == (version, expires_ms + 5_000)
     node.ms += 3_000
     assert body(node, VISITS) == b"ada"
-    assert node.replica.read(VISITS)[1] == version
+    assert node.replica.rows.read(VISITS)[1] == version
     node.ms += 5_000
     assert body(node, VISITS) is None
     assert isinstance(apply(node, Touch(VISITS, 0)), NoChange), "what has expired is not renewed"
@@ -125,7 +125,7 @@ def test_an_element_is_added_and_removed():
     assert not apply(node, Write(ADA, Value(b""))).created
     assert isinstance(apply(node, Write(BOB, None)), NoChange)
     apply(node, Write(ADA, None))
-    assert node.replica.get(ADA).is_tombstone
+    assert node.replica.rows.get(ADA).is_tombstone
 
 
 def test_set_has_one_ttl_and_loses_it_with_its_last_member():
@@ -136,9 +136,9 @@ def test_set_has_one_ttl_and_loses_it_with_its_last_member():
     apply(node, Touch(SET, node.now.wall_ms + 1_000))
     apply(node, Write(BOB, Value(b"")))
     apply(node, Write(ADA, None))
-    assert node.replica.get(SET).expiry.at_ms
+    assert node.replica.rows.get(SET).expiry.at_ms
     apply(node, Write(BOB, None))
-    assert not node.replica.get(SET).expiry.at_ms
+    assert not node.replica.rows.get(SET).expiry.at_ms
     apply(node, Write(ADA, Value(b"")))
     apply(node, Touch(SET, node.now.wall_ms + 1_000))
     assert isinstance(apply(node, DropCollection(SET)), Written)
@@ -154,7 +154,7 @@ def test_set_keeps_its_ttl_if_the_scan_budget_runs_out(monkeypatch):
     apply(node, Touch(SET, node.now.wall_ms + 1_000))
     for member in members[:4]:
         apply(node, Write(member, None))
-    assert node.replica.get(SET).expiry.at_ms, "the TTL was cleared although elements remain"
+    assert node.replica.rows.get(SET).expiry.at_ms, "the TTL was cleared although elements remain"
     assert isinstance(apply(node, Touch(SET, node.now.wall_ms + 2_000)), Written)
 
 
@@ -175,9 +175,9 @@ def test_counter_with_many_shards_is_logged(monkeypatch):
 def test_key_stays_a_register_until_it_is_incremented():
     node = ManualReplica()
     node.write(VISITS, b"5")
-    assert isinstance(node.replica.get(VISITS), LwwRegister)
+    assert isinstance(node.replica.rows.get(VISITS), LwwRegister)
     apply(node, Increment(VISITS, 0))
-    assert isinstance(node.replica.get(VISITS), CounterEntry)
+    assert isinstance(node.replica.rows.get(VISITS), CounterEntry)
 
 
 @pytest.mark.long
@@ -204,18 +204,18 @@ def test_late_touch_does_not_resurrect_a_collected_value():
     """The touch was gossiped before its node learned of the delete."""
     node, peer = ManualReplica("n1"), ManualReplica("n2")
     written = node.write(VISITS, b"text")
-    value = node.replica.get(VISITS)
+    value = node.replica.rows.get(VISITS)
     node.write(VISITS, None)
     for _ in range(60):
         run([node], 60_000)
         if not node.store.tree.root.row_count:
             break
-    assert node.replica.get(VISITS) is None
+    assert node.replica.rows.get(VISITS) is None
     node.meet(peer)
     late = value.with_touch(Dot(ReplicaId(7), 1), Stamp(written.stamp + 1), 0)
     node.receive(peer, messages.RumorPush(1, (messages.InlineEntry(VISITS, encode_entry(late)),), ()))
     node.commit()
-    assert node.replica.get(VISITS) is None
+    assert node.replica.rows.get(VISITS) is None
 
 
 def test_rumor_does_not_resurrect_a_collected_shard():
@@ -231,11 +231,11 @@ def test_rumor_does_not_resurrect_a_collected_shard():
         run([node], 60_000)
         if not node.store.tree.root.row_count:
             break
-    assert node.replica.get(VISITS) is None
+    assert node.replica.rows.get(VISITS) is None
     node.meet(peer)
     node.receive(peer, messages.RumorPush(2, (counter_entry(first._replace(latest_seq=6, total=11)),), ()))
     node.commit()
-    assert node.replica.get(VISITS) is None, "the old sum is back"
+    assert node.replica.rows.get(VISITS) is None, "the old sum is back"
     node.receive(
         peer, messages.RumorPush(3, (counter_entry(CounterShard(seen.writer, 6, 11, Stamp(9), 5, 10)),), ())
     )
@@ -271,14 +271,14 @@ def test_emptying_a_set_with_a_ttl_takes_linear_time(monkeypatch, step):
     apply_all(
         node, [*(Write(member, Value(b"")) for member in members), Touch(SET, node.now.wall_ms + 9_000)]
     )
-    node.replica._group_commit.scan_hints = ScanHints()
+    node.replica.group_commit.scan_hints = ScanHints()
     check_element = key_state._check_element
     monkeypatch.setattr(
         key_state, "_check_element", lambda *arguments: checks.append(1) or check_element(*arguments)
     )
     apply_all(node, [Write(members[number * step % 500], None) for number in range(500)])
     assert len(checks) < 6 * 500
-    assert not node.replica.get(SET).expiry.at_ms, "removing the last member clears the TTL"
+    assert not node.replica.rows.get(SET).expiry.at_ms, "removing the last member clears the TTL"
 
 
 def test_touches_of_an_emptied_set_share_one_scan_budget(monkeypatch):
@@ -299,15 +299,15 @@ def test_staged_member_preserves_the_ttl_wherever_it_sorts():
     node = ManualReplica()
     apply_all(node, [Write(BOB, Value(b"")), Touch(SET, node.now.wall_ms + 9_000)])
     node.replica.write([Write(ADA, Value(b""))], node.now)
-    node.replica._group_commit.scan_hints = ScanHints()
+    node.replica.group_commit.scan_hints = ScanHints()
     apply_all(node, [Write(BOB, None)])
-    assert node.replica.get(SET).expiry.at_ms
+    assert node.replica.rows.get(SET).expiry.at_ms
 
 
 def test_fast_removal_matches_the_general_path():
     node = ManualReplica()
     apply(node, Write(ADA, Value(b"text", "text/plain")))
-    local = node.replica.get(ADA)
+    local = node.replica.rows.get(ADA)
     for writer in (local.siblings[0].dot.writer, ReplicaId(1), ReplicaId(2**64 - 1)):
         event = WriteEvent(Dot(writer, 2**62), Stamp(local.stamp + 1), 0)
         expected = write_element(local, None, event)

@@ -34,7 +34,7 @@ class Subject:
         apply(node, Touch(self.ttl_key, ttl_ms and node.now.wall_ms + ttl_ms))
 
     def read(self, node: ManualReplica) -> int | None:
-        value = read_view(node.replica, self.key, lambda: node.now.wall_ms).value
+        value = read_view(node.replica.rows, self.key, lambda: node.now.wall_ms).value
         return None if value is None else int(value.body)
 
 
@@ -114,7 +114,7 @@ def test_a_later_ttl_replaces_it(subject: Subject, later_ttl_ms: int, is_concurr
 @pytest.mark.parametrize("needs_scrubber", [False, True])
 def test_it_covers_timestamps_of_which_the_node_has_no_record(subject: Subject, needs_scrubber: bool) -> None:
     nodes = after_fast_clock(subject)
-    nodes[0].replica._group_commit.hlc.latest_ahead = STAMP_ZERO
+    nodes[0].replica.group_commit.hlc.latest_ahead = STAMP_ZERO
     if needs_scrubber:
         if subject.key != subject.ttl_key:  # the touch finds this element, whose timestamp is right
             nodes[0].write(make_element_key(subject.ttl_key, b"other"), b"")

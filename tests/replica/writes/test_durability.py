@@ -124,7 +124,7 @@ def test_backup_time_survives_a_rejected_commit() -> None:
     node.replica.handle_commit_failed(node.commits.pop(), CommitRefusedError("I/O"), node.now)
     node.advance(RESTAGE_MS)
     node.commit()
-    assert node.crash_and_restart(start=2).replica.last_backup_ms == 5_000
+    assert node.crash_and_restart(start=2).replica.last_backup.taken_ms == 5_000
 
 
 def test_node_is_read_only_after_an_unknown_commit_outcome() -> None:
@@ -209,7 +209,7 @@ def test_node_whose_first_commit_fails_serves_reads_and_sends_nothing() -> None:
     rejected = node.results[ticket]
     assert isinstance(rejected, Rejected)
     assert rejected.reason is RejectReason.DISK_FULL
-    assert "full" in str(node.replica.read_only_because)
+    assert "full" in str(node.replica.admission.read_only_reason)
     check_ticket, leave_ticket = node.replica.check_convergence(node.now), node.replica.leave(node.now)
     node.replica.handle_connected(Address("n2"), node.now)
     node.pump()
@@ -219,7 +219,7 @@ def test_node_whose_first_commit_fails_serves_reads_and_sends_nothing() -> None:
     node.advance(1_000)
     assert len(node.commits) == 1
     node.commit()
-    assert node.replica.read_only_because is None
+    assert node.replica.admission.read_only_reason is None
     node.write(kv("a"), b"3")
     assert node.bodies(kv("a")) == [b"3"]
     node.advance(1)

@@ -43,7 +43,7 @@ def random_change(rng: Random, wall_ms: int) -> Change:
 def random_entry(rng: Random, node: ManualReplica) -> messages.InlineEntry:
     """Return an entry whose dot may be a duplicate, or may use the writer ID of ``node``."""
     wall_ms = node.now.wall_ms
-    writer = node.replica.writer if rng.random() < 0.03 else ReplicaId(rng.choice((7, 8)))
+    writer = node.replica.group_commit.writer.id if rng.random() < 0.03 else ReplicaId(rng.choice((7, 8)))
     stamp = Stamp(STAMP_MAX) if rng.random() < 0.02 else stamp_at(wall_ms + rng.choice(STAMP_OFFSETS_MS))
     entry = LwwRegister(Dot(writer, rng.randint(1, 100)), stamp, random_value(rng, wall_ms))
     return messages.InlineEntry(rng.choice(KEYS), encode_entry(entry))

@@ -33,7 +33,7 @@ def test_node_reports_a_full_disk_while_accepting_deletes() -> None:
     node.store.full_reason = "no room"
     node.write(kv("a"), None)
     assert node.replica.troubles == ("disk-full",)
-    assert "no room" in str(node.replica.read_only_because)
+    assert "no room" in str(node.replica.admission.read_only_reason)
     node.store.full_reason = None
     assert node.replica.troubles == ()
     node.write(kv("a"), b"2")

@@ -153,7 +153,10 @@ def test_a_rollback_keeps_exactly_the_dots_from_before_the_savepoint(kept_count)
     node.pump()
     node.commit()
     writer, counter = undone.dot
-    assert node.crash_and_restart(start=2).replica.clock.max_counter(writer) == counter - 1
+    assert (
+        node.crash_and_restart(start=2).replica.group_commit.committed_clock.max_counter(writer)
+        == counter - 1
+    )
     assert node.write(kv("next"), b"v").dot == undone.dot
 
 

@@ -99,7 +99,7 @@ def test_corrupt_row_fails_only_its_own_read_and_write() -> None:
     store.keys_to_corrupt = {kv("bad")}
     for name in ("bad", "good"):
         node.write(kv(name), b"1")
-    found = node.replica.read_many([kv("good"), kv("bad"), kv("none"), kv("garbled")])
+    found = node.replica.rows.read_many([kv("good"), kv("bad"), kv("none"), kv("garbled")])
     assert isinstance(found[0], tuple)
     assert isinstance(found[0][0], LwwRegister)
     assert [type(row) for row in found[1:]] == [CorruptRowError, type(None), EncodingError]
@@ -125,7 +125,7 @@ def test_deferred_commit_includes_later_writes_and_delays_no_response() -> None:
     effects = node.replica.take_effects(may_commit=False)
     assert [effect.ticket for effect in effects if isinstance(effect, Done)] == [first]
     assert not any(isinstance(effect, Commit) for effect in effects)
-    assert node.replica.get(kv("second")) is None
+    assert node.replica.rows.get(kv("second")) is None
     node.replica.check_invariants()
     third = submit(node, Write(kv("third"), Value(b"1")))
     assert [change.key for change in node.commits[0].changes] == [kv("second"), kv("third")]

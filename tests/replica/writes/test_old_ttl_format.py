@@ -17,7 +17,7 @@ pytestmark = pytest.mark.parametrize(("owner", "key"), [(COUNTER, COUNTER), (MAP
 
 def stage_in_old_format(replica, owner):
     """Replace the row of a counter, set or map with one in which past expiries are permanent deletes."""
-    group_commit = replica._group_commit
+    group_commit = replica.group_commit
     _, row = group_commit.find_entry(owner, {})
     ttl = row.expiry
     old = replace(
@@ -42,7 +42,7 @@ def pair_with_old_row(owner, key):
     pair = Pair()
     add_in_old_format(pair, pair.a, Increment(key, 5), owner, TTL_MS)
     assert pair.healed(key) == ["5"]
-    assert not has_ttl_history(pair.b.replica.get(owner))
+    assert not has_ttl_history(pair.b.replica.rows.get(owner))
     return pair
 
 
@@ -51,7 +51,7 @@ def test_an_old_row_expires_and_is_collected(owner, key):
     pair.advance(TTL_MS)
     assert pair.healed(key) == [None]
     pair.advance(GC_MS)
-    assert not any(node.replica.get(row) for node in pair.nodes for row in (owner, key))
+    assert not any(node.replica.rows.get(row) for node in pair.nodes for row in (owner, key))
 
 
 def test_a_renewal_starts_a_history_and_counts_even_if_it_arrives_late(owner, key):
@@ -61,7 +61,7 @@ def test_a_renewal_starts_a_history_and_counts_even_if_it_arrives_late(owner, ke
     pair.advance(TTL_MS)
     assert pair.read(pair.b, key) is None
     assert pair.healed(key) == ["6"]
-    assert has_ttl_history(pair.b.replica.get(owner))
+    assert has_ttl_history(pair.b.replica.rows.get(owner))
 
 
 def test_a_new_ttl_does_not_revive_an_expired_old_row(owner, key):

@@ -34,7 +34,7 @@ def node_with(entry):
     node = ManualReplica()
     push(node, entry, sequence=1)
     node.commit()
-    assert node.replica.get(KEY) == entry
+    assert node.replica.rows.get(KEY) == entry
     return node
 
 
@@ -58,7 +58,7 @@ def test_renewal_needs_a_higher_timestamp(stamp, outcome):
 def test_renewed_integer_becomes_a_counter():
     node = node_with(FIRST._replace(value=Value(b"10", "", EXPIRES_MS)))
     write(node, Touch(KEY, EXPIRES_MS))
-    assert isinstance(node.replica.get(KEY), CounterEntry)
+    assert isinstance(node.replica.rows.get(KEY), CounterEntry)
 
 
 def test_renewals_of_a_stored_and_a_staged_row_need_no_full_merge(monkeypatch):
@@ -67,7 +67,7 @@ def test_renewals_of_a_stored_and_a_staged_row_need_no_full_merge(monkeypatch):
     push(node, SECOND)
     node.receive(ManualReplica("n2", start=2), RumorPush(3, (InlineEntry(KEY, encode_entry(THIRD)),), ()))
     node.commit()
-    assert node.replica.get(KEY) == THIRD
+    assert node.replica.rows.get(KEY) == THIRD
 
 
 def test_touched_tombstone_is_not_renewed():
@@ -88,17 +88,17 @@ def test_push_of_touches_stores_the_winner(entries, winner):
     node = node_with(FIRST)
     push(node, *entries)
     node.commit()
-    assert node.replica.get(KEY) == winner
+    assert node.replica.rows.get(KEY) == winner
     node.store.check_invariants()
 
 
 def test_touch_of_a_later_value_keeps_concurrent_increments():
     node, remote = ManualReplica(wall_ms=WALL_MS - 5), FIRST._replace(value=Value(b"10", "", EXPIRES_MS))
     write(node, Increment(KEY, 1))
-    expected = merge_entries(node.replica.get(KEY), remote)
+    expected = merge_entries(node.replica.rows.get(KEY), remote)
     push(node, remote)
     node.commit()
-    assert node.replica.get(KEY) == expected != remote
+    assert node.replica.rows.get(KEY) == expected != remote
 
 
 def test_renewal_indexes_a_row_that_the_gc_index_lacks():

@@ -19,7 +19,7 @@ def test_sibling_limit_rejects_a_write_without_returning_a_context() -> None:
     assert rejected.reason is RejectReason.TOO_MANY_SIBLINGS
     assert rejected.context is None
     assert len(node.bodies(mv("a"))) == 64
-    stored = node.replica.get(mv("a"))
+    stored = node.replica.rows.get(mv("a"))
     assert isinstance(stored, MvRegister)
     node.write(mv("a"), b"resolved", context=stored.version_vector)
     assert node.bodies(mv("a")) == [b"resolved"]
@@ -43,7 +43,7 @@ def test_repeated_deletes_add_no_siblings() -> None:
     for _ in range(70):
         node.write(mv("a"), None, context=context)
     node.write(mv("a"), b"2")
-    stored = node.replica.get(mv("a"))
+    stored = node.replica.rows.get(mv("a"))
     assert isinstance(stored, MvRegister)
     assert len(stored.siblings) == 1
 
@@ -53,7 +53,7 @@ def test_write_that_reduces_the_sibling_count_is_never_rejected() -> None:
     for i in range(64):
         n1.write(mv("a"), b"one %d" % i)
         n2.write(mv("a"), b"two %d" % i)
-    entry = n1.replica.get(mv("a"))
+    entry = n1.replica.rows.get(mv("a"))
     assert isinstance(entry, MvRegister)
     run([n1, n2], 3_000)
     assert len(n1.bodies(mv("a"))) == 128
@@ -70,7 +70,7 @@ def test_size_limit_rejects_only_writes_that_grow_the_entry() -> None:
     rejected = node.results[ticket]
     assert isinstance(rejected, Rejected)
     assert rejected.reason is RejectReason.ENTRY_TOO_LARGE
-    stored = node.replica.get(mv("a"))
+    stored = node.replica.rows.get(mv("a"))
     assert isinstance(stored, MvRegister)
     node.write(mv("a"), b"small", context=stored.version_vector)
     assert node.bodies(mv("a")) == [b"small"]

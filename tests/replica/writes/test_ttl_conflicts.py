@@ -83,7 +83,7 @@ def test_expired_total_stays_gone_after_the_expiry_row_is_collected():
     pair.advance(SHORT_MS)
     pair.add(pair.a, X)
     pair.advance(GC_MS)
-    assert pair.b.replica.get(MAP) is None
+    assert pair.b.replica.rows.get(MAP) is None
     assert pair.healed(X) == ["1"]
 
 
@@ -141,7 +141,7 @@ def test_ttl_of_a_put_also_ends_concurrent_increments():
     pair.advance(SHORT_MS)
     assert pair.healed(COUNTER) == [None]
     pair.advance(GC_MS)
-    assert pair.b.replica.get(COUNTER) is None
+    assert pair.b.replica.rows.get(COUNTER) is None
 
 
 @pytest.mark.long
@@ -161,10 +161,10 @@ def test_windows_end_on_time_although_another_clock_is_ahead(key):
 def test_watch_resends_elements_whose_expiry_was_undone(resumes):
     pair, target = missed_renewal(), WatchTarget((FIELDS,), collection=MAP)
     watch = pair.watch(target)
-    token = encode_token(SECRET, pair.steps(watch)[-1].token, pair.b.replica.gc_horizon)
+    token = encode_token(SECRET, pair.steps(watch)[-1].token, pair.b.replica.horizon_state.effective)
     pair.heal()
     if resumes:
-        watch = pair.watch(target, decode_token(SECRET, token, pair.b.replica.find_saved_clock))
+        watch = pair.watch(target, decode_token(SECRET, token, pair.b.replica.watches.base_clocks.find))
     steps = pair.steps(watch)
     assert [change.key for step in steps for change in step.changes] == [X, Y]
     assert steps[0].reset_reason == RESET_EXPIRY_UNDONE
@@ -190,7 +190,7 @@ def test_cleared_ttl_of_a_forgotten_node_does_not_open_a_gap_before_a_later_ttl(
     pair.isolate_and_forget(pair.b)
     pair.add(pair.a, Y, ttl_ms=0)
     pair.advance(GC_MS)
-    assert pair.a.replica.get(MAP) is None
+    assert pair.a.replica.rows.get(MAP) is None
     pair.add(pair.b if is_set_on_forgotten_node else pair.a, Z, ttl_ms=LONG_MS)
     pair.isolated = frozenset()
     pair.advance(DOWN_MS)
@@ -204,7 +204,7 @@ def test_even_a_lone_node_writes_ttl_history(node_count):
     cluster.change(writer, Increment(COUNTER, 1, cluster.wall_ms(writer) + LONG_MS))
     cluster.heal()
     for node in cluster.nodes:
-        assert has_ttl_history(node.replica.get(COUNTER))
+        assert has_ttl_history(node.replica.rows.get(COUNTER))
 
 
 @pytest.mark.long
@@ -215,8 +215,8 @@ def test_increment_expires_with_a_concurrent_put_that_was_already_swept():
     cluster.change(a, Write(COUNTER, Value(b"5", "", cluster.wall_ms(a) + SHORT_MS)))
     cluster.change(b, Increment(COUNTER, 1))
     cluster.advance(GC_MS)
-    assert a.replica.get(COUNTER).is_tombstone
+    assert a.replica.rows.get(COUNTER).is_tombstone
     cluster.heal()
     assert cluster.read(b, COUNTER) is None
     cluster.advance(GC_MS)
-    assert all(node.replica.get(COUNTER) is None for node in cluster.nodes)
+    assert all(node.replica.rows.get(COUNTER) is None for node in cluster.nodes)

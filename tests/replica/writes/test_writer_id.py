@@ -224,7 +224,7 @@ def test_cloned_directory_becomes_a_second_member_without_data_loss() -> None:
     clone = ManualReplica("n3", store=n2.store.copy(), seeds=["n1"], start=7, wall_ms=WALL_MS + n1.ms)
     n2.write(mv("m"), b"of two")
     clone.write(mv("m"), b"of twin")
-    assert n2.replica.writer != clone.replica.writer
+    assert n2.replica.group_commit.writer.id != clone.replica.group_commit.writer.id
     run([n1, n2, clone], 20_000)
     assert any(event.name == "peer-was-copy" for event in n1.events)
     assert len({node.replica.status().replica for node in (n1, n2, clone)}) == 3
@@ -271,14 +271,14 @@ def test_entry_covering_unissued_local_dots_is_merged_and_forces_a_new_id() -> N
     """A client read from a clone of this directory, and then wrote to another node."""
     n1, n2 = ManualReplica("n1"), ManualReplica("n2")
     n1.meet(n2)
-    before = n2.replica.writer
+    before = n2.replica.group_commit.writer.id
     n1.write(mv("m"), b"of one", context=VersionVector.up_to([Dot(before, 9)]))
     data = n1.store.get(mv("m"))
     assert data is not None
     n2.receive(n1, messages.RumorPush(1, (messages.InlineEntry(mv("m"), data),), ()))
     n2.commit()
     assert n2.bodies(mv("m")) == [b"of one"]
-    assert n2.replica.writer != before
+    assert n2.replica.group_commit.writer.id != before
     assert any(event.name == "writer-renewed" for event in n2.events)
 
 
@@ -293,7 +293,7 @@ def test_a_node_on_an_emptied_directory_does_not_talk_to_itself() -> None:
     id_at_start = wiped.replica.status().replica
     wiped.commit()
     wiped.meet(n3)
-    old_self = n2.replica._local_member.record()
+    old_self = n2.replica.local_member.record()
     record = messages.Record(old_self, MemberClaim(old_self.generation))
     wiped.receive(n3, messages.MemberAck2((record,), ()))
     assert all(send.to != wiped.address for send in wiped.sends)

@@ -44,14 +44,14 @@ def test_a_clock_step_changes_no_role_and_closes_no_connection(mode, size):
         if size > 1:
             wait_for_roles(ports)
         client = sentinel_client(ports[0])
-        offers = [port.node.replica.redis_offer for port in ports]
+        offers = [port.node.replica.peers.membership.table.local_member.redis for port in ports]
         for stepped in (ports[:1], ports):
             for port in stepped:
                 assert not step_clock(port).find(Reaction.DECLINES_SENTINEL | Reaction.MOVES_FOLLOWERS)
             assert client.pipeline("set k new", "get k") == ["OK", b"new"]
             until(lambda: all(port.http.get("/readyz").status == 200 for port in ports))
             assert named_by(ports[0]) == ports[0].port
-        assert [port.node.replica.redis_offer for port in ports] == offers
+        assert [port.node.replica.peers.membership.table.local_member.redis for port in ports] == offers
 
 
 @pytest.mark.sampled(1)
@@ -80,11 +80,11 @@ def test_a_master_that_was_given_up_resigns_before_it_tells_its_peers_that_it_is
         client, replica = sentinel_client(master), master.node.replica
 
         def resume():
-            table = replica._components.catch_up._table
+            table = replica.catch_up._table
             down = Claim(table.local_member.replica, replace(table.claim, state=MemberState.DOWN), NO_REPLICA)
             pause(master.node, "stepped_ms")
             master.node._engine.receive(str(peer.node.peer_bound), codec.encode(MemberNews((), (down,))))
-            return replica.redis_offer.role
+            return replica.peers.membership.table.local_member.redis.role
 
         assert master.http.in_loop(resume) is RedisRole.UNFIT
         assert client.is_closed()

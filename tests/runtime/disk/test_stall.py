@@ -204,7 +204,7 @@ def test_every_waiting_write_is_answered_and_no_dot_is_reused():
             assert reasons == unknown + [RejectReason.DISK_STALLED] * 5
             node.replica.check_invariants()
             disk.release()
-            await until_async(lambda: node.replica.commit_stall is None)
+            await until_async(lambda: node.replica.admission.stall is None)
             later = await node.write("later", "v")
             entries = [node.read(name) for name in names]
             assert entries[STAGED_WRITES_MAX:] == [None] * 5
@@ -228,7 +228,7 @@ def test_a_stalled_gateway_is_replaced_and_stays_a_member():
             gateway, neighbor = sorted(zone, key=lambda node: node.peer)
 
             def has_gateway(node):
-                zone_map = read_zone_map(remote.replica._peers.membership.table)
+                zone_map = read_zone_map(remote.replica.peers.membership.table)
                 return alive_count(remote) == 3 and zone_map.gateway_of("a").address == node.peer
 
             await until_async(lambda: has_gateway(gateway) and all(node.is_ready for node in zone))

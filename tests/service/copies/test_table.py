@@ -144,7 +144,7 @@ def test_the_goal_is_met_after_the_writer_has_restarted(cluster, writer):
     cluster.start_node(writer, is_on_disk=True)
     cluster.wait_until_connected()
     until(lambda: current_writer_id(cluster, writer) == writer_id, "the node reuses its writer ID")
-    ranges = cluster.inspect(writer, lambda node: node.replica.clock.ranges[writer_id])
+    ranges = cluster.inspect(writer, lambda node: node.replica.group_commit.committed_clock.ranges[writer_id])
     assert len(ranges) == 2, "the restart has skipped counters"
     cells.write_latest(writer)
     cells.send(MAJORITY)

@@ -31,7 +31,7 @@ def cluster(tmp_path_factory):
 def missed_by_own(cluster):
     """Let ``a`` stamp its writes ahead of the others, and keep them from ``own`` until the test ends."""
     cluster.inboxes["own"].holds = lambda message: isinstance(message, UPDATES)
-    hlc = cluster.inspect("a", lambda node: node.replica._group_commit.hlc)
+    hlc = cluster.inspect("a", lambda node: node.replica.group_commit.hlc)
     correct = type(hlc).next
 
     def fast(self, now, above=0):
@@ -108,7 +108,7 @@ def test_an_earlier_element_does_not_outlive_the_ttl_of_the_later_one(cluster, t
     assert send(cluster, "own", f"GET {target}").status < 300
     kind, name = (Kind.MAP, b"f") if "map" in target else (Kind.SET, b"m")
     key = make_element_key(make_collection_key(kind, b"leased"), name)
-    siblings = cluster.inspect("own", lambda node: node.replica.get(key)).siblings
+    siblings = cluster.inspect("own", lambda node: node.replica.rows.get(key)).siblings
     assert [bool(sibling.value.expires_ms) for sibling in siblings] == [True]
 
 

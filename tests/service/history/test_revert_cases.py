@@ -36,11 +36,11 @@ def test_a_mistaken_ttl_is_undone(node, ttl_ms, mistake_ms, is_counter):
     if is_counter:
         apply(node, Increment(KEY, 4))
     at_ms = moment([node])
-    value = node.replica.get(KEY).live(at_ms)
+    value = node.replica.rows.get(KEY).live(at_ms)
     touch(node, mistake_ms)
     run([node], GC_MS)
     assert revert_all(node, at_ms) == ({KEY: "restore"}, set())
-    assert node.replica.get(KEY).live(node.now.wall_ms) == value
+    assert node.replica.rows.get(KEY).live(node.now.wall_ms) == value
 
 
 @pytest.mark.parametrize("downtime_ms", [2_100, GC_MS])
@@ -120,7 +120,7 @@ def test_deleted_data_without_history_is_named_after_its_tombstones_are_gone(nod
         node.write(key, None)
     after_ms = moment([node])
     run([node], GC_MS)
-    assert [node.replica.get(key) for key in keys] == [None] * 3
+    assert [node.replica.rows.get(key) for key in keys] == [None] * 3
     assert revert_all(node, before_ms) == ({}, {mv("doc"), *collections})
     assert revert_all(node, after_ms) == ({}, set())
 

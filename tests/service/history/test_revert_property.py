@@ -46,7 +46,8 @@ class Scenario:
     def read(self):
         node = self.nodes[0]
         return {
-            key: read_view(node.replica, key, lambda: node.now.wall_ms).values for key in REGISTERS + ELEMENTS
+            key: read_view(node.replica.rows, key, lambda: node.now.wall_ms).values
+            for key in REGISTERS + ELEMENTS
         }
 
     def set_policies(self, *, is_partitioned=False, **limits):
@@ -58,7 +59,7 @@ class Scenario:
         """Overwrite the values on the node that lacks the policy, so that only a merge can save them."""
         node = self.nodes[1]
         for key in REGISTERS:
-            view = read_view(node.replica, key, lambda: node.now.wall_ms)
+            view = read_view(node.replica.rows, key, lambda: node.now.wall_ms)
             if view.values:
                 apply(node, Write(key, Value(b"unrecorded"), view.context))
                 if key[0] == Kind.MV and len(view.entry.siblings) > 1:

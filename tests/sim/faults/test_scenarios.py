@@ -58,7 +58,7 @@ class World:
 
     def bodies(self, node: SimNode, key: Key) -> list[bytes]:
         assert node.replica is not None
-        entry = node.replica.get(key)
+        entry = node.replica.rows.get(key)
         if isinstance(entry, LwwRegister):
             return [entry.value.body] if entry.value else []
         return sorted(s.value.body for s in entry.siblings if s.value) if entry else []
@@ -176,7 +176,7 @@ def test_backup_restored_in_isolation_reuses_no_dot_and_loses_nothing() -> None:
 
     copy, bodies = write_on_isolated_copy(world, restore)
     assert copy.replica is not None
-    assert copy.replica.writer != lost.dot.writer
+    assert copy.replica.group_commit.writer.id != lost.dot.writer
     assert bodies == [b"1", b"2", b"3"]
 
 

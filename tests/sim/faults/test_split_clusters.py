@@ -8,7 +8,7 @@ pytestmark = pytest.mark.long
 
 
 def cluster_count(world: World) -> int:
-    return len({node.running.cluster_id for node in world.cluster.nodes})
+    return len({node.running.peers.local_cluster.identity.id for node in world.cluster.nodes})
 
 
 def split_by_wiping_the_seeds() -> World:
@@ -46,13 +46,19 @@ def test_node_that_followed_wiped_seeds_is_joined_while_they_are_cut_off() -> No
     *seeds, survivor = world.cluster.nodes
     new = world.operator.join()
     world.advance_s(30)
-    assert new.running.cluster_id == seeds[0].running.cluster_id != survivor.running.cluster_id
+    assert (
+        new.running.peers.local_cluster.identity.id
+        == seeds[0].running.peers.local_cluster.identity.id
+        != survivor.running.peers.local_cluster.identity.id
+    )
 
     world.operator.join_clusters_split_by_wipes()
     for node in seeds:
         world.isolate(node)
     world.advance_s(60)
-    assert new.running.cluster_id == survivor.running.cluster_id, "the new node stays apart"
+    assert new.running.peers.local_cluster.identity.id == survivor.running.peers.local_cluster.identity.id, (
+        "the new node stays apart"
+    )
 
 
 def test_wiped_node_that_has_not_settled_must_rejoin_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -88,4 +88,6 @@ def test_a_hot_key_takes_one_place_in_the_window_of_offers(zones: tuple[str, ...
         harness.cluster.requests.write(writer, key, Value(bytes([number]) * 100_000), None, lambda _: None)
         harness.run(50)
     assert offered == [hot, cold]
-    assert harness.wait(lambda: reader.running.get(hot) == writer.running.get(hot), 20_000) is not None
+    assert (
+        harness.wait(lambda: reader.running.rows.get(hot) == writer.running.rows.get(hot), 20_000) is not None
+    )

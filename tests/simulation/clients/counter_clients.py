@@ -76,7 +76,7 @@ class CounterClients:
         submit_recorded(self._cluster, node, key, op, value, replica, now)
 
     def _submit_expiring(self, node: SimNode, rng: Random, replica: Replica, now: Now) -> None:
-        wall_ms = replica.wall_ms(now)
+        wall_ms = replica.wall_clock.wall_ms(now)
         change = draw_change(rng, wall_ms)
         owner = owner_of(change.key)
         self._ttl_checker.before_operation(node.name, owner, wall_ms)
@@ -99,7 +99,7 @@ def submit_recorded(
     Both come from the replica's private state just before the write, because the node may crash before it
     responds. The clock tells the checker which other operations this one had observed.
     """
-    group_commit = replica._group_commit
+    group_commit = replica.group_commit
     operation = CounterOperation(key, op, value, group_commit.writer.next_dot(), group_commit.clock)
     cluster.history.counter_operations.append(operation)
     change = _to_change(key, op, value)

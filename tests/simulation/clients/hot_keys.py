@@ -99,7 +99,7 @@ class HotKeyClients:
 
     def _write(self, node: SimNode, key: Key, hot: HotKey) -> None:
         self._write_count += 1
-        entry = node.running.get(key) if hot.data_type in ("mv", "set") else None
+        entry = node.running.rows.get(key) if hot.data_type in ("mv", "set") else None
         change: Change
         if hot.data_type == "counter":
             change = Increment(key, 1)

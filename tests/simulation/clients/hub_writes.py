@@ -72,7 +72,7 @@ class HubConnectsBranches(Checker):
         self._value, self._pushes = value, Counter([writer.zone])
         cluster.requests.write(writer, key, value, None, lambda _: None)
         cluster.scheduler.run_until(cluster.scheduler.now_us + limit_us)
-        reached = {node.zone for node in cluster.nodes if self._is_current(node.running.get(key))}
+        reached = {node.zone for node in cluster.nodes if self._is_current(node.running.rows.get(key))}
         if missed := sorted({node.zone for node in cluster.nodes} - reached):
             raise self.fail(f"a write at {writer.name} has not reached zones {missed} in {limit_us // MS} ms")
 

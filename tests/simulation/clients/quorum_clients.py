@@ -222,5 +222,7 @@ def stored_state(node: SimNode) -> StoredState:
         return StoredState(
             replica, rows, NodeClock() if node.disk.has_lost_rows else node.stored_node_clock(), False
         )
-    is_vouched = node.replica._group_commit.is_clock_complete
-    return StoredState(node.replica.status().replica, rows, node.replica.clock, is_vouched)
+    is_vouched = node.replica.group_commit.is_clock_complete
+    return StoredState(
+        node.replica.status().replica, rows, node.replica.group_commit.committed_clock, is_vouched
+    )

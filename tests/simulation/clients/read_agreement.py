@@ -35,6 +35,7 @@ def _read_all(replica: Replica, wall_ms: int) -> dict[Key, list[bytes]]:
         scan = Scan(Key(bytes([kind])))
         while not scan.is_done:
             values |= {
-                view.key: [value.body for value in view.values] for view in scan.step(replica, wall_ms).views
+                view.key: [value.body for value in view.values]
+                for view in scan.step(replica.rows, wall_ms).views
             }
     return values

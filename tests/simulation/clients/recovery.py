@@ -100,13 +100,17 @@ def _give_up_on_lost_seeds(cluster: Cluster) -> None:
     """Run ``declare-complete`` on one empty node that waits for a seed which is not running."""
     running = {node.address for node in cluster.up_nodes()}
     for node in cluster.up_nodes():
-        if node.running.is_waiting_for_seeds and node.running.may_skip_wait and set(node.seeds) - running:
+        if (
+            node.running.is_waiting_for_seeds
+            and node.running.bootstrap.may_skip_wait
+            and set(node.seeds) - running
+        ):
             cluster.requests.declare_complete(node)
             return
 
 
 def _awaits_only_forgotten_ephemerals(cluster: Cluster) -> bool:
-    statuses = [node.running.gc_status() for node in cluster.up_nodes()]
+    statuses = [node.running.gc_coordinator.status() for node in cluster.up_nodes()]
     return any(status.awaits_failed_ephemeral and not status.blocked_by for status in statuses)
 
 
@@ -117,14 +121,15 @@ def _read_condition(cluster: Cluster, node: SimNode) -> Condition:
     offsets_ms = {each: each.clock.offset_ms(cluster.scheduler.now_us) for each in cluster.up_nodes()}
     medians_ms = median_low(offsets_ms.values()), median_high(offsets_ms.values())
     problems = {
-        HealthProblem.NOT_SERVING: replica.is_bootstrapping,
-        HealthProblem.DATA_INCOMPLETE: replica.is_incomplete,
-        HealthProblem.CATCHING_UP: replica.catch_up_cause is not None,
-        HealthProblem.MERGE_REFUSED: replica.is_merge_refused(now),
+        HealthProblem.NOT_SERVING: replica.bootstrap.is_unready,
+        HealthProblem.DATA_INCOMPLETE: replica.bootstrap.is_incomplete,
+        HealthProblem.CATCHING_UP: replica.catch_up.cause is not None,
+        HealthProblem.MERGE_REFUSED: replica.peers.cluster_check.is_merge_refused(now.monotonic_ms),
         HealthProblem.ADDRESS_CONFLICT: process.reports_conflict,
-        HealthProblem.NO_MAJORITY: not replica.has_live_majority,
-        HealthProblem.ISOLATED: replica.is_isolated or replica.hears_no_peer(now),
-        HealthProblem.REPLICATION_STALLED: bool(replica.stalls),
+        HealthProblem.NO_MAJORITY: not replica.peers.membership.table.has_live_majority,
+        HealthProblem.ISOLATED: replica.is_isolated
+        or replica.peers.membership.hears_no_peer(now.monotonic_ms),
+        HealthProblem.REPLICATION_STALLED: bool(replica.lag.read_stalls()),
     }
     return Condition(
         process,
@@ -132,14 +137,14 @@ def _read_condition(cluster: Cluster, node: SimNode) -> Condition:
         frozenset((*replica.troubles, *(name.value for name, holds in problems.items() if holds))),
         tuple(key for key in cluster.history.all_keys() if _is_garbage(cluster, node, key)),
         is_settled=node.has_settled_in_cluster,
-        has_had_data=bool(replica.clock.ranges),
+        has_had_data=bool(replica.group_commit.committed_clock.ranges),
         expects_cluster=node.has_joined_empty or (bool(node.seeds) and not node.scans_local_ports),
         clock_error_ms=max(abs(offsets_ms[node] - median_ms) for median_ms in medians_ms),
     )
 
 
 def _is_garbage(cluster: Cluster, node: SimNode, key: Key) -> bool:
-    entry = node.running.get(key)
+    entry = node.running.rows.get(key)
     if isinstance(entry, LwwRegister) and entry.value is not None:
         return entry.value.is_expired(cluster.history.wall_ms())
     return entry is not None and entry.is_tombstone
@@ -163,7 +168,7 @@ def _ask[Report](cluster: Cluster, begin: Callable[[Callable[[Report], None]], N
 def _measure_traffic(cluster: Cluster) -> IdlePeriod:
     """Leave out attempts to reach nodes that are down or in another cluster, which are meant to go on."""
     frames: list[bytes] = []
-    cluster_ids = {node.address: node.running.cluster_id for node in cluster.up_nodes()}
+    cluster_ids = {node.address: node.running.peers.local_cluster.identity.id for node in cluster.up_nodes()}
 
     def record(source: Address, target: Address, data: bytes, _arrival_us: int | None) -> None:
         if cluster_ids[source] == cluster_ids.get(target):

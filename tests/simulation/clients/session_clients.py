@@ -144,10 +144,13 @@ class SessionClients:
         can accept a session because its own horizon has a higher number, although it lacks the session's
         writes. No guarantee applies across clusters, so the client must then start a new session.
         """
-        if replica.gc_horizon.id <= gc_horizon.id or replica.clock.includes(gc_horizon.seen):
+        if (
+            replica.horizon_state.effective.id <= gc_horizon.id
+            or replica.group_commit.committed_clock.includes(gc_horizon.seen)
+        ):
             return False
         return (
-            self._cluster.cluster_id_by_horizon[replica.gc_horizon.id]
+            self._cluster.cluster_id_by_horizon[replica.horizon_state.effective.id]
             != self._cluster.cluster_id_by_horizon[gc_horizon.id]
         )
 
@@ -156,7 +159,9 @@ class SessionClients:
         entry = None if view.entry is None else as_register(view.entry)
         before, last_write = client.last_reads.get(key), client.last_writes.get(key)
         label = f"{client.name}, session {client.session_count},"
-        session_read = SessionRead(label, key, entry, before, last_write, node.running.gc_horizon)
+        session_read = SessionRead(
+            label, key, entry, before, last_write, node.running.horizon_state.effective
+        )
         for checker in self._cluster.checkers:
             checker.on_session_read(session_read)
         client.last_reads[key] = entry
@@ -190,8 +195,8 @@ class SessionClients:
     ) -> None:
         replica = node.replica
         assert replica is not None
-        if replica.gc_horizon.id > client.gc_horizon.id:
-            client.gc_horizon = replica.gc_horizon
+        if replica.horizon_state.effective.id > client.gc_horizon.id:
+            client.gc_horizon = replica.horizon_state.effective
 
         advanced = replica.advance_session(session, dots)
         if advanced is not session or not client.token:

@@ -149,7 +149,7 @@ class WatchClients:
         if not watcher.token:
             watcher.received.clear()
         else:
-            position = decode_token(self._secret, watcher.token, replica.find_saved_clock)
+            position = decode_token(self._secret, watcher.token, replica.watches.base_clocks.find)
             reset_reason = RESET_TOKEN_UNKNOWN if position is None else ""
         watcher.watch = replica.watch(
             watcher.target, _ignore, token=position, reset_reason=reset_reason, now=now
@@ -177,14 +177,17 @@ class WatchClients:
         """Apply a batch of events, or only its first part if the connection breaks."""
         previous_token = "" if step.reset_reason else watcher.token
         token_after_change, resume_token = step.tokens(
-            self._secret, replica.gc_horizon, previous_token, replica.checkpoints
+            self._secret,
+            replica.horizon_state.effective,
+            previous_token,
+            replica.watches.base_clocks.checkpoints,
         )
         if step.changes and watcher.leaves_by_chance(DISCONNECT_PROBABILITY):
             received_count = watcher.rng.randrange(1, len(step.changes) + 1)
             step = step._replace(changes=step.changes[:received_count], is_caught_up=False)
             resume_token = token_after_change[received_count - 1]
             watcher.is_disconnected = True
-        self._apply_step(watcher, step, replica.wall_ms(now))
+        self._apply_step(watcher, step, replica.wall_clock.wall_ms(now))
         watcher.token = resume_token
 
     def _compare(self, watcher: _Watcher, replica: Replica) -> None:
@@ -193,10 +196,14 @@ class WatchClients:
         position = watcher.watch.current_token()
         if position is None:
             return
-        watcher.token = encode_token(self._secret, position, replica.gc_horizon, replica.checkpoints)
+        watcher.token = encode_token(
+            self._secret, position, replica.horizon_state.effective, replica.watches.base_clocks.checkpoints
+        )
         received = {key: found.entry for key, found in watcher.received.items()}
         found = [
-            (key, replica.get(key)) for key in self._cluster.history.all_keys() if watcher.target.matches(key)
+            (key, replica.rows.get(key))
+            for key in self._cluster.history.all_keys()
+            if watcher.target.matches(key)
         ]
         rows = {key: as_register(entry) for key, entry in found if entry is not None}
         for checker in self._cluster.checkers:

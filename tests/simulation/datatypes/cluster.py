@@ -53,7 +53,7 @@ class ThreeNodeCluster(InstantCluster):
         assert known == {len(self.nodes)}, "the nodes have not met"
 
     def wall_ms(self, node: InstantNode) -> int:
-        return node.replica.wall_ms(self.now(node))
+        return node.replica.wall_clock.wall_ms(self.now(node))
 
     # -- disks
 
@@ -85,7 +85,7 @@ class ThreeNodeCluster(InstantCluster):
         return outcome
 
     def read(self, node: InstantNode, key: Key) -> Value | None:
-        return read_view(node.replica, key, lambda: self.wall_ms(node)).value
+        return read_view(node.replica.rows, key, lambda: self.wall_ms(node)).value
 
     def read_text(self, node: InstantNode, key: Key) -> str | None:
         value = self.read(node, key)
@@ -99,16 +99,16 @@ class ThreeNodeCluster(InstantCluster):
         ``interleave`` runs between the steps, so that a scenario can write concurrently.
         """
         deletion_type = CollectionDelete if is_element(prefix) else PrefixDelete
-        deletion = deletion_type(Scan(prefix), node.replica.clock)
+        deletion = deletion_type(Scan(prefix), node.replica.group_commit.committed_clock)
         while not deletion.is_done:
-            changes = deletion.plan(node.replica, self.wall_ms(node))
+            changes = deletion.plan(node.replica.rows, self.wall_ms(node))
             # A key is deleted only if it is unchanged since the plan, so test writes in that gap.
             deletes_elements = is_element(prefix)
             if not deletes_elements:  # the removal of an element is not conditional
                 interleave()
             if changes:
                 are_written = [isinstance(self.change(node, change), Written) for change in changes]
-                deletion.record(changes, are_written, node.replica, self.wall_ms(node))
+                deletion.record(changes, are_written, node.replica.rows, self.wall_ms(node))
             interleave()
 
     # -- operators

@@ -70,7 +70,7 @@ def _check_scan(cluster: ThreeNodeCluster, rng: Random, namespace: bytes, live: 
     while not scan.is_done and len(actual) <= len(expected):
         node = rng.choice(cluster.nodes)
         # Cut the page short, then resume from a cursor in a new scan, as a paginating client would.
-        page = scan.step(node.replica, cluster.wall_ms(node)).views[: rng.randint(1, 80)]
+        page = scan.step(node.replica.rows, cluster.wall_ms(node)).views[: rng.randint(1, 80)]
         actual += [scan.group_of(view.key) or view.key for view in page]
         if page:
             cursor = scan.position_after(page[-1].key)

@@ -102,7 +102,7 @@ class Harness:
         return key
 
     def has_key(self, node: SimNode, key: Key) -> bool:
-        return node.running.get(key) is not None
+        return node.running.rows.get(key) is not None
 
     def all_alive(self) -> bool:
         """Return True if every running node sees all nodes as alive."""

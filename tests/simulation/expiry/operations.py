@@ -112,7 +112,7 @@ def recording(
 
     This reads the replica's private state, because the node may crash before it responds.
     """
-    group_commit = replica._group_commit
+    group_commit = replica.group_commit
     # A write's timestamp exceeds those in the rows that it reads, even if a fast clock set them.
     inherited_ms = earlier[-1].stamp_ms_max if earlier else 0
     stamp_ms_max = max(wall_ms, stamp_ms(group_commit.hlc.last), inherited_ms)

@@ -74,8 +74,8 @@ def _submit(
 
 def _check(cluster: ThreeNodeCluster, owner: Key, operations: list[Operation]) -> None:
     for node in cluster.nodes:
-        known, wall_ms = node.replica.clock, cluster.wall_ms(node)
-        snapshot = Snapshot(node.address, owner, node.replica.get)
+        known, wall_ms = node.replica.group_commit.committed_clock, cluster.wall_ms(node)
+        snapshot = Snapshot(node.address, owner, node.replica.rows.get)
         snapshot.check_values(ReadContext(operations, known, wall_ms))
         # A reported TTL is binding only if the node has all writes, because a missing one could change it.
         if all(operation.is_in(known) for operation in operations):

@@ -151,7 +151,7 @@ class Deployment:
         if not self.is_serving(node):
             return False
         self.cluster.log(node, f"join {address}")
-        node.has_joined_empty |= not node.running.clock.ranges
+        node.has_joined_empty |= not node.running.group_commit.committed_clock.ranges
         self.cluster.feed(node, lambda replica, now: replica.join(address, now))
         return True
 

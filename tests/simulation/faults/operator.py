@@ -166,9 +166,14 @@ class Operator:
         All nodes of such a cluster take part, because the partial heal may cut off the wiped one.
         """
         nodes = [node for node in self._cluster.nodes if node.is_up]
-        wiped_ids = {node.running.cluster_id for node in nodes if node.name in self._wiped_names}
+        wiped_ids = {
+            node.running.peers.local_cluster.identity.id for node in nodes if node.name in self._wiped_names
+        }
         for node, peer in permutations(nodes, 2):
-            has_wiped_node = node.running.cluster_id in wiped_ids or peer.running.cluster_id in wiped_ids
+            has_wiped_node = (
+                node.running.peers.local_cluster.identity.id in wiped_ids
+                or peer.running.peers.local_cluster.identity.id in wiped_ids
+            )
             if has_wiped_node and self._must_reject(node, peer) and self._must_reject(peer, node):
                 self._cluster.join_clusters(node, peer.address)
 
@@ -202,7 +207,7 @@ class Operator:
 
     def _must_reject(self, node: SimNode, peer: SimNode) -> bool:
         """Return True if ``node`` is settled or standalone in another cluster, and does not know ``peer``."""
-        if node.running.cluster_id == peer.running.cluster_id:
+        if node.running.peers.local_cluster.identity.id == peer.running.peers.local_cluster.identity.id:
             return False
         peer_id, *_ = self._member_ids(peer)
         return (node.has_settled_in_cluster or node.is_standalone) and peer_id not in self._member_ids(node)

@@ -87,7 +87,7 @@ class HistoryWorkload:
             # Draw new limits, or disable history with a retention period of 0.
             self._desired_policies[prefix] = rng.choice((self._draw_policy(prefix), SetPolicy(prefix, 0, 1)))
         for desired in self._desired_policies.values():
-            current = node.running.history_policies.by_prefix.get(desired.key)
+            current = node.running.policy_table.policies.by_prefix.get(desired.key)
             if not _is_in_force(desired, current):
                 requests.change(node, desired, lambda outcome: None)
         if rng.random() < self._purge_share:
@@ -100,7 +100,9 @@ class HistoryWorkload:
 
 def check_history(cluster: Cluster, node: SimNode, key: Key, *, is_final: bool) -> None:
     replica = node.running
-    reader = HistoryReader(replica, key, replica.history_policies.find(key), cluster.requests.wall_ms(node))
+    reader = HistoryReader(
+        replica.rows, key, replica.policy_table.policies.find(key), cluster.requests.wall_ms(node)
+    )
     while not reader.is_done:
         reader.step()
     versions = reader.finish()

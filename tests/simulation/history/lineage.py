@@ -51,7 +51,7 @@ class Lineage:
         Each write carries its operation number in place of an account name. The node copies that field into
         the history record, which lets checkers match records to operations.
         """
-        group_commit = replica._group_commit
+        group_commit = replica.group_commit
         applied = group_commit.clock
         current = _current_versions(group_commit, writes)
         tagged = [

@@ -135,7 +135,7 @@ class MaelstromNode:
             self._reply(message, {"type": "error", "code": CRASH, "text": str(outcome)})
 
     def _rows(self) -> list[tuple[Key, bytes]]:
-        rows = self._replica.scan(Key(b""), None, rows_max=ROWS_MAX, bytes_max=ROWS_MAX)
+        rows = self._replica.rows.scan(Key(b""), None, rows_max=ROWS_MAX, bytes_max=ROWS_MAX)
         return [
             (key, entry.value.body)
             for key, entry, _ in rows

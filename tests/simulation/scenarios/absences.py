@@ -77,7 +77,7 @@ def horizon_precedes_late_writes(seed: int) -> None:
     cluster.apply(d, Increment(COUNTER, 1), Write(MEMBER, Value(b"")))
     cluster.at(30, away=[d])
     cluster.at(60, away=[d])
-    cluster.deliver_late(a, d, encode(FrontierShare(a.replica.gc_horizon.encode())))
+    cluster.deliver_late(a, d, encode(FrontierShare(a.replica.horizon_state.effective.encode())))
     cluster.at(61, away=[d])
     for frame in delayed:
         cluster.deliver_late(e, d, frame)
@@ -136,10 +136,10 @@ def late_tombstone_is_collected(seed: int) -> None:
     cluster.expect_collected(OLD)
     cluster.at(76, away=[d])
     cluster.apply(a, Write(YOUNG, TEXT))
-    horizon = a.replica.gc_horizon
+    horizon = a.replica.horizon_state.effective
     cluster.at(84, away=[c, d])
     cluster.expect_held(KEY)
-    if a.replica.gc_horizon != horizon:
+    if a.replica.horizon_state.effective != horizon:
         raise Violation("RoundsMakeProgress", "a round ran although it could collect nothing")
     cluster.at(85, away=[c])
     cluster.at(105, away=[c])

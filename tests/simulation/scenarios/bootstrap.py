@@ -84,15 +84,21 @@ def newcomer_follows_its_cluster(seed: int) -> None:
     script.wait("the node has joined", lambda: new.has_settled_in_cluster)
     cluster.connect(new, source)
     harness.run(SYNC_MS)
-    if new.running.cluster_id != introducer.running.cluster_id:
+    if new.running.peers.local_cluster.identity.id != introducer.running.peers.local_cluster.identity.id:
         raise Violation("ClustersStayApart", "the new node has followed a node of another cluster")
     hellos = [sent for sender, _, sent in script.sent if sender == introducer.address and type(sent) is Hello]
 
     cluster.join_clusters(introducer, source.address)
-    cluster_id = source.running.cluster_id
-    script.wait("the introducer has joined", lambda: introducer.running.cluster_id == cluster_id)
+    cluster_id = source.running.peers.local_cluster.identity.id
+    script.wait(
+        "the introducer has joined", lambda: introducer.running.peers.local_cluster.identity.id == cluster_id
+    )
     cluster.connect(new, introducer)
-    script.wait("the node has followed", lambda: new.running.cluster_id == cluster_id, "Convergence")
+    script.wait(
+        "the node has followed",
+        lambda: new.running.peers.local_cluster.identity.id == cluster_id,
+        "Convergence",
+    )
     allow_membership()
     script.wait_for_copies([new], [script.key])
     script.wait("the node has the keys of both clusters", lambda: harness.has_key(new, key), "Convergence")
@@ -100,7 +106,7 @@ def newcomer_follows_its_cluster(seed: int) -> None:
     script.lose(Hello)
     cluster.deliver(introducer.address, new.address, encode(hellos[-1]))
     harness.run(SYNC_MS)
-    if new.running.cluster_id != cluster_id:
+    if new.running.peers.local_cluster.identity.id != cluster_id:
         raise Violation("Convergence", "a delayed Hello has taken a member back to an abandoned identity")
 
 
@@ -112,7 +118,7 @@ def new_zone_copies_from_older_horizon(seed: int) -> None:
     script.wait("the copy is known", lambda: script.sees_problem(script.source, new, DATA_INCOMPLETE))
     script.harness.run(SOURCE_TIMEOUT_MS)  # any exchange that the source opened before then has failed
     script.announce_horizon(script.source, new)
-    if new.running.gc_horizon.id <= script.source.running.gc_horizon.id:
+    if new.running.horizon_state.effective.id <= script.source.running.horizon_state.effective.id:
         raise Violation("Shape", "the new node does not have the newer horizon")
     allow_replication()
     script.wait_for_copies([new], [script.key])
@@ -128,13 +134,13 @@ def newcomers_agree_on_no_horizon(seed: int) -> None:
     script.lose(MemberMessage | REPLICATION, script.source)
     first = script.start_node(script.source)
     harness.cluster.connect(first, script.source)
-    script.wait("the node has joined", lambda: first.running.is_incomplete)
+    script.wait("the node has joined", lambda: first.running.bootstrap.is_incomplete)
     nodes = [first, script.start_node(first)]
     script.wait_until_all_see(nodes, DATA_INCOMPLETE)
     harness.cluster.requests.write(first, script.write(first), None, None, lambda _: None)
     script.wait("the key is deleted", lambda: first.disk.store.tombstone_count)
     harness.run(15 * GC_INTERVAL_MS)
-    if any(node.running.gc_horizon.number != INITIAL_HORIZON.number for node in nodes):
+    if any(node.running.horizon_state.effective.number != INITIAL_HORIZON.number for node in nodes):
         raise Violation("HorizonsAreOrdered", "new nodes have agreed on a horizon without their cluster")
     for sender, receiver in permutations(nodes):
         script.announce_horizon(sender, receiver)
@@ -198,7 +204,9 @@ class _Bootstrap(Script):
         """Wait until all ``nodes`` are complete. Each must have ``keys`` as soon as it is."""
 
         def are_complete() -> bool:
-            complete = [n for n in nodes if not (n.running.is_incomplete or n.running.is_bootstrapping)]
+            complete = [
+                n for n in nodes if not (n.running.bootstrap.is_incomplete or n.running.bootstrap.is_unready)
+            ]
             if not all(self.harness.has_key(node, key) for node in complete for key in keys):
                 raise Violation("WholeBeforeServing", "a node has finished its copy, and lacks a key")
             return len(complete) == len(nodes)
@@ -226,14 +234,17 @@ def _join_together(script: _Bootstrap, *, alone_ms: int) -> None:
     harness.run(alone_ms)
     key = script.write(first)
     script.wait("the write is replicated", lambda: harness.has_key(nodes[1], key))
-    if any(node.running.is_incomplete or node.running.is_bootstrapping for node in nodes):
+    if any(node.running.bootstrap.is_incomplete or node.running.bootstrap.is_unready for node in nodes):
         raise Violation("Shape", "the new nodes do not serve without their seed")
     allow_records, allow_replication = script.lose(MemberMessage), script.lose(REPLICATION, source)
     allow_source()
     for node in nodes:
         harness.cluster.connect(node, source)
-    cluster_id = source.running.cluster_id
-    script.wait("both have joined", lambda: all(node.running.cluster_id == cluster_id for node in nodes))
+    cluster_id = source.running.peers.local_cluster.identity.id
+    script.wait(
+        "both have joined",
+        lambda: all(node.running.peers.local_cluster.identity.id == cluster_id for node in nodes),
+    )
     script.wait_for_sync(*nodes)
     _require_incomplete(nodes, "it has synced only with another new node")
     allow_records()
@@ -243,5 +254,5 @@ def _join_together(script: _Bootstrap, *, alone_ms: int) -> None:
 
 def _require_incomplete(nodes: Sequence[SimNode], reason: str) -> None:
     for node in nodes:
-        if not node.running.is_incomplete:
+        if not node.running.bootstrap.is_incomplete:
             raise Violation("WholeBeforeServing", f"{node.name} has finished its copy, although {reason}")

@@ -48,7 +48,7 @@ def new_site(harness: Harness) -> None:
     harness.run(1_000)
     harness.network.quality.loss = harness.rng.choice((0.0, 0.2))
     heal()
-    _wait(harness, old, lambda: new[0].running.has_joined_data)
+    _wait(harness, old, lambda: new[0].running.peers.local_cluster.has_joined_since_startup)
     harness.run(harness.rng.randrange(20))
     heal = harness.partition(old, new)
     harness.run(harness.rng.choice((5_000, 2 * SOURCE_TIMEOUT_MS)))
@@ -86,7 +86,7 @@ def lost_rows(harness: Harness) -> None:
 def restart(harness: Harness) -> None:
     """The link fails after the handshake, and the new nodes restart while they know only each other."""
     old, new = _add_site(harness)
-    _wait(harness, old, lambda: new[0].running.has_joined_data)
+    _wait(harness, old, lambda: new[0].running.peers.local_cluster.has_joined_since_startup)
     heal = harness.partition(old, new)
     harness.run(5_000)
     for node in new[harness.rng.randrange(2) :]:
@@ -108,7 +108,7 @@ def _add_site(harness: Harness, *, awaits_silent_seeds: bool = True) -> tuple[li
 
 
 def _are_complete(nodes: Sequence[SimNode]) -> bool:
-    is_incomplete = any(node.running.is_incomplete for node in nodes)
+    is_incomplete = any(node.running.bootstrap.is_incomplete for node in nodes)
     return not is_incomplete and len({node.disk.store.tree.root.sum for node in nodes}) == 1
 
 
@@ -116,7 +116,7 @@ def _wait(harness: Harness, old: Sequence[SimNode], is_done: Callable[[], bool])
     """Run until ``is_done``, checking that the ``old`` nodes never consider themselves incomplete."""
 
     def check() -> bool:
-        if any(node.running.is_incomplete for node in old):
+        if any(node.running.bootstrap.is_incomplete for node in old):
             raise Violation("AvailableAlone", "the established site waits for the new one")
         return is_done()
 

@@ -89,7 +89,10 @@ def check_awaits_forgotten_node(seed: int) -> None:
     script.forget(dropping, absent=deleter)  # or else its silence would fail the checks
     harness.run(10 * REPLICATION_MS)
     allow_clocks()
-    if stale.running.clock != dropping.running.clock or not harness.has_key(stale, key):
+    if (
+        stale.running.group_commit.committed_clock != dropping.running.group_commit.committed_clock
+        or not harness.has_key(stale, key)
+    ):
         raise Violation("Shape", "the clocks differ, or both nodes have dropped the row")
 
     script.start_writes()

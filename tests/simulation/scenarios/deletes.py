@@ -110,7 +110,7 @@ def stale_backup(seed: int) -> None:
     harness.cluster.start(restored)
     harness.run(3 * TUNING.frontier_interval_ms)
     harness.cluster.check_invariants()
-    if not restored.running.gc_status().is_behind or not _holders([restored], keys):
+    if not restored.running.gc_coordinator.status().is_behind or not _holders([restored], keys):
         raise Violation("Shape", "the restored node is not behind, or has no deleted key")
     harness.network.intercept = None
     harness.run_and_check(SETTLE_MS)

@@ -224,7 +224,10 @@ def spoke_leads_gc(seed: int) -> None:
     harness.network.quality.delay_us = (300 * MS, 310 * MS)  # a round then outlasts the spoke's next poll
     harness.cluster.requests.write(hub, key, None, None, lambda _: None)
     harness.run(2_000)
-    if harness.wait(lambda: not any(node.running.get(key) for node in harness.nodes), 20_000, 100) is None:
+    if (
+        harness.wait(lambda: not any(node.running.rows.get(key) for node in harness.nodes), 20_000, 100)
+        is None
+    ):
         raise Violation("SpaceComesBack", "the hub has not completed a round in its turn")
 
 

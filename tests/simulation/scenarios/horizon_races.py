@@ -262,7 +262,7 @@ class _Race(Script):
             for other in self.nodes:
                 if other is not node:
                     self.forget(node, absent=other)
-            if (entry := node.running.get(self.key_of(node))) is not None and not entry.is_tombstone:
+            if (entry := node.running.rows.get(self.key_of(node))) is not None and not entry.is_tombstone:
                 self.submit(node, Write(self.key_of(node), None))
             self.wait("the tombstone is collected", partial(self._has_collected, node))
         for heal in heals:
@@ -270,7 +270,7 @@ class _Race(Script):
         for node, other in permutations(self.nodes, 2):
             harness.cluster.join_clusters(node, other.address)
         self.wait("the nodes have met again", harness.all_alive)
-        return sorted(collectors, key=lambda node: node.running.gc_horizon.id)
+        return sorted(collectors, key=lambda node: node.running.horizon_state.effective.id)
 
     def combine_horizons(self, *collectors: SimNode) -> None:
         """Let two nodes collect on their own, and put all nodes behind the union of their horizons."""
@@ -285,7 +285,7 @@ class _Race(Script):
         for node in nodes:
             cluster.deliver(sender.address, node.address, share)
         self.harness.run(COMMIT_MS)
-        if not all(node.running.gc_status().is_behind for node in nodes):
+        if not all(node.running.gc_coordinator.status().is_behind for node in nodes):
             raise Violation("Shape", f"the horizon of {sender.name} leaves a node up to date")
 
     def exchange_until(self, initiator: SimNode, responder: SimNode, kind: type) -> Action:
@@ -356,7 +356,10 @@ class _Race(Script):
 
     def _have_caught_up(self) -> bool:
         replicas = [node.running for node in self.nodes]
-        return all(not each.gc_status().is_behind and each.clock == replicas[0].clock for each in replicas)
+        clocks = [each.group_commit.committed_clock for each in replicas]
+        return all(not each.gc_coordinator.status().is_behind for each in replicas) and all(
+            clock == clocks[0] for clock in clocks
+        )
 
 
 RACES = (

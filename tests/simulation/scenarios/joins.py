@@ -33,7 +33,10 @@ def two_seed_clusters(seed: int) -> None:
     seeds = harness.rng.sample([harness.rng.choice(nodes).address for nodes in (ours, theirs)], 2)
     bridge = make_operator(harness).start_between_clusters(tuple(seeds), None)
     harness.run_and_check(JOIN_MS)
-    if bridge.running.cluster_id not in (ours[0].running.cluster_id, theirs[0].running.cluster_id):
+    if bridge.running.peers.local_cluster.identity.id not in (
+        ours[0].running.peers.local_cluster.identity.id,
+        theirs[0].running.peers.local_cluster.identity.id,
+    ):
         raise Violation("Shape", "the new node joined neither cluster")
     _check_rejected(harness)
 
@@ -65,7 +68,7 @@ def leftover_keys(seed: int) -> None:
     harness.cluster.start(trial)
     harness.run_and_check(JOIN_MS)
     _check_rejected(harness)
-    if not trial.running.is_bootstrapping:
+    if not trial.running.bootstrap.is_unready:
         raise Violation("ClustersStayApart", "the refused node serves its own keys")
 
 
@@ -95,7 +98,14 @@ def lost_introducer(seed: int) -> None:
     # A slow network leaves time to cut the link between two steps of the handshake.
     harness.network.quality.delay_us = SLOW_LINK_US
     cluster.start(first)
-    harness.wait(lambda: first.running.cluster_id == sources[0].running.cluster_id, JOIN_MS, step_ms=1)
+    harness.wait(
+        lambda: (
+            first.running.peers.local_cluster.identity.id
+            == sources[0].running.peers.local_cluster.identity.id
+        ),
+        JOIN_MS,
+        step_ms=1,
+    )
     heal = harness.partition([first, second], sources)
     cluster.start(second)
     harness.run_and_check(SOURCE_TIMEOUT_MS)
@@ -103,10 +113,13 @@ def lost_introducer(seed: int) -> None:
         members = node.running.members(node.now(harness.scheduler.now_us))
         if {view.member.name for view in members} != {first.name, second.name}:
             raise Violation("Shape", f"{node.name} does not know exactly the two new nodes")
-        if not node.running.is_incomplete:
+        if not node.running.bootstrap.is_incomplete:
             raise Violation("Shape", f"{node.name} is not waiting for data")
     heal()
-    if harness.wait(lambda: not any(n.running.is_incomplete for n in harness.nodes), REJOIN_MS_MAX) is None:
+    if (
+        harness.wait(lambda: not any(n.running.bootstrap.is_incomplete for n in harness.nodes), REJOIN_MS_MAX)
+        is None
+    ):
         raise Violation("Convergence", "the new nodes did not finish their copies")
 
 
@@ -132,7 +145,7 @@ def snapshot_transfer(seed: int) -> None:
     harness.run_and_check(JOIN_MS)
     if harness.count("snapshots_ingested") != 1:
         raise Violation("Shape", "the new node did not ingest a snapshot")
-    if new.running.is_incomplete or not all(harness.has_key(new, key) for key in keys):
+    if new.running.bootstrap.is_incomplete or not all(harness.has_key(new, key) for key in keys):
         raise Violation("Convergence", "the new node did not finish its copy")
 
 

@@ -182,7 +182,7 @@ class _Client:
         self._requests = harness.cluster.requests
 
     def view(self, node: SimNode, key: Key) -> View:
-        return read_view(node.running, key, partial(self._requests.wall_ms, node))
+        return read_view(node.running.rows, key, partial(self._requests.wall_ms, node))
 
     def write(self, node: SimNode, change: Write | Increment | Touch, wait_ms: int = WAIT_MS) -> bool:
         """Return False if the change was refused."""

@@ -154,7 +154,7 @@ class _History:
         if self._wait(lambda: self._harness.all_alive() and self._is_collected(), SETTLE_MS_MAX):
             self._harness.run_and_check(0)
             return
-        statuses = {node.name: node.running.gc_status() for node in self._nodes}
+        statuses = {node.name: node.running.gc_coordinator.status() for node in self._nodes}
         raise Violation("Convergence", f"the nodes did not catch up and collect all tombstones: {statuses}")
 
     # -- faults
@@ -221,7 +221,7 @@ class _History:
         node.on_next_commit = on_commit
 
     def _restart(self, node: SimNode) -> None:
-        self.counts["kills"] += node.is_up and node.running.gc_status().is_behind
+        self.counts["kills"] += node.is_up and node.running.gc_coordinator.status().is_behind
         self._cluster.crash(node, is_power_loss=self._rng.random() < 0.5)
         self._harness.scheduler.after(self._rng.choice((10, 300)) * MS, partial(self._cluster.start, node))
 
@@ -238,9 +238,15 @@ class _History:
         """Return True if the running nodes have the same rows, clock and horizon, and no tombstones."""
         self._cluster.check_components()
         replicas = [node.running for node in self._cluster.up_nodes()]
-        if any(replica.gc_status().tombstone_count or replica.gc_status().is_behind for replica in replicas):
+        if any(
+            replica.gc_coordinator.status().tombstone_count or replica.gc_coordinator.status().is_behind
+            for replica in replicas
+        ):
             return False
-        states = [(replica.status().root, replica.clock, replica.gc_horizon.id) for replica in replicas]
+        states = [
+            (replica.status().root, replica.group_commit.committed_clock, replica.horizon_state.effective.id)
+            for replica in replicas
+        ]
         return all(state == states[0] for state in states)
 
     def _members(self, node: SimNode, *states: str) -> dict[str, ReplicaId]:

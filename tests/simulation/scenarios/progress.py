@@ -207,7 +207,11 @@ class _Scenario:
 
     def _is_ready(self, node: SimNode, since_us: int, limit_us: int) -> bool:
         replica = node.running
-        if replica.has_joined_data and not replica.is_incomplete and not replica.is_bootstrapping:
+        if (
+            replica.peers.local_cluster.has_joined_since_startup
+            and not replica.bootstrap.is_incomplete
+            and not replica.bootstrap.is_unready
+        ):
             return True
         if self._harness.scheduler.now_us > since_us + limit_us:
             raise Violation("BootstrapEnds", f"{node.name} is not ready after {limit_us / SECOND:.1f} s")

@@ -130,7 +130,10 @@ def dropped_row(seed: int) -> None:
     heal_reader()
     scenario.lose(ExchangeOpen)
     harness.run(SETTLE_MS)
-    if reader.running.clock != responder.running.clock or not harness.has_key(reader, KEY):
+    if (
+        reader.running.group_commit.committed_clock != responder.running.group_commit.committed_clock
+        or not harness.has_key(reader, KEY)
+    ):
         raise Violation("Shape", "the clocks differ, or the reader has dropped the row too")
     scenario.lose()
     scenario.requests.read(reader, AckGoal(2))
@@ -184,7 +187,10 @@ def outdated_horizon(seed: int) -> None:
     create = Write(KEY, Value(b""), condition=Condition(if_none_match=("*",)))
     scenario.requests.prepare(reader, create, reads.append)
     harness.run(WAIT_MS + 1)
-    if reader.running.gc_horizon.id >= writer.running.gc_horizon.id or not reads[0].report.is_behind:
+    if (
+        reader.running.horizon_state.effective.id >= writer.running.horizon_state.effective.id
+        or not reads[0].report.is_behind
+    ):
         raise Violation("Shape", f"the reader was not behind the GC horizon: {reads[0].report}")
     scenario.lose(RumorPush)
     for _ in range(READS_MAX):
@@ -235,7 +241,10 @@ class _Scenario:
         for node, received in ((self.reader, entries[::2]), (self.responder, [*entries[::2], entries[-5]])):
             harness.cluster.deliver(writer.address, node.address, encode(RumorPush(1, tuple(received), ())))
         harness.run(REPLICATION_MS)
-        has_same_clock = self.reader.running.clock == self.responder.running.clock
+        has_same_clock = (
+            self.reader.running.group_commit.committed_clock
+            == self.responder.running.group_commit.committed_clock
+        )
         if not has_same_clock or not harness.has_key(self.responder, keys[-5]):
             raise Violation("Shape", "no node clock omits a stored write")
         return keys[-5]
@@ -245,7 +254,10 @@ class _Scenario:
         reads: list[QuorumRead] = []
         begin(reads.append)
         self.harness.run(WAIT_MS + 1)
-        if self.reader.running.clock == self.writer.running.clock:
+        if (
+            self.reader.running.group_commit.committed_clock
+            == self.writer.running.group_commit.committed_clock
+        ):
             raise Violation("Shape", "the reader has no backlog")
         if not reads[0].report.is_goal_reached:
             raise Violation("Shape", f"the request has waited for other keys: {reads[0].report}")

@@ -90,9 +90,11 @@ class _Rejoin(Script):
 
     def check_deletes(self) -> None:
         replica = self.stale.running
-        if not replica.gc_status().is_behind or not self._row_count(self.stale):
+        if not replica.gc_coordinator.status().is_behind or not self._row_count(self.stale):
             raise Violation("Shape", "the returning node is not behind, or has no deleted value")
-        self.wait("the node has caught up", lambda: not replica.gc_status().is_behind, "Convergence")
+        self.wait(
+            "the node has caught up", lambda: not replica.gc_coordinator.status().is_behind, "Convergence"
+        )
         self.harness.run_and_check(REPLICATION_MS)
 
     def _write_keys(self, value: Value | None) -> None:

@@ -99,12 +99,12 @@ def two_tombstones(seed: int) -> None:
     for node in harness.rng.sample(harness.nodes, 2):
         harness.cluster.requests.write(node, key, None, None, lambda _: None)
         harness.run(REPLICATION_MS)
-    first, second = (node.running.get(key) for node in harness.nodes)
+    first, second = (node.running.rows.get(key) for node in harness.nodes)
     if first == second or not all(entry is not None and entry.is_tombstone for entry in (first, second)):
         raise Violation("Shape", "the nodes do not have two different tombstones")
     heal()
     if (
-        harness.wait(lambda: len({node.running.get(key) for node in harness.nodes}) == 1, REPAIR_MS_MAX)
+        harness.wait(lambda: len({node.running.rows.get(key) for node in harness.nodes}) == 1, REPAIR_MS_MAX)
         is None
     ):
         raise Violation("Convergence", "anti-entropy did not replace the older tombstone")

@@ -51,7 +51,7 @@ def healing_session(seed: int) -> None:
     QuorumRequests(cluster).read(home, AckGoal(Quorum.ALL), keys=(keys[-11],))
     harness.run(WAIT_MS)
     client.read(keys[-11])
-    if home.running.clock.includes(client.session.observed):
+    if home.running.group_commit.committed_clock.includes(client.session.observed):
         raise Violation("Shape", "the node clock covers the session")
     for _ in range(2):
         restart()
@@ -83,7 +83,7 @@ class _Client:
     def read(self, key: Key) -> None:
         self.check_served(self._home, is_required=True)
         replica, secret = self._home.running, self._home.secret
-        if (entry := replica.get(key)) is None:
+        if (entry := replica.rows.get(key)) is None:
             raise Violation("Shape", f"{key!r} has not arrived")
         self._keys.append(key)
         token = replica.session_token(replica.advance_session(self.session, entry.dots()), secret)
@@ -93,5 +93,5 @@ class _Client:
         if not node.running.can_serve_session(self.session):
             if is_required:
                 raise Violation("OwnSessionIsServed", f"{node.name} refuses a token that it has issued")
-        elif missing := [key for key in self._keys if node.running.get(key) is None]:
+        elif missing := [key for key in self._keys if node.running.rows.get(key) is None]:
             raise Violation("MonotonicReads", f"{node.name} serves a session without {missing}")

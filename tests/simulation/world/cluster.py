@@ -247,7 +247,7 @@ class Cluster:
 
     def _perform_effects(self, node: SimNode, replica: Replica, decider: Decider = Decider.PEER) -> None:
         # The writer ID, under which the node issues dots, can change while the node runs.
-        self.oracle.record_writer(replica.writer, node.name)
+        self.oracle.record_writer(replica.group_commit.writer.id, node.name)
         for effect in replica.take_effects():
             match effect:
                 case Send():
@@ -261,7 +261,7 @@ class Cluster:
                         self._handle_visible(node, replica, key, dots)
                 case Notify(Event() as event):
                     self._handle_event(node, event, decider)
-        if replica.gc_horizon.id not in self.cluster_id_by_horizon:
+        if replica.horizon_state.effective.id not in self.cluster_id_by_horizon:
             self._record_new_horizon(node, replica)
         self._report_bootstrap_state(node, replica)
         self._set_timer(node, replica)
@@ -271,9 +271,9 @@ class Cluster:
             self.feed(node, lambda replica, now: self._ingest_snapshot(node, replica, now))
 
     def _record_new_horizon(self, node: SimNode, replica: Replica) -> None:
-        horizon_id = replica.gc_horizon.id
+        horizon_id = replica.horizon_state.effective.id
         self.cluster_id_by_horizon[horizon_id] = replica.status().cluster_id
-        self.partial_round_count += horizon_id == replica._components.gc_coordinator.partial_horizon_id
+        self.partial_round_count += horizon_id == replica.gc_coordinator.partial_horizon_id
         if self.oracle.gc_log.protects_all_nodes and horizon_id != INITIAL_HORIZON.id:
             members = replica.members(node.now(self.scheduler.now_us))
             member_count = sum(view.state not in ("left", "forgotten") for view in members)
@@ -287,10 +287,14 @@ class Cluster:
 
     def _report_bootstrap_state(self, node: SimNode, replica: Replica) -> None:
         """``on_serving`` is called both when a node stops making clients wait and when it is complete."""
-        was_bootstrapping, node.is_bootstrapping = node.is_bootstrapping, replica.is_bootstrapping
+        was_bootstrapping, node.is_bootstrapping = node.is_bootstrapping, replica.bootstrap.is_unready
         has_stopped_waiting = was_bootstrapping and not node.is_bootstrapping
-        previous, is_incomplete = node.bootstrap_state, replica.is_incomplete
-        fields = (replica.cluster_id, replica.has_joined_data, is_incomplete)
+        previous, is_incomplete = node.bootstrap_state, replica.bootstrap.is_incomplete
+        fields = (
+            replica.peers.local_cluster.identity.id,
+            replica.peers.local_cluster.has_joined_since_startup,
+            is_incomplete,
+        )
         if fields != previous:
             state = node.bootstrap_state = BootstrapState(*fields)
             for checker in self.checkers:
@@ -347,7 +351,7 @@ class Cluster:
         self.log(node, f"shows {key!r} {' '.join(map(str, dots))}")
         if is_non_register(key):
             return
-        entry = replica.get(key)
+        entry = replica.rows.get(key)
         for checker in self.checkers:
             checker.on_read(node.name, key, None if entry is None else as_register(entry))
 
@@ -479,9 +483,9 @@ class Cluster:
 
     def _receive(self, sender: SimNode, receiver: SimNode, data: bytes, replica: Replica, now: Now) -> None:
         """Apply a frame, and tell the checkers if it made the replica skip forwarding any rumors."""
-        suppressed_count = replica.suppressed_rumor_count
+        suppressed_count = replica.disseminator.suppressed_count
         replica.receive(sender.advertised, data, now)
-        if replica.suppressed_rumor_count > suppressed_count:
+        if replica.disseminator.suppressed_count > suppressed_count:
             push = decode(data)
             views = [view for view in replica.members(now) if view.member.zone == receiver.zone]
             peers = (self.node_at(view.member.peer) for view in views if view.state == "alive")

@@ -216,17 +216,19 @@ class SimNode:
 
     @property
     def replica_id(self) -> ReplicaId:
-        return self.running._peers.membership.table.local_member.replica
+        return self.running.peers.membership.table.local_member.replica
 
     def read_state(self, keys: Iterable[Key]) -> NodeState:
         replica = self.running
         status = replica.status()
-        rows = {key: as_register(entry) for key in keys if (entry := replica.get(key)) is not None}
-        return NodeState(self.name, status.root, status.clock, rows, status.replica, replica.writer)
+        rows = {key: as_register(entry) for key in keys if (entry := replica.rows.get(key)) is not None}
+        return NodeState(
+            self.name, status.root, status.clock, rows, status.replica, replica.group_commit.writer.id
+        )
 
     def read_process(self, now_us: int, reachable: frozenset[ReplicaId], refused_ms: int) -> Process:
         replica = self.running
-        table = replica._peers.membership.table  # ``members`` is too slow to call every second
+        table = replica.peers.membership.table  # ``members`` is too slow to call every second
         rows = [Row(table.local_member, table.claim, is_live=True)]
         rows += (Row(peer.member, peer.claim, peer.is_live) for peer in table.counted_members())
         return Process(
@@ -235,10 +237,10 @@ class SimNode:
             {row.member.replica: row for row in rows},
             self.tuning,
             self.seeds,
-            replica.cluster_id,
+            replica.peers.local_cluster.identity.id,
             reachable,
             refused_ms,
-            reports_conflict=bool(replica.address_conflicts(self.now(now_us))),
+            reports_conflict=bool(replica.peers.membership.conflicts.lasting(self.now(now_us).monotonic_ms)),
         )
 
     def sample_clock(self, now_us: int) -> ClockSample:
@@ -248,7 +250,7 @@ class SimNode:
         return ClockSample(
             self.name,
             offset_ms=offset_ms,
-            corrected_offset_ms=offset_ms + self.running.wall_ms(now) - now.wall_ms,
+            corrected_offset_ms=offset_ms + self.running.wall_clock.wall_ms(now) - now.wall_ms,
             correction_ms=self.running.status().clock_correction_ms,
             live_count=sum(peer.state in ("alive", "suspect") for peer in peers),
         )

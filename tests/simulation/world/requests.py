@@ -125,7 +125,7 @@ class Requests:
 
     def read(self, node: SimNode, key: Key) -> View:
         """Read a register at a running node that is not frozen."""
-        view = read_view(node.running, key, lambda: self.wall_ms(node))
+        view = read_view(node.running.rows, key, lambda: self.wall_ms(node))
         entry = None if view.entry is None else as_register(view.entry)
         self._history.read_count += 1
         self._log(node, f"read {key!r} {entry is not None}")
@@ -134,7 +134,7 @@ class Requests:
         return view
 
     def wall_ms(self, node: SimNode) -> int:
-        return node.running.wall_ms(node.now(self._scheduler.now_us))
+        return node.running.wall_clock.wall_ms(node.now(self._scheduler.now_us))
 
     def check(self, node: SimNode, on_checked: OnChecked) -> None:
         """Ask a node that is up whether the cluster has converged, as an operator would."""
@@ -258,7 +258,7 @@ class Requests:
         self._reply(operation)
 
     def _stored_entry(self, replica: Replica, key: Key) -> Register | None:
-        entry = replica.get(key)
+        entry = replica.rows.get(key)
         return None if entry is None else as_register(entry)
 
     def _invoke(

@@ -115,7 +115,7 @@ class SimRuntime:
         for address, until_us in list(state.needed_until_us.items()):
             if now_us < until_us:
                 self._dial(node, address)
-        node.running.sample_lag(node.now(now_us))
+        node.running.lag.sample(node.now(now_us))
         self._feed(node, Replica.ping_if_silent)
         if state.measure_if_due(node, now_us, self._rng, is_steady=self.is_load_steady):
             self._feed(node, state.vitals_input())

@@ -108,11 +108,11 @@ class SimulatedNode:
         ]
 
     async def read(self, name: TypedKey) -> None:
-        self.replica.get(_key_of(name))
+        self.replica.rows.get(_key_of(name))
 
     async def read_all(self, names: Sequence[TypedKey]) -> list[Digests]:
         wall_ms = self._now().wall_ms
-        entries = (self.replica.get(_key_of(name)) for name in names)
+        entries = (self.replica.rows.get(_key_of(name)) for name in names)
         values = (() if entry is None else live_values(entry, wall_ms) for entry in entries)
         return [digests_of([value.body for value in each]) for each in values]
 

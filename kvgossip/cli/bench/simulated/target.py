@@ -110,7 +110,10 @@ async def _start(nodes: Sequence[SimulatedNode], first: SimulatedNode, progress:
         node.start()
     for index, node in enumerate(nodes):
         progress.advance(index / len(nodes))
-        while node.replica.is_bootstrapping or node.replica.cluster_id != first.replica.cluster_id:
+        while (
+            node.replica.bootstrap.is_unready
+            or node.replica.peers.local_cluster.identity.id != first.replica.peers.local_cluster.identity.id
+        ):
             if now_s() > READY_TIMEOUT_S:
                 raise CommandError(f"the nodes were not ready within {READY_TIMEOUT_S:.0f} s")
             await asyncio.sleep(POLL_S)

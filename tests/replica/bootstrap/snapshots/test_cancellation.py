@@ -49,7 +49,7 @@ class Join:
 
         def receive_tampered(replica: Replica, sender: Address, data: bytes, now: Now) -> None:
             message, news = codec.decode_frame(data)
-            is_copy = replica.is_bootstrapping and isinstance(message, COPY_MESSAGES)
+            is_copy = replica.bootstrap.is_unready and isinstance(message, COPY_MESSAGES)
             if not is_copy and (tampered := self.tamper(message)) is not None:
                 receive(replica, sender, codec.encode(tampered, news), now)
 
@@ -81,7 +81,7 @@ class Join:
         key, value = kv(name), Value(name.encode().ljust(self.value_bytes))
         self.harness.cluster.requests.write(self.first, key, value, None, lambda _: None)
         self.harness.wait(lambda: self.harness.has_key(self.first, key), 1_000, step_ms=1)
-        dot: Dot = decode_entry(key, self.first.running._components.group_commit.find(key)).dot
+        dot: Dot = decode_entry(key, self.first.running.group_commit.find(key)).dot
         reports: list[WriteAckReport] = []
         self.harness.cluster.requests.find_copies(self.first, dot, goal, wait_ms, reports.append)
         self.harness.wait(lambda: bool(reports), 2 * wait_ms)
@@ -109,7 +109,7 @@ def test_a_replacement_acknowledges_majority_writes_during_its_copy(join: Join, 
         join.harness.run(100)
     assert join.transfer_count == 1
     assert [join.write(), join.read(), join.write()] == [True] * 3
-    assert join.joining[0].running.is_bootstrapping
+    assert join.joining[0].running.bootstrap.is_unready
     assert not join.harness.count("snapshots_failed")
 
 

@@ -78,8 +78,8 @@ class Copy:
 
     def finish(self) -> tuple[int, int]:
         """Wait until the new node serves. Return how many snapshots it has ingested, and how many failed."""
-        self.run_until(lambda: not self.new.running.is_bootstrapping)
-        assert not self.new.running.is_incomplete
+        self.run_until(lambda: not self.new.running.bootstrap.is_unready)
+        assert not self.new.running.bootstrap.is_incomplete
         assert self.new.running.status().entry_count >= ROW_COUNT
         self.harness.run_and_check(3_000)
         new, source = self.new.running.status(), self.source.running.status()
@@ -122,7 +122,7 @@ def test_both_ends_need_their_connection_until_the_last_block_has_arrived(copy: 
 
 def test_progress_shows_before_any_row_is_stored(copy: Copy) -> None:
     copy.run_to_the_middle()
-    lag = copy.new.running.lag(copy.new.now(copy.harness.scheduler.now_us))
+    lag = copy.new.running.lag.read(copy.new.now(copy.harness.scheduler.now_us).monotonic_ms)
     assert lag is not None
     assert 0 < lag.received_entries < ROW_COUNT
     assert lag.missing_entries == ROW_COUNT - lag.received_entries
@@ -137,7 +137,7 @@ def test_a_node_stays_incomplete_on_disk_until_an_exchange_has_followed(copy: Co
     copy.harness.cluster.crash(copy.new, is_power_loss=True)
     copy.harness.cluster.start(copy.new)
     copy.harness.run(5_000)
-    assert copy.new.running.is_bootstrapping
+    assert copy.new.running.bootstrap.is_unready
     assert not copy.harness.has_key(copy.new, key)
     heal()
     copy.finish()
@@ -153,8 +153,8 @@ def test_a_transfer_that_takes_long_is_no_stall(copy: Copy) -> None:
         copy.tamper = lambda message: message
         replica.receive(copy.source.address, codec.encode(held.pop(0)), now)
         copy.tamper = hold
-        replica.sample_lag(now)
-        assert not replica.stalls
+        replica.lag.sample(now)
+        assert not replica.lag.read_stalls()
 
     copy.harness.cluster.feed(copy.source, lambda replica, now: replica.handle_vitals(Vitals(0, 0, 0), now))
     copy.tamper = hold
@@ -162,7 +162,7 @@ def test_a_transfer_that_takes_long_is_no_stall(copy: Copy) -> None:
     for _ in range(SILENT_MS // 2_000 + 10):
         copy.harness.cluster.feed(copy.new, deliver_one)
         copy.harness.run(2_000)
-    assert copy.new.running.is_bootstrapping
+    assert copy.new.running.bootstrap.is_unready
     assert not copy.harness.count("snapshots_failed")
 
 
@@ -229,7 +229,7 @@ def test_a_dead_source_leaves_the_node_empty_and_unready(copy: Copy) -> None:
     copy.run_to_the_middle()
     copy.harness.cluster.crash(copy.source, is_power_loss=False)
     copy.harness.run(10_000)
-    assert copy.new.running.is_bootstrapping
+    assert copy.new.running.bootstrap.is_unready
     assert not copy.new.running.status().entry_count
     copy.harness.cluster.start(copy.source)
     assert copy.finish() == (1, 1)
@@ -239,7 +239,7 @@ def test_a_full_disk_refuses_the_snapshot(copy: Copy) -> None:
     copy.run_to_the_middle()
     copy.new.disk.is_full = True
     copy.run_until(lambda: copy.harness.count("snapshots_failed") == 1)
-    assert copy.new.running.is_bootstrapping
+    assert copy.new.running.bootstrap.is_unready
     copy.new.disk.is_full = False
     assert copy.finish() == (0, 1)
 

@@ -93,11 +93,11 @@ class Sites:
         return written
 
     def holders(self, key: Key) -> set[str]:
-        return {name for name, node in self.nodes.items() if node.replica.get(key) is not None}
+        return {name for name, node in self.nodes.items() if node.replica.rows.get(key) is not None}
 
     def have_converged(self) -> Convergence:
         found = roots(list(self.nodes.values()))
-        bootstrapping = [name for name, node in self.nodes.items() if node.replica.is_bootstrapping]
+        bootstrapping = [name for name, node in self.nodes.items() if node.replica.bootstrap.is_unready]
         return Convergence(
             len(found) == 1 and not bootstrapping, lambda: f"{found.explain()}; {bootstrapping=}"
         )

@@ -152,7 +152,7 @@ def test_a_node_that_is_bootstrapping_is_not_the_gateway() -> None:
     sites.start("b0")
     sites.wait(sites.are_all_alive)
     sites.run(1_000)
-    assert sites["b0"].replica.is_bootstrapping
+    assert sites["b0"].replica.bootstrap.is_unready
     sites.partition("b0", "b1")
     [key] = sites.write("a2", ["new"])
     sites.wait(lambda: "b1" in sites.holders(key), 200)

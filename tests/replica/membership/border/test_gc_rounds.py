@@ -40,7 +40,9 @@ def test_a_far_inner_member_that_does_not_respond_blocks_the_round(lost):
     sites.run(10_000)
     assert sites.holders(KEY) == set(sites.nodes)
     if lost == "ClockTold":
-        assert [peer.member.name for peer in sites[leader].replica.gc_status().blocked_by] == [f"{zone}5"]
+        assert [peer.member.name for peer in sites[leader].replica.gc_coordinator.status().blocked_by] == [
+            f"{zone}5"
+        ]
     sites.drops = lambda sender, receiver, name: False
     sites.wait(lambda: not sites.holders(KEY), 10_000)
 

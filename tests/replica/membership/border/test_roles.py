@@ -66,7 +66,7 @@ def test_small_zones_and_single_zones_have_no_inner_nodes(layout):
 
 def test_no_node_is_inner_while_a_member_runs_the_previous_release():
     sites = start("a1 a2 a3 a4 b1")
-    table = sites["b1"].replica._peers.membership.table
+    table = sites["b1"].replica.peers.membership.table
     current = table.local_member.features
     for features, expected in ((FEATURES_MIN, True), (current, False)):
         table.set_local_member(replace(table.local_member, features=features))
@@ -129,7 +129,7 @@ def test_a_partition_is_one_fact_about_a_zone():
         lambda: all(states(sites, name, far_zone[name[0]]) == {"down"} for name in sites.nodes), 30_000
     )
     assert reported(sites, "a6", "member-down") == set(names("b", 6).split())
-    assert not any(node.replica.has_majority for node in sites.nodes.values())
+    assert not any(node.replica.peers.membership.table.has_majority for node in sites.nodes.values())
     sites.write("b6", ["from b"])
     sites.run(2_000)
     sites.blocked_links.clear()

@@ -58,7 +58,7 @@ def test_a_write_at_a_large_branch_crosses_its_uplink_once():
 @pytest.mark.long
 def test_a_detour_ends_when_the_direct_link_returns():
     sites = star(*SMALL)
-    assert sites["a1"].replica.is_forwarded(sites["b1"].address)
+    assert sites["a1"].replica.peers.routes.is_forwarded(sites["b1"].address)
     sites.blocked_links.clear()
     sites.run(15_000)
     sites.messages.clear()

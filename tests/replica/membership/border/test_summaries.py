@@ -9,7 +9,7 @@ HOUR_MS = 3_600_000
 
 
 def table(sites, name):
-    return sites[name].replica._peers.membership.table
+    return sites[name].replica.peers.membership.table
 
 
 @pytest.mark.long
@@ -50,7 +50,9 @@ def test_a_minority_of_wrong_clocks_is_corrected_wherever_it_is(wrong):
         sites.run(45_000)
         for name, node in sites.nodes.items():
             expected_ms = -step_ms * (name in wrong.split())
-            assert node.replica.clock_correction_ms == pytest.approx(expected_ms, abs=1_000), name
+            assert node.replica.wall_clock.offsets.correction_ms == pytest.approx(expected_ms, abs=1_000), (
+                name
+            )
 
 
 @pytest.mark.long
@@ -60,7 +62,7 @@ def test_the_loads_of_far_inner_members_arrive_and_are_added_up():
         report_vitals(sites, memory_bytes)
         sites.run(20_000)
         assert {view.member.load.memory_bytes for view in views(sites, "a6").values()} == {memory_bytes}
-        total = sites["a6"].replica.aggregate("memory_bytes", sites["a6"].now)
+        total = sites["a6"].replica.aggregation.aggregate("memory_bytes", sites["a6"].now.monotonic_ms)
         assert (total.count, total.sum) == (12, 12 * memory_bytes)
 
 
