@@ -19,7 +19,6 @@ from kvgossip.model.tokens.session_token import Session, encode_session
 from kvgossip.replica.bootstrap.phases import BootstrapPhase
 from kvgossip.replica.components import Components
 from kvgossip.replica.interface.effects import Now
-from kvgossip.replica.interface.results import Rejected, RejectReason
 from kvgossip.replica.interface.status import MemberStatus, ReplicaStatus
 from kvgossip.replica.membership.border.roles import BORDER_SIZE
 from kvgossip.replica.membership.cluster_search import AwaitedContacts
@@ -103,36 +102,7 @@ class ReplicaQueries:
             return session.requiring_horizon(horizon_state.latest.id)
         return session
 
-    # -- wall time
-
-    # -- write admission
-
-    def put_rejection(self) -> Rejected | None:
-        """Return the rejection that a PUT would get now, if any. A delete may still be accepted."""
-        return self.admission.rejection() or self.admission.disk_full_rejection()
-
-    @property
-    def is_overloaded(self) -> bool:
-        """True while writes are rejected because too many bytes are waiting for the disk."""
-        rejection = self.admission.rejection()
-        return rejection is not None and rejection.reason is RejectReason.OVERLOADED
-
     # -- bootstrap
-
-    @property
-    def is_waiting_for_seeds(self) -> bool:
-        """True while an empty node waits for its seeds to respond."""
-        return self.bootstrap.phase is BootstrapPhase.DISCOVERING
-
-    @property
-    def is_closed_standalone(self) -> bool:
-        """True while a node is unready because it stored data alone, and its seeds may have other data."""
-        return self.bootstrap.standalone.reason is not None
-
-    @property
-    def is_restoring(self) -> bool:
-        """True while a node that was restored from a backup looks for a peer to catch up with."""
-        return self.bootstrap.phase is BootstrapPhase.RESTORED
 
     @property
     def why_incomplete(self) -> str | None:

@@ -13,7 +13,8 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX, UNREACHED_SEEDS_WARNING
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.permissions import Action
-from kvgossip.replica.replica import Replica
+from kvgossip.replica.bootstrap.catch_up import CatchUp
+from kvgossip.replica.writes.admission import Admission
 from kvgossip.runtime.node import Node
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.in_process import run_in_process
@@ -30,9 +31,9 @@ def behind(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
     monkeypatch.setattr("kvgossip.client.http.failover.FAILOVER_TIMEOUT_S", DEADLINE_S)
     with serving(memory_node("behind")) as server:
         cause = property(
-            lambda replica: HealthProblem.CATCHING_UP if replica is server.node.replica else None
+            lambda each: HealthProblem.CATCHING_UP if each is server.node.replica.catch_up else None
         )
-        monkeypatch.setattr(Replica, "catch_up_cause", cause)
+        monkeypatch.setattr(CatchUp, "cause", cause)
         server.put("/v1/kv/app/a", b"1")
         yield server
 
@@ -80,7 +81,7 @@ def test_the_anonymous_health_check_passes_unless_writes_fail(
 
     monkeypatch.setattr(Client, "request_json", reject)
     assert run_in_process("status", "--local", "--url", url(behind)).returncode == ExitCode.OK
-    monkeypatch.setattr(Replica, "read_only_because", "the disk failed")
+    monkeypatch.setattr(Admission, "read_only_reason", "the disk failed")
     assert run_in_process("status", "--local", "--url", url(behind)).returncode == ExitCode.UNHEALTHY
 
 
@@ -88,7 +89,7 @@ def test_warnings_still_reach_commands(behind: RunningServer, monkeypatch: pytes
     monkeypatch.setattr(Node, "unreached_seeds", lambda node: ["seed:7701"])
     assert UNREACHED_SEEDS_WARNING.encode() in behind.get("/readyz").body
     assert "never reached seed seed:7701" in run_in_process("export", "--url", url(behind)).stderr
-    monkeypatch.setattr(Replica, "read_only_because", "the disk failed")
+    monkeypatch.setattr(Admission, "read_only_reason", "the disk failed")
     check_complete(Client(url(behind)), Action.READ)
     with pytest.raises(CommandError, match=READ_ONLY_PREFIX):
         check_complete(Client(url(behind)), Action.WRITE)

@@ -5,11 +5,9 @@ from unittest.mock import patch
 
 import pytest
 
-from kvgossip.model.health import HealthProblem
 from kvgossip.replica.component import Component, ComponentRegistry
 from kvgossip.replica.interface.effects import Now
-from kvgossip.replica.quorums.write_acks import AckGoal
-from tests.replica.manual_replica import ManualReplica, kv, run
+from tests.replica.manual_replica import ManualReplica, kv
 
 
 def components_with(node: ManualReplica, method: str) -> list[object]:
@@ -27,18 +25,10 @@ def components_with(node: ManualReplica, method: str) -> list[object]:
     return [component for component in found.values() if method in vars(type(component))]
 
 
-def catch_up_and_leave(node: ManualReplica) -> None:
-    run([node, ManualReplica("n2", seeds=["n1"], start=2)], 1_000)
-    node.replica.begin_catch_up(HealthProblem.PAUSED, node.now)
-    node.replica.catch_up_with(AckGoal(2), node.now, wait_ms=1_000)
-    node.replica.check_convergence(node.now)
-    node.replica.leave(node.now)
-
-
 CALLS: dict[str, Callable[[ManualReplica], object]] = {
     "next_deadline_ms": lambda node: node.replica.next_deadline_ms(),
     "handle_timer": lambda node: node.replica.handle_timer(node.now),
-    "react": catch_up_and_leave,
+    "react": lambda node: node.replica._registry.react(node.now),
     "handle_committed": lambda node: node.write(kv("a"), b"1"),
     "check_invariants": lambda node: node.replica.check_invariants(),
     "stage": lambda node: node.replica._registry.stage(),
@@ -59,6 +49,10 @@ def test_every_component_hook_is_called(name: str, monkeypatch: pytest.MonkeyPat
             return method(self, *args, **keywords)
 
         monkeypatch.setattr(kind, name, spy)
+    if name == "react":
+        for kind in {type(component) for component in components_with(node, "has_work")}:
+            if issubclass(kind, Component):
+                monkeypatch.setattr(kind, "has_work", lambda _: True)
     registry = node.replica._registry
     registry.__init__(registry._components)  # so that it finds the spies
     CALLS[name](node)

@@ -15,6 +15,7 @@ from kvgossip.model.member import Member, MemberClaim
 from kvgossip.model.pubsub import ProcessId, Publication, Topic, TopicKind
 from kvgossip.model.redis_offer import RedisOffer, RedisRole
 from kvgossip.replica.membership.swim.dissemination import record_bytes
+from kvgossip.replica.writes.admission import Admission
 from kvgossip.resp.failover import discoveries
 from kvgossip.resp.failover.announcements import REFUSED
 from kvgossip.resp.failover.discoveries import find_address
@@ -40,8 +41,12 @@ def no_pauses(monkeypatch):
 @pytest.fixture
 def make_unfit(monkeypatch):
     unfit = []
-    problem = property(lambda replica: HealthProblem.DISK_FAILED if replica in unfit else None)
-    monkeypatch.setattr("kvgossip.replica.replica.Replica.disk_problem", problem)
+    problem = property(
+        lambda admission: (
+            HealthProblem.DISK_FAILED if any(admission is each.admission for each in unfit) else None
+        )
+    )
+    monkeypatch.setattr(Admission, "health_problem", problem)
 
     @contextmanager
     def make_unfit(port):

@@ -190,7 +190,9 @@ def test_a_replacement_that_leaves_no_string_covers_earlier_fields(is_clock_wron
     with cluster(2) as ports:
         early, late = (port.connect() for port in ports)
         if is_clock_wrong:
-            monkeypatch.setattr(type(ports[1].node.replica), "clock_offset_ms", lambda *_: -3_600_000)
+            monkeypatch.setattr(
+                type(ports[1].node.replica.wall_clock.offsets), "offset_ms", lambda *_: -3_600_000
+            )
         partition(ports[0], ports[1:])
         early.pipeline(*[f"hset {name} f v" for name in "abc"])
         written_ms = ports[0].node.now().wall_ms

@@ -9,6 +9,7 @@ import pytest
 
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.member import AccountMode
+from kvgossip.replica.writes.admission import Admission
 from kvgossip.resp.failover import discoveries
 from kvgossip.runtime.settings import Settings, SettingsError
 from tests.resp.port import Client, cluster, encode, redis_port
@@ -154,7 +155,7 @@ def test_a_full_disk_declines_unless_all_are_full(port, monkeypatch, peer_troubl
         for troubles in (("disk-full",), peer_troubles)
     ]
     with monkeypatch.context() as patch:
-        patch.setattr(type(port.node.replica), "disk_problem", property(lambda _: HealthProblem.DISK_FULL))
+        patch.setattr(Admission, "health_problem", property(lambda _: HealthProblem.DISK_FULL))
         patch.setattr(type(port.node.replica), "members", lambda *_: members)
         assert bool(port.connect()("sentinel masters")) == bool(peer_troubles)
 

@@ -21,6 +21,7 @@ import pytest
 from kvgossip.api.server import start_api
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
+from kvgossip.replica.health.lag.meter import LagMeter
 from kvgossip.replica.interface.results import Written
 from kvgossip.resp.server import start_redis
 from kvgossip.runtime.event_loop import run
@@ -275,8 +276,8 @@ async def measuring_resources(trial: Trial) -> None:
 
 async def measuring_lag(trial: Trial) -> None:
     trial.patch.setattr("kvgossip.runtime.node.SAMPLE_INTERVAL_MS", 10)
-    node = await trial.start()
-    trial.fail_once(type(node.replica), "sample_lag")
+    await trial.start()
+    trial.fail_once(LagMeter, "sample")
     await trial.had_outage("measuring-lag")
 
 

@@ -251,7 +251,7 @@ def test_closed_loop_clients_converge_on_shared_commits(
                     if count > 1:
                         put(key, count - 1)
 
-                node.begin_put(kv(key), Value(b"v"), reply)
+                node.begin_write(Write(kv(key), Value(b"v")), reply)
 
             gate.set()
             await until_async(lambda: engine.is_idle)
@@ -288,12 +288,12 @@ def test_nothing_is_staged_during_the_commit_delay(monkeypatch: pytest.MonkeyPat
             def put_one_per_iteration(count: int) -> None:
                 if count > 1:
                     asyncio.get_running_loop().call_soon(put_one_per_iteration, count - 1)
-                node.begin_put(kv(f"later {count}"), Value(b"v"), results.append)
+                node.begin_write(Write(kv(f"later {count}"), Value(b"v")), results.append)
 
             node._require_engine()._commit_delay._do_clients_return = True
             for index in range(5):
-                node.begin_put(kv(f"{index}"), Value(b"v"), lambda _: None)
-            node.begin_put(kv("last"), Value(b"v"), lambda _: put_one_per_iteration(6))
+                node.begin_write(Write(kv(f"{index}"), Value(b"v")), lambda _: None)
+            node.begin_write(Write(kv("last"), Value(b"v")), lambda _: put_one_per_iteration(6))
             await until_async(lambda: len(results) == 6)
             assert staged == [6, 6]
 
@@ -312,7 +312,7 @@ def test_timer_ends_the_commit_delay_if_the_clients_stay_away(
             await until_async(lambda: engine.is_idle)
             engine._commit_delay._do_clients_return = True
             engine._commit_delay.record_answered(10)
-            node.begin_put(kv("k"), Value(b"v"), results.append)
+            node.begin_write(Write(kv("k"), Value(b"v")), results.append)
             await asyncio.sleep(0)
             assert engine._delay_timer is not None
             await until_async(lambda: results)
@@ -339,9 +339,9 @@ def test_plain_write_does_not_wait_for_writes_that_wait_for_their_copies(
                 results.append(written)
 
             for index in range(10):
-                node.begin_put(kv(f"{index}"), Value(b"v"), wait_for_copies)
+                node.begin_write(Write(kv(f"{index}"), Value(b"v")), wait_for_copies)
             await until_async(lambda: len(results) == 10)
-            node.begin_put(kv("plain"), Value(b"v"), results.append)
+            node.begin_write(Write(kv("plain"), Value(b"v")), results.append)
             await until_async(lambda: len(results) == 11)
 
     run(main())
@@ -380,7 +380,7 @@ def test_burst_of_large_values_is_split_across_commits(monkeypatch: pytest.Monke
             sizes = commit_sizes(node, monkeypatch)
             results: list[Result | KvGossipError] = []
             for index in range(18):
-                node.begin_put(kv(f"{index}"), Value(bytes(1 << 20)), results.append)
+                node.begin_write(Write(kv(f"{index}"), Value(bytes(1 << 20))), results.append)
             await until_async(lambda: len(results) == 18)
             assert all(isinstance(result, Written) for result in results)
             assert max(sizes) <= 4
@@ -403,7 +403,7 @@ def test_writes_are_rejected_when_a_hung_disk_fills_the_queue(monkeypatch: pytes
             monkeypatch.setattr(node._store, "write", hung)
             results: list[Result | KvGossipError] = []
             for index in range(10_000):
-                node.begin_put(kv(f"k{index}"), Value(bytes(1_000)), results.append)
+                node.begin_write(Write(kv(f"k{index}"), Value(bytes(1_000))), results.append)
                 if index % 100 == 0:
                     await asyncio.sleep(0)
             rejected_count = len(results)
@@ -495,7 +495,7 @@ def test_each_subscriber_gets_a_commit_once_even_if_another_raises() -> None:
             engine = node._require_engine()
             for subscriber in (failing, working, working):
                 engine.subscribe_to_commits(subscriber)
-            node.begin_put(kv("k"), Value(b"v"), lambda result: calls.append(type(result).__name__))
+            node.begin_write(Write(kv("k"), Value(b"v")), lambda result: calls.append(type(result).__name__))
             await until_async(lambda: "Written" in calls)
             assert calls == ["failing", "working", "Written"]
             assert engine.internal_errors == 1

@@ -14,7 +14,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.model.ledger_row import ROW_PREFIX
 from kvgossip.model.member import AccountMode
-from kvgossip.replica.replica import Replica
+from kvgossip.replica.writes.committed_rows import RowReader
 from kvgossip.replica.writes.operations import Write
 from kvgossip.runtime.accounts.enforcement import DAMAGED_REASON
 from kvgossip.security.auth.ledger import AccountChange, Edit
@@ -198,7 +198,7 @@ def test_rows_that_could_not_be_read_are_read_again_before_the_node_resumes(
         raise CorruptRowError("the block is corrupt")
 
     with monkeypatch.context() as patch:
-        patch.setattr(Replica, "scan_bytes", fail)
+        patch.setattr(RowReader, "scan_bytes", fail)
         second = cluster.start("n1", first, is_on_disk=True, accounts=cluster.file("n1"))
         until(lambda: len(failures) > 1, "the node has synced, and has tried again")
         assert second.node.accounts.mode is AccountMode.SUSPENDED

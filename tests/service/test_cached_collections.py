@@ -15,6 +15,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_element_key, make_key
 from kvgossip.model.tokens.session_token import decode_session
+from kvgossip.replica.bootstrap.phases import Bootstrap
 from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.writes.operations import Increment, Touch, Write
 from kvgossip.resp import pipeline
@@ -280,7 +281,7 @@ def test_a_node_that_becomes_incomplete_reports_no_cached_absence(monkeypatch):
             for send, request in reads * 3:
                 await send(request)
             # The first read follows this input at once, before the engine's next pump.
-            ends.node._engine._feed(monkeypatch.setattr, type(ends.node.replica), "is_incomplete", True)
+            ends.node._engine._feed(monkeypatch.setattr, Bootstrap, "is_incomplete", True)
             for send, request in reads * 3:
                 assert (await send(request)).startswith((b"-TRYAGAIN", b"HTTP/1.1 503")), request
             monkeypatch.undo()

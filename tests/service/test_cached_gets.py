@@ -243,7 +243,12 @@ def test_the_cache_is_emptied_when_all_responses_change(monkeypatch, change):
                 lambda: (node._store.reseed(4_711), node.replica.group_commit.handle_reseeded())
             )
         else:
-            monkeypatch.setattr(type(node.replica), "clock_correction_ms", 5)
+            monkeypatch.setattr(
+                type(node.replica.wall_clock.offsets),
+                "correction_ms",
+                property(lambda _: 5, lambda *_: None),
+                raising=False,
+            )
         server.put("/v1/kv/other", b"v")
         for _ in range(3):
             assert (

@@ -192,7 +192,7 @@ def test_a_session_gets_all_deletes_of_a_listing_with_many_tombstones(monkeypatc
                 patch.setattr(scan, "view_of", None)  # none of these rows needs a view
                 patch.setattr(scan, "View", None)
                 if not is_in_clock:
-                    patch.setattr(type(node.replica), "clock", NodeClock({}))
+                    patch.setattr(node.replica.group_commit, "committed_clock", NodeClock({}))
                 assert await count_hits(ends, "kv?prefix=a/") == (2 if is_in_clock else 0)
                 token = SESSION.search(await ends.http("kv?prefix=a/", "Kv-Session: new"))[0]
             observed = decode_session(node.secret, token.decode()).observed.join(

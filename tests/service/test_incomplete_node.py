@@ -18,7 +18,8 @@ from kvgossip.cli.watch.event_stream import follow
 from kvgossip.client.retry import remove
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.replica.bootstrap import copy_progress, phases
-from kvgossip.replica.replica import Replica
+from kvgossip.replica.bootstrap.phases import Bootstrap
+from kvgossip.replica.writes.operations import Write
 from kvgossip.service.keyspace import staging
 from tests.resp.port import Error, redis_port
 from tests.waiting import DEADLINE_S, until
@@ -63,7 +64,11 @@ def port(tmp_path_factory):
 def incomplete(monkeypatch):
     """The replicas in this list are incomplete."""
     replicas = []
-    monkeypatch.setattr(Replica, "is_incomplete", property(lambda replica: replica in replicas))
+    monkeypatch.setattr(
+        Bootstrap,
+        "is_incomplete",
+        property(lambda bootstrap: any(bootstrap is each.bootstrap for each in replicas)),
+    )
     return replicas
 
 
@@ -207,7 +212,7 @@ def test_a_conditional_write_is_checked_when_it_is_staged(port, monkeypatch, que
 
     def enqueue_behind_a_delete(*arguments):
         monkeypatch.undo()
-        port.node.begin_delete(make_key(Kind.KV, b"queued"), lambda _: None)
+        port.node.begin_write(Write(make_key(Kind.KV, b"queued"), None), lambda _: None)
         return batcher.enqueue(*arguments)
 
     monkeypatch.setattr(batcher, "enqueue", enqueue_behind_a_delete)

@@ -12,7 +12,6 @@ from kvgossip.cli.watch.file_sync import MANIFEST, DirectoryMirror
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.tokens.watch_token import WatchToken, encode_token
-from kvgossip.replica.replica import Replica
 from tests.api.server import memory_node, serving
 from tests.waiting import until
 
@@ -94,7 +93,7 @@ def test_a_dead_seed_does_not_block_the_watches_of_the_same_cluster(site, monkey
     clock = site.node.replica.group_commit.committed_clock
     for seen in (NodeClock(), clock, clock.join(OLD_WRITES)):
         assert resume(site, seen).status == 200
-    monkeypatch.setattr(Replica, "gc_horizon", GcHorizon(20, clock))
+    monkeypatch.setattr(site.node.replica.horizon_state, "effective", GcHorizon(20, clock))
     assert resume(site, clock, GcHorizon(9, clock)).status == 200
 
 

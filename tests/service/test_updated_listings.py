@@ -128,7 +128,9 @@ def test_a_collected_tombstone_leaves_the_index(monkeypatch):
             cache, read, key = ends.node.read_cache, ends.node.replica.rows.read, put("a/2").key
             size_before = cache.size_bytes
             await ends.node.change([put("a/2", None)])
-            monkeypatch.setattr(ends.node.replica, "read", lambda each: None if each == key else read(each))
+            monkeypatch.setattr(
+                ends.node.replica.rows, "read", lambda each: None if each == key else read(each)
+            )
             assert body_of(await ends.http("kv?prefix=a/&keys", "Kv-Session: new"))["keys"] == ["a/1", "a/3"]
             cache.check_invariants()
             assert cache.size_bytes < size_before - listing_index.ROW_BYTES - listing_index.DOT_BYTES
@@ -170,7 +172,7 @@ def test_too_many_changes_or_a_failed_read_lead_to_a_scan(monkeypatch):
             assert node.read_cache.size_bytes == 0
             await warm(ends, target)
             await node.change([put("a/new")])
-            monkeypatch.setattr(node.replica, "read", fail)
+            monkeypatch.setattr(node.replica.rows, "read", fail)
             assert not await is_hit(ends, target)
 
     asyncio.run(main())

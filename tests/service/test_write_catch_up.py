@@ -102,7 +102,7 @@ def test_catching_up_leaves_time_for_the_acknowledgments(server, spy, target, wa
 
 
 def test_a_probe_leaves_the_whole_time_for_the_acknowledgments(server, spy, monkeypatch):
-    monkeypatch.setattr(type(server.node.replica), "is_known_reachable", lambda *_: False)
+    monkeypatch.setattr(server.node.replica.write_acks, "is_known_reachable", lambda *_: False)
     assert server.call("POST", "/v1/kv/probed?add=1&copies=all&max-wait=0.75").body == b"1\n"
     assert spy.waits_ms == [750, 750]
 

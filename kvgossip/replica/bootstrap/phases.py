@@ -217,6 +217,21 @@ class Bootstrap(Component):
         return self.phase in (BootstrapPhase.DISCOVERING, BootstrapPhase.RESTORED)
 
     @property
+    def is_waiting_for_seeds(self) -> bool:
+        """True while an empty node waits for its seeds to respond."""
+        return self.phase is BootstrapPhase.DISCOVERING
+
+    @property
+    def is_restoring(self) -> bool:
+        """True while a node that was restored from a backup looks for a peer to catch up with."""
+        return self.phase is BootstrapPhase.RESTORED
+
+    @property
+    def is_closed_standalone(self) -> bool:
+        """True while a node is unready because it stored data alone, and its seeds may have other data."""
+        return self.standalone.reason is not None
+
+    @property
     def is_incomplete(self) -> bool:
         """True if this node knows that its cluster has data that it has not copied.
 

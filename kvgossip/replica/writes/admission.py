@@ -89,6 +89,16 @@ class Admission:
         return self._closed_reason is not None
 
     @property
+    def is_overloaded(self) -> bool:
+        """True while writes are rejected because too many bytes are waiting for the disk."""
+        rejection = self.rejection()
+        return rejection is not None and rejection.reason is RejectReason.OVERLOADED
+
+    def put_rejection(self) -> Rejected | None:
+        """Return the rejection that a PUT would get now, if any. A delete may still be accepted."""
+        return self.rejection() or self.disk_full_rejection()
+
+    @property
     def read_only_reason(self) -> str | None:
         """Why writes are failing: the node is closed, a commit has stalled or failed, or the disk is full."""
         if self._closed_reason is not None:

@@ -27,14 +27,14 @@ async def publish_seeds(
     """Publish the addresses whenever DNS changes them, and also every ``interval_s``, until canceled."""
 
     def publish_addresses() -> None:
-        if not replica.is_waiting_for_seeds:
+        if not replica.bootstrap.is_waiting_for_seeds:
             seeds.requires_all_seeds = False  # only the first wait needs them all
         publish_seed_addresses(seeds, transport, engine)
 
     async def publish_pending_seeds() -> None:
         """Report each change to the pending seeds, until the replica stops waiting for them."""
         published = None
-        while replica.is_waiting_for_seeds:
+        while replica.bootstrap.is_waiting_for_seeds:
             connecting = filter(transport.may_connect, seeds.addresses())
             pending = [*seeds.pending_names(), *connecting]
             if pending != published:

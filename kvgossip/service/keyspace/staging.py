@@ -60,7 +60,7 @@ def check_accepts_values(keyspace: Keyspace) -> None:
 
     A node with a full disk still accepts deletes, so it would remove the old data and then reject the new.
     """
-    rejection = keyspace.caller.node.replica.put_rejection()
+    rejection = keyspace.caller.node.replica.admission.put_rejection()
     if rejection is not None:
         raise rejection_error(keyspace.caller, Key(b""), rejection)
 

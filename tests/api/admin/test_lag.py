@@ -10,7 +10,6 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.replica.health.lag.meter import LagMeter
 from kvgossip.replica.interface.status import Lag, LagReason, Stall, StallCause
-from kvgossip.replica.replica import Replica
 from tests.api.admin.test_bootstrapping_nodes import Captured, bootstrapping_node, run
 from tests.api.server import RunningServer, memory_node, serving
 from tests.runtime.disk.hung_disk import hung_disk, recover, stall
@@ -47,7 +46,7 @@ def test_the_estimate_reaches_the_metrics_and_the_command(
     monkeypatch: pytest.MonkeyPatch, capsys: Captured
 ) -> None:
     lags = [BEHIND]
-    monkeypatch.setattr(Replica, "lag", lambda replica, now: lags[-1])
+    monkeypatch.setattr(LagMeter, "read", lambda *_: lags[-1])
     with serving(memory_node("n1")) as server:
         assert gauges(server) == {
             "behind": "1.0",

@@ -225,7 +225,7 @@ def test_read_error_does_not_affect_other_lines(
     def fail(keys: Sequence[Key]) -> None:
         raise RuntimeError("a bug")
 
-    monkeypatch.setattr(server.node.replica, "read_many", fail)
+    monkeypatch.setattr(server.node.replica.rows, "read_many", fail)
     bug, put = send(server, {"op": "get", "key": "a"}, {"op": "put", "key": "b/after", "value": "1"})
     assert problem(bug) == (500, "internal-error")
     assert put["status"] in (201, 204)
@@ -319,7 +319,7 @@ def test_client_that_does_not_read_causes_backpressure(monkeypatch: pytest.Monke
         def is_blocked() -> bool:
             return any(conn._writer.deadline_s < inf for conn in server.api._connections.opened)
 
-        monkeypatch.setattr(server.node.replica, "read_many", count)
+        monkeypatch.setattr(server.node.replica.rows, "read_many", count)
         with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as raw:
             raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
             raw.sendall(HEAD + b"\r\n" + chunk(b'{"op":"get","key":"big"}\n' * 500))

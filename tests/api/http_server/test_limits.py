@@ -156,8 +156,8 @@ def test_a_bug_in_a_handler_is_a_problem_document(monkeypatch: pytest.MonkeyPatc
     node = memory_node()
     with serving(node) as server:
         server.put("/v1/kv/a", b"x")
-        monkeypatch.setattr(node.replica, "read", None)
-        monkeypatch.setattr(node.replica, "read_many", None)
+        monkeypatch.setattr(node.replica.rows, "read", None)
+        monkeypatch.setattr(node.replica.rows, "read_many", None)
         response = server.get("/v1/kv/a")
         assert (response.status, response.problem) == (500, "internal-error")
         assert server.get("/livez").status == 200

@@ -38,7 +38,7 @@ def test_put_after_expiry_creates_key_without_ttl(server: RunningServer) -> None
 
 
 def test_ttl_uses_corrected_clock(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server.node.replica, "wall_ms", lambda now: 1_000_000)
+    monkeypatch.setattr(server.node.replica.wall_clock, "wall_ms", lambda now: 1_000_000)
     server.put("/v1/kv/corrected?ttl=1.5", b"x")
     assert server.get("/v1/kv/corrected").headers["kv-expires"] == "1001500"
 

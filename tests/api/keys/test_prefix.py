@@ -108,7 +108,7 @@ def test_aborted_stream_ends_with_problem_and_no_final_chunk(
             raise CorruptRowError("a row is torn")
         return read(start, *args, **kwargs)
 
-    monkeypatch.setattr(server.node.replica, "scan", corrupt_scan)
+    monkeypatch.setattr(server.node.replica.rows, "scan", corrupt_scan)
     with pytest.raises(IncompleteRead) as broken:
         server.call("GET", "/v1/kv?prefix=torn/", headers=LINES)
     *_, last = broken.value.partial.splitlines()

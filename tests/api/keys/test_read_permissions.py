@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 import pytest
 
 from kvgossip.model.ids import Key
-from kvgossip.replica.replica import Replica
+from kvgossip.replica.writes.committed_rows import RowReader
 from tests.api.fake_authenticator import request_as, trusting_node
 from tests.api.server import RunningServer, serving
 
@@ -105,14 +105,14 @@ def test_unreadable_keys_are_not_scanned(server: RunningServer, monkeypatch: pyt
     fill(server, "kv", [f"many/{number:04}" for number in range(2_000)])
     fill(server, "kv", ["many/0500/mine", "many/1500/mine"])
     read: list[Key] = []
-    scan = Replica.scan
+    scan = RowReader.scan
 
-    def recording_scan(self: Replica, *bounds: Key, **limits: int) -> object:
+    def recording_scan(self: RowReader, *bounds: Key, **limits: int) -> object:
         rows = scan(self, *bounds, **limits)  # type: ignore[arg-type]
         read.extend(row[0] for row in rows)
         return rows
 
-    monkeypatch.setattr(Replica, "scan", recording_scan)
+    monkeypatch.setattr(RowReader, "scan", recording_scan)
     readable = ["many/0500/mine", "many/1500/mine"]
     assert listed(server, "read many/0500/,read many/1500/", "kv") == readable
     assert [key[1:].decode() for key in read] == readable

@@ -10,7 +10,7 @@ import pytest
 
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.model.health import HealthProblem
-from kvgossip.replica.replica import Replica
+from kvgossip.replica.bootstrap.catch_up import CatchUp
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.telemetry.log import Log
 from tests.api.admin.second_node import QUICK, joined, members_of
@@ -50,8 +50,8 @@ def test_a_restarted_member_is_shown_as_catching_up_until_it_has_caught_up(
     def second_node() -> Node:
         return Node(settings, log=Log(node="n2", cluster="kvgossip", stream=StringIO()))
 
-    def catch_up_cause(replica: Replica) -> HealthProblem | None:
-        return None if replica is server.node.replica else HealthProblem.CATCHING_UP
+    def catch_up_cause(catch_up: CatchUp) -> HealthProblem | None:
+        return None if catch_up is server.node.replica.catch_up else HealthProblem.CATCHING_UP
 
     template = memory_node("n2", seeds=(str(members_of(server)["n1"]["peer"]),), tuning=QUICK)
     settings = replace(template.settings, data_dir=tmp_path, peer_listen=free_addresses(1)[0])
@@ -59,7 +59,7 @@ def test_a_restarted_member_is_shown_as_catching_up_until_it_has_caught_up(
     with serving(second_node()):
         poll_until_shown(tab, "All 2 nodes are healthy")
 
-    monkeypatch.setattr(Replica, "catch_up_cause", property(catch_up_cause))
+    monkeypatch.setattr(CatchUp, "cause", property(catch_up_cause))
     with serving(second_node()) as second:
         poll_until_shown(tab, "1 of 2 nodes is catching up")
         tab.shows("n2 has restarted, and is catching up with the writes that it has missed.")
@@ -67,7 +67,7 @@ def test_a_restarted_member_is_shown_as_catching_up_until_it_has_caught_up(
         monkeypatch.undo()
 
         # After ``catch_up_ms_max``, the node is ready, but still lacks the data.
-        monkeypatch.setattr(Replica, "overdue_catch_up_cause", property(catch_up_cause))
+        monkeypatch.setattr(CatchUp, "overdue_cause", property(catch_up_cause))
         until(lambda: second.get("/readyz").status == 200, "the node is ready")
         for viewer, headline in (
             (second, "This node is catching up"),

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import pytest
 
-from kvgossip.replica.replica import Replica
+from kvgossip.replica.health.lag.meter import LagMeter
 from kvgossip.security.auth.password_hash import credential_id
 from kvgossip.service import key_browser
 from tests.api.admin.test_account_warnings import set_members
@@ -107,7 +107,7 @@ def test_the_cluster_screen_shows_the_lag_until_the_node_has_caught_up(
         (UNKNOWN, ("Time remaining unknown",)),
         (STALLED, ("No progress for 42 s", "is not catching up")),
     ):
-        monkeypatch.setattr(Replica, "lag", lambda replica, now, lag=lag: lag)
+        monkeypatch.setattr(LagMeter, "read", lambda *_, lag=lag: lag)
         tab.open(page(server, SCREENS["cluster"]), width=390)
         for text in words:
             tab.shows(text)

@@ -56,7 +56,7 @@ def test_a_seed_that_appears_withdraws_the_remedy(source, restored, monkeypatch)
     run([restored], 2 * DISCOVERY_MS)
     assert restored.replica.bootstrap.may_skip_wait
     run([source, restored], 2 * SOURCE_TIMEOUT_MS)
-    assert restored.replica.is_restoring
+    assert restored.replica.bootstrap.is_restoring
     assert restored.replica.bootstrap.remedy is None
     assert not restored.replica.bootstrap.may_skip_wait
 

@@ -29,7 +29,7 @@ def cluster(count=2, tuning=None, **policy):
 
 def read_history(node, key):
     replica = node.replica
-    reader = HistoryReader(replica, key, replica.policy_table.policies.find(key), node.now.wall_ms)
+    reader = HistoryReader(replica.rows, key, replica.policy_table.policies.find(key), node.now.wall_ms)
     while not reader.is_done:
         reader.step()
     return reader.finish()

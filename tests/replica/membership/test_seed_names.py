@@ -38,7 +38,7 @@ ONE_HOST_PER_NAME = {
 def test_unusable_addresses_delay_neither_the_start_nor_settling(names) -> None:
     nodes = [start(name, names, wait_for_seeds_ms=60_000) for name in ("n1", "n2")]
     run(nodes, 3_000)
-    assert not any(node.replica.is_waiting_for_seeds for node in nodes)
+    assert not any(node.replica.bootstrap.is_waiting_for_seeds for node in nodes)
     nodes[0].write(kv("k"), b"1")
     run(nodes, 1_000)
     assert all(map(is_settled, nodes))
@@ -50,7 +50,7 @@ def test_empty_nodes_wait_for_the_third_node_behind_their_name() -> None:
     names = {"all:1": ["n1:1", "n2:1", "n3:1", "[fd00::1]:1"]}
     nodes = [start(name, names, wait_for_seeds_ms=60_000) for name in ("n1", "n2")]
     run(nodes, 3_000)
-    assert all(node.replica.is_waiting_for_seeds for node in nodes)
+    assert all(node.replica.bootstrap.is_waiting_for_seeds for node in nodes)
     run(nodes, 60_000)
     (reason,) = [event.fields["reason"] for event in nodes[0].events if event.name == "seeds-silent"]
     assert reason.startswith("no response from all:1 at n3:1 within")

@@ -101,7 +101,7 @@ def _give_up_on_lost_seeds(cluster: Cluster) -> None:
     running = {node.address for node in cluster.up_nodes()}
     for node in cluster.up_nodes():
         if (
-            node.running.is_waiting_for_seeds
+            node.running.bootstrap.is_waiting_for_seeds
             and node.running.bootstrap.may_skip_wait
             and set(node.seeds) - running
         ):

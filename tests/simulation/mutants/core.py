@@ -10,7 +10,7 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "acknowledged-before-commit",
         "replica/replica.py",
-        "        self._group_commit.stage_result(ticket, WriteOutcomes(tuple(outcomes)))\n",
+        "        self.group_commit.stage_result(ticket, WriteOutcomes(tuple(outcomes)))\n",
         "        self._effects.add(Done(ticket, WriteOutcomes(tuple(outcomes))))\n",
         "DurableBeforeSeen",
     ),
@@ -53,10 +53,10 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     # A read returns a staged write that is not durable yet.
     Mutant(
         "read-shows-what-is-staged",
-        "replica/queries.py",
-        "        return self._rows.get(key)\n",
-        "        staged = self._group_commit._staged_row(key)\n"
-        "        return staged.entry if staged else self._rows.get(key)\n",
+        "replica/components.py",
+        "        self.rows = RowReader(self.store, self.element_indexes)\n",
+        "        from kvgossip.replica.reads.staged_store import StagedStore\n"
+        "        self.rows = RowReader(StagedStore(self.store, self.group_commit), self.element_indexes)\n",
         "DurableBeforeSeen",
     ),
     # A commit stores its rows but not the updated node clock.

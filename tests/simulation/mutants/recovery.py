@@ -158,7 +158,7 @@ RECOVERY_MUTANTS = (
     Mutant(
         "address-refusal-ignored",
         "replica/replica.py",
-        "self._peers.handle_address_refused(address, source_ip, now.monotonic_ms)",
+        "self.peers.handle_address_refused(address, source_ip, now.monotonic_ms)",
         "pass",
         "ConflictsAreReported",
         "copied_address_evicts_nobody",

@@ -143,7 +143,7 @@ class SimNode:
     def takes_clients(self) -> bool:
         """True if the node is up, and past the wait for its seeds, in which it rejects all requests."""
         return self.replica is not None and not (
-            self.awaits_silent_seeds and self.replica.is_waiting_for_seeds
+            self.awaits_silent_seeds and self.replica.bootstrap.is_waiting_for_seeds
         )
 
     @property
