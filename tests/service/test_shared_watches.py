@@ -35,7 +35,7 @@ def sharing_nothing(node):
         patch.setattr(SharedReads, "find", lambda *_: None)
         patch.setattr(SharedReads, "add", lambda *_: None)
         patch.setattr(
-            SharedReads, "collection_expiry", lambda _, key: read_collection_expiry(node.replica, key)
+            SharedReads, "collection_expiry", lambda _, key: read_collection_expiry(node.replica.rows, key)
         )
         patch.setattr(node.key_feed.tokens, "encode", encode_token)
         yield
@@ -111,7 +111,7 @@ class Client:
 
     def check_keys(self, kind):
         for name in NAMES:
-            view = read_view(self.node.replica, make_key(kind, name), Caller(self.node).wall_ms)
+            view = read_view(self.node.replica.rows, make_key(kind, name), Caller(self.node).wall_ms)
             is_watched = name.startswith(self.name or self.grant.encode())
             assert self.etags.get(name.decode()) == (
                 f'"{view.version}"' if is_watched and view.value else None

@@ -122,7 +122,7 @@ def test_the_record_of_the_longest_key_and_the_largest_value_replicates():
     n1.write(key, None)
     run(nodes, 3_000)
     assert len(roots(nodes)) == 1
-    assert read_value(n2.replica, key, read_history(n2, key)[1], n2.now.wall_ms).body == body
+    assert read_value(n2.replica.rows, key, read_history(n2, key)[1], n2.now.wall_ms).body == body
 
 
 def test_delete_on_a_full_disk_succeeds_and_is_flagged_as_unrecorded(node):

@@ -36,7 +36,7 @@ def resume(node, token, target=ALL):
 
 
 def delete(node, key):
-    node.write(key, None, context=read_view(node.replica, key, lambda: node.now.wall_ms).context)
+    node.write(key, None, context=read_view(node.replica.rows, key, lambda: node.now.wall_ms).context)
 
 
 def collect(nodes, key):
