@@ -11,7 +11,7 @@ A request takes the cheapest of three paths that can serve it, and gets the same
 
 In reading order: ``server`` accepts clients, ``http_server`` parses their requests into the types of
 ``http``, and the three paths follow. The handlers are in ``keys``, ``collections``, ``batches``, ``history``,
-``admin`` and ``ui``. They share ``access`` (authentication), ``streaming_response`` and ``migration_hints``.
+``admin`` and ``ui``. They share ``access`` (authentication), ``streaming_response`` and ``request_hints``.
 
 Several released JSON fields have older names than the code: ``troubles`` are a node's health problems, such
 as ``disk-full``, and ``is_fit`` means that it has none; ``retirement`` is tombstone GC; ``root`` is a Merkle

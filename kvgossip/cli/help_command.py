@@ -34,7 +34,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         if not known:
             parser.error(f"`{parser.prog}` has no subcommands")
         if word not in known:
-            parser.error(unknown_command([word], path, known))
+            parser.error(unknown_command(word, path, known))
         parser = known[word]
         path.append(word)
     parser.print_help()

@@ -80,10 +80,10 @@ def test_a_batch_whose_newlines_curl_stripped_gets_a_hint(url: str, tmp_path: Pa
     assert json.loads(got)["status"] == 200
 
 
-def test_a_consul_style_request_gets_a_working_hint(url: str, tmp_path: Path) -> None:
+def test_a_listing_of_a_key_gets_a_working_hint(url: str, tmp_path: Path) -> None:
     store(url, "consul/", 2, tmp_path)
     assert curl(f"{url}/v1/kv/consul/00000?raw") == "on"
-    detail = json.loads(curl(f"{url}/v1/kv/consul/?recurse"))["detail"]
+    detail = json.loads(curl(f"{url}/v1/kv/consul/?values"))["detail"]
     advised = detail.partition("GET ")[2].partition(" ")[0]
     assert [item["value"] for item in json.loads(curl(url + advised))["items"]] == ["on", "on"]
 

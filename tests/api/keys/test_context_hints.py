@@ -58,7 +58,6 @@ def test_damaged_context_is_explained(server: RunningServer, tokens, template: s
     ("target", "header", "template", "status"),
     [
         ("mv/cart?context=x", "Accept", "*/*", 400),
-        ("mv/cart?vclock=x", "Accept", "*/*", 400),
         ("kv/cart?context=x", "Accept", "*/*", 400),
         ("kv/cart", "Kv-Context", "{context}", 400),
         ("mv/cart", "If-Match", "{context}", 400),

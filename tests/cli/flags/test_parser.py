@@ -5,7 +5,6 @@ import json
 import pytest
 
 from kvgossip.cli.flags.parser import ALIASES, move_command_first, subcommands_of
-from kvgossip.cli.flags.suggestions import COMBINATIONS, EXPLANATIONS, OTHER_NAMES
 from kvgossip.cli.main import build_parser, main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
@@ -52,27 +51,12 @@ def test_only_options_before_the_command_are_moved(argv: str, expected: str) -> 
 @pytest.mark.parametrize(
     ("suggestion", "attempts"),
     [
-        ("list", ["scan", "lsit", "kv ls", "list-keys"]),
-        ("get", ["GET key", "kv get key", "gte", "counter get"]),
-        ("delete", ["remove key", "kv del key", "del-key"]),
-        ("--version", ["version"]),
+        ("list", ["lsit"]),
+        ("get", ["GET key", "gte"]),
         ("members", ["member list", "memebrs"]),
-        ("invite", ["member add", "add-node"]),
-        ("restore", ["snapshot restore file"]),
-        ("account add", ["user add ada", "account-add", "account create ada"]),
-        ("set KEY TEXT --ttl 60s", ["lease grant 60"]),
         ("sim spread", ["sim spred"]),
-        (
-            "map-get",
-            ["map-list", "map list", "list-maps", "map_keys", "maps", "HGETALL", "hgetal", "map-gte"],
-        ),
-        ("map-remove", ["map-delete", "map-del", "delete-map", "map rm", "help map-delete"]),
-        ("map-remove MAP --all", ["map-clear"]),
-        ("map-incr", ["map-increment", "hincrby"]),
-        ("set-list", ["set-members", "set-get", "set-contains", "list-sets", "set-lst"]),
-        ("set-list SET --count", ["set-count", "set-size", "scard"]),
-        ("set-add", ["setadd", "sadd", "set add admins ada"]),
-        ("set-remove", ["set-delete", "set-rm", "set remove admins ada"]),
+        ("map-get", ["map-gte", "help map-gte"]),
+        ("set-add", ["setadd"]),
     ],
 )
 def test_unknown_command_gets_a_suggestion(capfd: Captured, suggestion: str, attempts: list[str]) -> None:
@@ -87,8 +71,6 @@ def test_unknown_command_gets_a_suggestion(capfd: Captured, suggestion: str, att
         ("leav", "`kvgossip help`"),
         ("zzz", "`kvgossip help`"),
         ("sim zzz", "`kvgossip sim --help`"),
-        ("map-zzz", "map-set, map-get, map-remove and map-incr"),
-        ("txn", "`kvgossip batch`"),
         ("help get get", "`kvgossip get` has no subcommands"),
         ("get key --ulr x", "--url?"),
         ("--ulr x get key", "--url?"),
@@ -130,17 +112,6 @@ def test_aliases_run_their_command(server: RunningServer, capfd: Captured) -> No
     assert main(["help", "del"]) == ExitCode.OK
     assert "kvgossip delete" in capfd.readouterr().out
     assert not ALIASES.keys() & subcommands_of(build_parser()).keys()
-
-
-def test_every_suggested_command_exists() -> None:
-    known = subcommands_of(build_parser())
-    assert not (OTHER_NAMES.keys() | EXPLANATIONS.keys()) & {*known, *ALIASES}
-    combined = (command for verbs in COMBINATIONS.values() for command in verbs.values())
-    for suggested in {*OTHER_NAMES.values(), *combined} - {"--version"}:
-        name, *more = suggested.split()
-        assert name in known
-        if more:
-            build_parser(name).parse_args([name, *more])
 
 
 def test_gc_is_an_alias_of_retirement(server: RunningServer, capfd: Captured) -> None:

@@ -104,7 +104,9 @@ class Scenario:
             value = Value(body, rng.choice(("", "", "a/b")), expires_ms)
             is_blind = rng.random() < 0.3  # adds a sibling to an mv key
             for _ in range(14 if action == "burst" else 1):
-                context = None if is_blind else read_view(node.replica.rows, key, lambda: node.now.wall_ms).context
+                context = (
+                    None if is_blind else read_view(node.replica.rows, key, lambda: node.now.wall_ms).context
+                )
                 apply(node, Write(key, value, context))
 
 

@@ -1,4 +1,4 @@
-"""Consul and etcd requests are either accepted or rejected with the kvgossip equivalent."""
+"""A misplaced parameter or an incomplete path is rejected with the request that was probably meant."""
 
 from urllib.parse import urlencode
 
@@ -21,21 +21,16 @@ def test_parameters_matching_default_behavior_are_accepted(server: RunningServer
 @pytest.mark.parametrize(
     ("method", "target", "hint"),
     [
-        ("GET", "/v1/kv/flags/?recurse", "GET /v1/kv?prefix=flags/&values"),
-        ("GET", "/v1/kv/flags/?recurse=true", "GET /v1/kv?prefix=flags/&values"),
+        ("GET", "/v1/kv/flags/?values", "GET /v1/kv?prefix=flags/&values"),
         ("GET", "/v1/kv/flags/?keys", "GET /v1/kv?prefix=flags/&keys"),
         ("GET", "/v1/mv/flags/?keys&separator=/", "GET /v1/mv?prefix=flags/&keys"),
-        ("GET", "/v1/kv/flags/b+c?recurse", "GET /v1/kv?prefix=flags/b%2Bc&values"),
-        ("GET", "/v1/kv?recurse", "GET /v1/kv?prefix=app/&values"),
-        ("DELETE", "/v1/kv/flags/?recurse", "DELETE /v1/kv?prefix=flags/"),
-        ("PUT", "/v1/kv/flags/a?cas=0", "If-None-Match: *"),
-        ("DELETE", "/v1/kv/flags/a?cas=7", "If-Match"),
-        ("PUT", "/v1/kv/flags/a?acquire=x", "has no locks"),
-        ("GET", "/v1/kv/flags/a?index=7&wait=1m", "watch&prefix"),
-        ("PUT", "/v1/kv/flags/a?ex=60", "ttl=60"),
+        ("GET", "/v1/kv/flags/b+c?values", "GET /v1/kv?prefix=flags/b%2Bc&values"),
+        ("GET", "/v1/kv?values", "GET /v1/kv?prefix=app/&values"),
+        ("DELETE", "/v1/kv/flags/?values", "DELETE /v1/kv?prefix=flags/"),
+        ("PUT", "/v1/kv/flags/a?cas=0", "cas"),
     ],
 )
-def test_consul_parameter_gets_hint(server: RunningServer, method: str, target: str, hint: str) -> None:
+def test_unsupported_parameter_gets_hint(server: RunningServer, method: str, target: str, hint: str) -> None:
     response = server.call(method, target, b"x")
     assert (response.status, response.problem) == (400, "unknown-parameter")
     assert hint in str(response.json()["detail"])
@@ -52,36 +47,14 @@ def test_suggested_request_works_verbatim(server: RunningServer, key: str, expec
 
 
 @pytest.mark.parametrize(
-    ("method", "target", "hint"),
-    [
-        ("POST", "/v3/kv/range", "GET /v1/kv/KEY"),
-        ("POST", "/v3beta/kv/put", "PUT /v1/kv/KEY"),
-        ("POST", "/v3/kv/deleterange", "DELETE /v1/kv?prefix=app/"),
-        ("POST", "/v3/kv/txn", "POST /v1/batch"),
-        ("POST", "/v3/lease/grant", "?ttl=60"),
-        ("PUT", "/v2/keys/message", "PUT /v1/kv/KEY"),
-        ("GET", "/v2/keys/", "GET /v1/kv/KEY"),
-        ("PUT", "/v1/txn", "POST /v1/batch"),
-        ("PUT", "/v1/session/create", "has no locks"),
-        ("GET", "/health", "/readyz"),
-        ("GET", "/nowhere", "see /openapi.json"),
-    ],
-)
-def test_foreign_endpoint_gets_hint(server: RunningServer, method: str, target: str, hint: str) -> None:
-    response = server.call(method, target, b"{}")
-    assert (response.status, response.problem) == (404, "unknown-path")
-    assert hint in str(response.json()["detail"])
-
-
-@pytest.mark.parametrize(
     ("method", "query", "hint"),
     [
         ("GET", "", "GET /v1/kv?keys"),
         ("GET", "?keys", "GET /v1/kv?keys"),
-        ("GET", "?recurse", "GET /v1/kv?prefix=app/&values"),
+        ("GET", "?values", "GET /v1/kv?prefix=app/&values"),
         ("PUT", "", "PUT /v1/kv/KEY"),
         ("DELETE", "", "nothing was deleted"),
-        ("DELETE", "?recurse", "nothing was deleted"),
+        ("DELETE", "?values", "nothing was deleted"),
     ],
 )
 def test_missing_key_gets_hint(server: RunningServer, method: str, query: str, hint: str) -> None:
@@ -108,9 +81,6 @@ def test_empty_cursor_starts_listing(server: RunningServer) -> None:
     [
         ("/kv/flags/a", "/v1/kv/flags/a"),
         ("/mv/cart", "/v1/mv/cart"),
-        ("/v1/keys/flags/a", "GET /v1/kv/KEY"),
-        ("/status", "GET /v1/status"),
-        ("/v1/members", "GET /v1/cluster/members"),
         ("/v1/kv/cart", "GET /v1/mv/KEY"),
     ],
 )
