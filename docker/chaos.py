@@ -20,16 +20,16 @@ import sys
 from itertools import count, islice
 from pathlib import Path
 
-from kvgossip.cli.bench.existing_cluster import running_nodes
-from kvgossip.cli.bench.experiment import run_experiment
-from kvgossip.cli.bench.measurements import ExperimentPlan
-from kvgossip.cli.bench.node_client import NodeClient, clients_of, close_all
-from kvgossip.cli.bench.sides import Sides
-from kvgossip.cli.bench.tasks import Progress, run_interruptibly
-from kvgossip.cli.flags.nodes import Nodes
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client.errors import SettingError
 from kvgossip.client.nodes.credentials import ClientCredentials, SettingNames, find_token
+from kvgossip.lab.partition.existing_cluster import running_nodes
+from kvgossip.lab.partition.experiment import run_experiment
+from kvgossip.lab.partition.measurements import ExperimentPlan
+from kvgossip.lab.partition.node_client import NodeClient, clients_of, close_all
+from kvgossip.lab.partition.sides import Sides
+from kvgossip.lab.partition.tasks import Progress, run_interruptibly
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+from kvgossip.tools.remote.nodes import Nodes
 
 CONVERGE_TIMEOUT_S = 60.0
 KEYS = 60

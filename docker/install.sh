@@ -33,7 +33,7 @@ PYTHON
         # Only an import from Redis loads redis-py, and it can afford to compile it.
         find /opt/kvgossip -path '*/site-packages/redis/*.pyc' -delete
         # A node and its health check never load these packages, and their commands can afford to compile them.
-        for package in sim embedded cli/simulator cli/bench cli/demo cli/mirror cli/data cli/sync cli/history cli/watch \
+        for package in lab embedded tools/apply tools/data tools/mirror tools/watch cli/lab cli/data cli/history cli/watch \
             cli/collections client/following client/keep_alive client/history; do
             find /opt/kvgossip -path "*/site-packages/kvgossip/$package/*.pyc" -delete
         done

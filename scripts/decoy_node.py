@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 
-from kvgossip.cli.local_cluster import LocalCluster
+from kvgossip.lab.local_cluster import LocalCluster
 
 DEFAULT_ADDRESSES = ("127.0.0.1:7700", "127.0.0.1:7701")
 START_TIMEOUT_S = 120.0

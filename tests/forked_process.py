@@ -114,7 +114,7 @@ class ForkedProcess(PatientProcess):
 def starting_nodes_as(process_type: type[PatientProcess]) -> Iterator[None]:
     """Make every ``NodeProcess`` start a process of this type."""
     module = SimpleNamespace(**{**vars(subprocess), "Popen": process_type})
-    with patch("kvgossip.cli.local_cluster.subprocess", module):
+    with patch("kvgossip.lab.local_cluster.subprocess", module):
         yield
 
 

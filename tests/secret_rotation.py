@@ -6,7 +6,7 @@ from contextlib import closing
 from pathlib import Path
 from secrets import token_hex
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import ACKNOWLEDGED, Client
 
 _MANUAL = Path(__file__).parents[1] / "docs/operations/security.md"

@@ -3,12 +3,12 @@
 import pytest
 
 from kvgossip.address import decode_zone, is_host_and_port
-from kvgossip.cli.data.redis_import.url import parse_redis_url
 from kvgossip.cli.local_node import find_local_node
 from kvgossip.client.errors import SettingError
 from kvgossip.client.nodes.node_url import parse_urls
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.settings import Settings
+from kvgossip.tools.data.redis_import.url import parse_redis_url
 
 HOSTS = [
     "n1.example",

@@ -7,12 +7,10 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.data import batch
-from kvgossip.cli.data.export_format import read_values
 from kvgossip.cli.flags.config_file import read_config_file
 from kvgossip.cli.host import accept_invitation, certificate_directory
 from kvgossip.cli.host.password_prompt import read_new_password
 from kvgossip.cli.keys.values import from_json
-from kvgossip.cli.sync import apply_files
 from kvgossip.client.nodes.credentials import ClientCredentials, find_token
 from kvgossip.client.nodes.credentials_file import CredentialsFile
 from kvgossip.decoding import DecodingError, decode_chunks, decode_text, needs_conversion_for_openssl
@@ -22,6 +20,8 @@ from kvgossip.runtime.security_directory import read_shared_files
 from kvgossip.security.auth.accounts_file import read_accounts
 from kvgossip.security.tls.certificate import Certificate, CertificateFiles
 from kvgossip.store.directory.files import ACCOUNTS, CA_CERT, CA_KEY
+from kvgossip.tools.apply import files as apply_files
+from kvgossip.tools.data.export_format import read_values
 from tests.formats.reading import read
 from tests.formats.test_config_files import SAMPLES
 from tests.security.certificates import write_authority, write_pair

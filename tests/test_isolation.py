@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client.settings import DEFAULT_URL
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.runtime.addresses.endpoint import PEER_PORT
+from kvgossip.terminal.exit_code import ExitCode
 from scripts import decoy_node
 from tests import isolation
 from tests.cli.processes import ROOT

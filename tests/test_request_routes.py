@@ -20,7 +20,7 @@ UNKNOWN = "{}"
 PLACEHOLDER = re.compile(r"\{(\w*)\}")
 TARGET_BUILDERS = {"target_of": "/v1/%s/{}", "key_target": "/v1/%s/{}", "prefix_target": "/v1/%s?"}
 TARGET_REUSERS = {
-    "cli/watch/file_origin.py",
+    "tools/watch/file_origin.py",
     "client/following/node_health.py",
     "client/following/node_search.py",
     "client/following/subscription.py",

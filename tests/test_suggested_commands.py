@@ -53,7 +53,7 @@ def test_messages_quote_what_they_put_into_a_command() -> None:
     found = [
         f"{name}: {part}"
         for path in sorted(PACKAGE.rglob("*.py"))
-        if not (name := path.relative_to(PACKAGE).as_posix()).startswith("cli/simulator/")
+        if not (name := path.relative_to(PACKAGE).as_posix()).startswith("cli/lab/")
         for part in unquoted_parts(path.read_text())
         if part not in SAFE.get(name, ())
     ]

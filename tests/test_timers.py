@@ -6,10 +6,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 from kvgossip.runtime.pause_detector import PAUSE_MS
+from kvgossip.terminal.exit_code import ExitCode
 from tests.faults.calls import put, status
 from tests.faults.forked_nodes import ForkedNode
 from tests.timers import DEFAULT_TIMERS, PATIENT_TIMERS, read_timers, using_timers

@@ -16,7 +16,7 @@ from threading import Event
 
 from bench.harness.environment import Figures, write_result
 from kvgossip import Client, RequestError, TooFewReplicasError, Unavailable
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 
 THREADS = 4
 BEFORE_S = 0.5

@@ -22,8 +22,8 @@ from typing import NamedTuple
 
 from bench.harness.environment import Figures, write_result
 from bench.harness.prefilled_store import fill_directory, name_of
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
-from kvgossip.cli.remote.client import Client
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
+from kvgossip.tools.remote.client import Client
 
 
 class Measurement(NamedTuple):

@@ -13,8 +13,8 @@ from contextlib import AsyncExitStack
 
 from bench.harness.environment import Figures, write_result
 from kvgossip import AsyncClient
-from kvgossip.cli.local_cluster import LocalCluster
 from kvgossip.client.keep_alive.keeper import RENEWALS_PER_TTL
+from kvgossip.lab.local_cluster import LocalCluster
 
 
 def main(arguments: list[str]) -> None:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from bench.harness.environment import Figures, write_result
 from bench.harness.http_load import load_keys
 from bench.harness.prefilled_store import fill_directory, name_of
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 
 CHANGES = 1_000
 

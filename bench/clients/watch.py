@@ -27,8 +27,8 @@ from bench.harness.http_load import (
     time_writes,
 )
 from bench.wide_area.sites import Loopback
-from kvgossip.cli.bench.load import percentile
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.partition.load import percentile
 
 NODES = 5
 TURNS = 300

@@ -31,7 +31,7 @@ from bench.comparison.servers import (
 from bench.comparison.workload import GrantLease, Load
 from bench.harness.environment import Figures
 from bench.reporting.comparisons import WORKLOADS
-from kvgossip.cli.local_cluster import LocalCluster, free_addresses
+from kvgossip.lab.local_cluster import LocalCluster, free_addresses
 
 CONNECTIONS = (1, 8, 64)
 KEYS_PER_USER = 10

@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 
 from bench.harness.http_load import REQUEST_TIMEOUT_S, Connection, HttpResponse, connections, time_writes
 from bench.wide_area.sites import Loopback, Sites
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 
 READY_S = 30.0
 

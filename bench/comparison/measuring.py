@@ -17,7 +17,7 @@ from bench.comparison.servers import ETCD, H2LOAD, Deployment, is_installed
 from bench.comparison.watchers import Watchers, watching
 from bench.comparison.workload import Get, Load, Put, initial_writes
 from bench.harness.environment import Figures
-from kvgossip.cli.bench.load import percentile
+from kvgossip.lab.partition.load import percentile
 
 FILL_S_MAX = 30.0
 FILL_TRIAL_S = 2.0

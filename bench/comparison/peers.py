@@ -49,7 +49,7 @@ from bench.harness.environment import Figures, write_result
 from bench.harness.prefilled_store import VALUE_BYTES, fill_directory, name_of
 from bench.reporting.report import main as write_tables
 from kvgossip import Client
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 
 READ_SHARES = {"get": 1.0, "mixed": 0.9, "put": 0.0}
 """The loads on the hot keys, each with its share of GETs."""

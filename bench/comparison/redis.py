@@ -24,7 +24,7 @@ from bench.comparison.servers import (
 from bench.comparison.workload import Load
 from bench.harness.environment import Figures
 from bench.harness.prefilled_store import VALUE_BYTES
-from kvgossip.cli.local_cluster import LocalCluster, free_addresses
+from kvgossip.lab.local_cluster import LocalCluster, free_addresses
 
 PIPELINE_DEPTH = 16
 

@@ -20,7 +20,7 @@ from bench.comparison.etcd_client import EtcdClient
 from bench.comparison.generator import IN_FLIGHT, Connect, generate
 from bench.comparison.workload import Get, Put
 from bench.harness.checkout import use_checkout
-from kvgossip.cli.local_cluster import NodeProcess, free_addresses
+from kvgossip.lab.local_cluster import NodeProcess, free_addresses
 
 SERVER_CORE, GENERATOR_CORE = 0, 1
 START_TIMEOUT_S = 30.0

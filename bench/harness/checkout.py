@@ -4,7 +4,7 @@ from compileall import compile_dir
 from functools import cache
 from pathlib import Path
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 
 OPEN_FLAGS = ("--open-clients", "--open-peers")
 """What a node in a network namespace needs. A version that is open by default rejects them."""

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from typing import NamedTuple
 
 from bench.harness.proxy_headers import next_proxy_headers
-from kvgossip.cli.remote.concurrency import for_all
+from kvgossip.tools.remote.concurrency import for_all
 
 REQUEST_TIMEOUT_S = 20.0
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import closing
 from random import Random
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp, stamp_at
 from kvgossip.model.causality.node_clock import NodeClock

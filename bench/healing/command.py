@@ -26,7 +26,7 @@ from bench.healing.store import REQUEST_ERRORS, Store
 from bench.healing.stores import STORES
 from bench.healing.trials import VALUE_BYTES, Plan, Series, partition_lengths, run_series
 from bench.reporting.heal import draw_heal, median_time, render_agreement, render_heal, render_short_heals
-from kvgossip.cli.local_cluster import ClusterError
+from kvgossip.lab.local_cluster import ClusterError
 
 CONCURRENT_KEYS_MAX = 100
 SHORT_PARTITIONS_S = (0.5, 1.0, 2.0)

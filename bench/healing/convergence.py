@@ -15,7 +15,7 @@ from random import Random
 from typing import NamedTuple
 
 from bench.healing.store import REQUEST_ERRORS, Store, Values
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 
 POLL_S = 0.02
 POLL_SHARE = 0.02

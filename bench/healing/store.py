@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 from threading import Event
 from typing import Any, ClassVar
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 
 NODE_COUNT = 3
 REQUEST_TIMEOUT_S = 30.0

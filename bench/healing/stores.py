@@ -32,7 +32,7 @@ from bench.healing.store import (
     post_json,
     request,
 )
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 
 _FROM_CONDA = "run `micromamba create -p DIR -c conda-forge {}`, and add DIR/bin to the end of PATH"
 

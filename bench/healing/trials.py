@@ -15,7 +15,7 @@ from threading import Event
 from bench.harness.namespaces import Network, network
 from bench.healing.convergence import choose_sample, wait_for_values
 from bench.healing.store import QUORUM_TIMEOUT_S, REQUEST_ERRORS, REQUEST_TIMEOUT_S, Store, StoreError, Values
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 
 VALUE_BYTES = 100
 _ESTABLISHED = "01"

@@ -15,6 +15,7 @@ from functools import partial
 from itertools import cycle, product
 
 from bench.lag.combinations import CLUSTERS, DISKS, LINKS, LOADS, Link, Load
+from kvgossip.lab.sim.scheduler import MS, SECOND
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, Kind, make_key
@@ -22,7 +23,6 @@ from kvgossip.replica.interface.results import LeaveResult, WriteOutcomes, Writt
 from kvgossip.replica.interface.status import ConvergenceReport, WriteAckReport
 from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from kvgossip.replica.writes.operations import Write
-from kvgossip.sim.scheduler import MS, SECOND
 from tests.simulation.experiments.harness import Harness
 from tests.simulation.world.network import WanLink
 from tests.simulation.world.node import SimNode

@@ -19,7 +19,7 @@ from bench.comparison.servers import REDIS, running, versions
 from bench.harness.environment import Figures, write_points
 from bench.harness.prefilled_store import VALUE_BYTES, fill_directory, name_of
 from bench.replication.join import verify_sample, wait_equal
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 
 SHARES = (0.001, 0.01, 0.1, 0.5)
 BATCH_KEYS = 1_000

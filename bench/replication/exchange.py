@@ -12,10 +12,10 @@ from random import Random
 
 from bench.harness.environment import Figures, write_result
 from kvgossip.config import Tuning
+from kvgossip.lab.sim.instant_cluster import InstantCluster, InstantNode
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.replica.writes.operations import Write
-from kvgossip.sim.instant_cluster import InstantCluster, InstantNode
 from kvgossip.wire import codec, messages
 
 EXCHANGE = (
@@ -85,7 +85,7 @@ class Pair(InstantCluster):
         for start in range(0, len(names), BATCH_ROWS):
             for name in names[start : start + BATCH_ROWS]:
                 node.replica.write([Write(key_of(name), Value(body + name.encode()))], self.now(node))
-            self.perform(node)
+            node.perform_effects()
             self.deliver()
             self.now_ms += 1
 

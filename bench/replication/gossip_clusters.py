@@ -15,7 +15,7 @@ from typing import Protocol
 
 import msgpack
 
-from kvgossip.cli.local_cluster import LocalCluster, free_addresses
+from kvgossip.lab.local_cluster import LocalCluster, free_addresses
 
 TIMEOUT_S = 180.0
 POLL_S = 0.2

@@ -13,7 +13,7 @@ from pathlib import Path
 from bench.harness.checkout import use_checkout
 from bench.harness.environment import Figures, write_result
 from bench.harness.namespaces import Network, network
-from kvgossip.cli.local_cluster import ClusterError, LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import ClusterError, LocalCluster, NodeProcess
 
 START_BATCH = 2
 """The number of nodes started at once, which keeps the startup load low."""

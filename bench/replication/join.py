@@ -15,8 +15,8 @@ from bench.harness.checkout import use_checkout
 from bench.harness.environment import Figures, write_result
 from bench.harness.http_load import Connection, at_rate, connections
 from bench.harness.prefilled_store import fill_directory, name_of
-from kvgossip.cli.bench.load import percentile
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.partition.load import percentile
 
 COMPARED = ("complete_s", "source_get_p99_ms")
 """The figures that ``--before`` records for the other checkout."""

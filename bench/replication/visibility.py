@@ -27,8 +27,8 @@ from bench.harness.environment import Figures, write_points
 from bench.harness.http_load import REQUEST_TIMEOUT_S, Connection, HttpResponse, connections
 from bench.wide_area.cluster import move_to_sites
 from bench.wide_area.sites import Link, Loopback, Sites
-from kvgossip.cli.bench.load import percentile
-from kvgossip.cli.local_cluster import LocalCluster
+from kvgossip.lab.local_cluster import LocalCluster
+from kvgossip.lab.partition.load import percentile
 
 ETCD_MEMBERS_MAX = 7
 """The largest cluster that etcd's FAQ recommends."""

@@ -15,7 +15,7 @@ from bench.comparison.servers import GENERATOR_CORE, SERVER_CORE
 from bench.harness.environment import Figures, write_result
 from bench.harness.prefilled_store import KEY_BYTES, VALUE_BYTES, fill_directory, name_of
 from bench.harness.proxy_headers import next_proxy_headers
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 
 CONNECTIONS = 4
 LINES = 1_000

@@ -24,7 +24,7 @@ from contextlib import ExitStack, closing
 from statistics import median
 
 from bench.harness.environment import Figures, write_result
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess, free_addresses
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess, free_addresses
 from tests.faults.calls import ACKNOWLEDGED, Client, WriteLoad, members, put
 from tests.faults.strace import injecting_into_commits
 from tests.waiting import DEADLINE_S, until

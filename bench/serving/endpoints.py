@@ -21,7 +21,7 @@ from bench.harness.environment import write_result
 from bench.serving.largest_requests import LIVE, TOMBSTONES, VALUE, WATCHERS, Case, cases, fill
 from bench.serving.loop_meter import Meter
 from kvgossip.api.routes.table import ROUTES, find_resource
-from kvgossip.cli.local_cluster import LocalCluster
+from kvgossip.lab.local_cluster import LocalCluster
 
 IDLE_MS = 6.0
 """A node is idle once its loop iterations are shorter than this."""

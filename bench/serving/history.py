@@ -22,7 +22,7 @@ from bench.comparison.servers import GENERATOR_CORE, Deployment, start_kvgossip
 from bench.comparison.workload import Load, initial_writes
 from bench.harness.environment import Figures, write_result
 from bench.harness.prefilled_store import VALUE_BYTES, name_of
-from kvgossip.cli.local_cluster import LocalCluster
+from kvgossip.lab.local_cluster import LocalCluster
 from kvgossip.model.history.policy import VERSIONS_DEFAULT
 
 HOT_KEYS = 500

@@ -19,7 +19,7 @@ from bench.harness.environment import Figures, write_result
 from bench.serving.endpoints import POLL_S, settle
 from bench.serving.largest_commands import Case, Command, other_cases, transaction_cases
 from bench.serving.loop_meter import Meter
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 
 TIMEOUT_S = 300.0
 CUT_AFTER_CPU_S = 1.2

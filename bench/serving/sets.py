@@ -19,7 +19,7 @@ from typing import Any
 
 from bench.harness.environment import Figures, write_result
 from bench.harness.proxy_headers import next_proxy_header_fields
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess, free_addresses
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess, free_addresses
 
 FILL_BATCH = 1_000
 SMALL_SET_MEMBERS = 1_000

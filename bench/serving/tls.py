@@ -19,8 +19,8 @@ from pathlib import Path
 from bench.harness.environment import Figures, write_result
 from bench.harness.http_load import Connection
 from bench.harness.wrk import CONNECTIONS, max_rate
-from kvgossip.cli.bench.load import percentile
-from kvgossip.cli.local_cluster import LocalCluster
+from kvgossip.lab.local_cluster import LocalCluster
+from kvgossip.lab.partition.load import percentile
 from tests.security.certificates import write_certificate
 
 VALUE_BYTES = 100

@@ -13,7 +13,7 @@ import time
 from bench.harness.environment import Figures, write_result
 from bench.harness.http_load import load_keys
 from bench.harness.prefilled_store import KEY_BYTES, VALUE_BYTES, fill_directory, name_of
-from kvgossip.cli.local_cluster import LocalCluster
+from kvgossip.lab.local_cluster import LocalCluster
 
 PUT_ENTRIES = 100_000
 START_TIMEOUT_S = 120.0

@@ -12,8 +12,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
+from kvgossip.lab.local_cluster import NodeProcess
 from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.store.sqlite.database import Database
 

@@ -23,7 +23,7 @@ from bench.harness.environment import Figures, Series, write_result
 from bench.harness.prefilled_store import VALUE_BYTES
 from bench.harness.proxy_headers import next_proxy_header_fields
 from bench.storage.memory_probe import attach_probe, read_sample
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess, free_addresses
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess, free_addresses
 
 TTL_S = 20
 OTHER_KEYS_PER_S = 4

@@ -18,7 +18,7 @@ from bench.harness.checkout import use_checkout
 from bench.harness.prefilled_store import fill_directory, name_of, record_cluster
 from bench.wide_area.cases import WanCase
 from bench.wide_area.sites import Sites
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 
 MARKER = "updated_at"
 """Occurs exactly once in each value that ``make_record`` returns."""

@@ -1,7 +1,7 @@
 """Compare the packet loss that ``kvgossip bench partition --loss`` emulates with real TCP.
 
 The same work is timed on both kinds of link: on that of ``python -m bench wan``, where the kernel's TCP
-recovers from dropped packets, and through the relays of ``kvgossip/cli/bench/link.py``, whose
+recovers from dropped packets, and through the relays of ``kvgossip/lab/partition/link.py``, whose
 ``REAL_TCP_SLOWDOWN`` quotes the result. The work is a transfer on an open connection, which shows the link
 alone, or with ``--heal`` the heal of two nodes, which also depends on their timers and CPU time. Needs root.
 """
@@ -23,11 +23,11 @@ from bench.wide_area.cluster import POLL_S, make_record, site_cluster
 from bench.wide_area.command import check_can_create_sites
 from bench.wide_area.scenarios import OUTAGE_JITTER_S, SETTLE_S, measure_runs
 from bench.wide_area.sites import Link, Sites
-from kvgossip.cli.bench.link import SOURCE_HOSTS, EmulatedLink, LinkShape
-from kvgossip.cli.bench.local_nodes import LocalTarget
-from kvgossip.cli.bench.node_client import statuses_of
-from kvgossip.cli.bench.tasks import progress_display
-from kvgossip.cli.bench.workload import TypedKey
+from kvgossip.lab.partition.link import SOURCE_HOSTS, EmulatedLink, LinkShape
+from kvgossip.lab.partition.local_nodes import LocalTarget
+from kvgossip.lab.partition.node_client import statuses_of
+from kvgossip.lab.partition.tasks import progress_display
+from kvgossip.lab.partition.workload import TypedKey
 from kvgossip.model.ids import Kind
 
 CASE = WanCase("heal 2,000 of 4,000 keys", Scenario.HEAL, keys=4_000, writes=2_000, timeout_s=60, outage_s=3)

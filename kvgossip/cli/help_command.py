@@ -4,7 +4,9 @@ import argparse
 
 from kvgossip.cli.flags.arguments import Commands
 from kvgossip.cli.flags.parser import command_name, subcommands_of
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
+lazy from kvgossip.cli.flags.suggestions import unknown_command
+lazy from kvgossip.cli.overview import command_list
 
 
 def add_command(commands: Commands) -> None:
@@ -20,9 +22,6 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.flags.suggestions import unknown_command
-    from kvgossip.cli.overview import command_list
-
     parser: argparse.ArgumentParser = arguments.build()
     if not arguments.command:
         print(command_list(parser, arguments.command_groups), end="")

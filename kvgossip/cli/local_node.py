@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from kvgossip.address import format_address, split_address
 from kvgossip.cli.flags.arguments import DEFAULT_URL
+lazy from kvgossip.runtime.addresses.address_discovery import resolve_interface_or_subnet
 
 _LOOPBACK_FOR_WILDCARD = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}
 
@@ -36,8 +37,6 @@ def find_local_node(settings: Mapping[str, object], *, has_ca_file: bool) -> Loc
 
 def _address_of(host: str) -> str:
     """Resolve an interface name or subnet to a local address. Return any other host unchanged."""
-    from kvgossip.runtime.addresses.address_discovery import resolve_interface_or_subnet
-
     try:
         return resolve_interface_or_subnet(host) or host
     except OSError, ValueError:

@@ -1,7 +1,7 @@
 """Stores which source cluster feeds each mirrored prefix of this cluster.
 
 ``kvgossip mirror`` writes a *marker* at its destination before it copies anything, and checks the markers of
-both clusters while it runs (``cli/mirror/acceptance.py`` has the rules). A node only stores them.
+both clusters while it runs (``tools/mirror/acceptance.py`` has the rules). A node only stores them.
 
 There is one replicated row per prefix and source, so two concurrent mirrors both keep their marker and see
 each other. The rows borrow ``Kind.RECEIPT``, which older releases replicate and no client can address. That

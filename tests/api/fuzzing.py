@@ -32,7 +32,7 @@ from kvgossip.api.keys.items import JSON_LINES_TYPE
 from kvgossip.api.keys.watch import WAIT_S_MAX
 from kvgossip.api.keys.writes import COPIES_PARAMETERS
 from kvgossip.api.streaming_response import EVENT_STREAM_TYPE
-from kvgossip.cli.local_cluster import LocalCluster
+from kvgossip.lab.local_cluster import LocalCluster
 from tests.api.server import TRANSPORT_HEADERS, resolved
 from tests.faults.memory import MemoryWatch
 from tests.hypothesis_inputs import seeded_examples

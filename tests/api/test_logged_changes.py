@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.data import rollback
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.service import bulk_delete
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.operations import write_each
+from kvgossip.terminal.exit_code import ExitCode
+from kvgossip.tools.data import rollback
 from tests.api.fake_authenticator import request_as, trusting_node
 from tests.api.server import RunningServer, memory_node, serving
 from tests.waiting import until

@@ -15,7 +15,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long

@@ -7,15 +7,15 @@ from pathlib import Path
 import pytest
 
 import kvgossip
-from kvgossip.cli.remote.client import Client
-from kvgossip.cli.sync.guards import check_complete
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX, UNREACHED_SEEDS_WARNING
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.permissions import Action
 from kvgossip.replica.bootstrap.catch_up import CatchUp
 from kvgossip.replica.writes.admission import Admission
 from kvgossip.runtime.node import Node
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+from kvgossip.tools.remote.client import Client
+from kvgossip.tools.remote.guards import check_complete
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.in_process import run_in_process
 from tests.waiting import DEADLINE_S

@@ -8,9 +8,9 @@ from threading import Thread
 
 import pytest
 
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
+from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.processes import command
 from tests.faults.calls import WriteLoad, call, check_writes_survive, converged, status
 from tests.waiting import DEADLINE_S, until

@@ -8,7 +8,7 @@ import pytest
 
 from kvgossip.cli.flags.command_settings import commands_of
 from kvgossip.cli.main import GROUPS, build_parser, main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.processes import command
 from tests.waiting import DEADLINE_S
 

@@ -7,9 +7,9 @@ from collections.abc import Callable
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.output import escape, print_rows, write_value
 from kvgossip.formats.text import pluralize
+from kvgossip.terminal.exit_code import ExitCode
+from kvgossip.terminal.output import escape, print_rows, write_value
 from tests.api.server import RunningServer
 
 Captured = pytest.CaptureFixture[bytes]

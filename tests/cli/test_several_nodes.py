@@ -9,11 +9,11 @@ from select import select
 
 import pytest
 
-from kvgossip.cli.flags.nodes import SINGLE_NODE_COMMANDS, Nodes
 from kvgossip.cli.main import build_parser, main
-from kvgossip.cli.remote.client import Client
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client import listings
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+from kvgossip.tools.remote.client import Client
+from kvgossip.tools.remote.nodes import SINGLE_NODE_COMMANDS, Nodes
 from tests.api.server import RunningServer, url_of
 from tests.api.stub_server import UNREACHABLE_URL, hang_up, problem, respond_with, stub_server
 

@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import build_parser
-from kvgossip.cli.remote.client import Client
-from kvgossip.cli.terminal.streams import STDIN_IS_CLOSED
 from kvgossip.client.errors import UnreachableError
 from kvgossip.client.http.pool import ConnectionPool
 from kvgossip.client.http.request import HttpResponse, Request
+from kvgossip.terminal.streams import STDIN_IS_CLOSED
+from kvgossip.tools.remote.client import Client
 from tests.api.server import RunningServer
 from tests.cli.in_process import run_in_process
 from tests.cli.test_stdout import shell

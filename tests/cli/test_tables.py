@@ -9,7 +9,7 @@ from termios import TIOCSWINSZ
 
 import pytest
 
-from kvgossip.cli.terminal.output import print_rows, table_lines
+from kvgossip.terminal.output import print_rows, table_lines
 from tests.api.server import RunningServer
 from tests.cli.processes import ROOT
 from tests.waiting import DEADLINE_S

@@ -18,12 +18,12 @@ import pytest
 import uvloop
 
 from kvgossip import AsyncClient, Client, UnreachableError
-from kvgossip.cli.remote.client import Client as CommandClient
 from kvgossip.client.http import in_flight
 from kvgossip.client.http.async_pool import AsyncConnection
 from kvgossip.client.http.connection import Connection
 from kvgossip.client.http.transport import Transport
 from kvgossip.runtime.invitations import client as invitations
+from kvgossip.tools.remote.client import Client as CommandClient
 from tests.cli.processes import restore_default_signals
 from tests.kernel import needs_disconnect
 from tests.security.certificates import write_authority, write_certificate

@@ -10,9 +10,9 @@ import trustme
 
 from kvgossip import AsyncClient, Client, SettingError
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.credentials_file import CredentialsFile
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.stub_server import problem, stub_server
 
 TOKEN = "s3cret-t0ken"

@@ -15,14 +15,14 @@ import pytest
 import trustme
 
 from kvgossip import AsyncClient, Client, UnreachableError
-from kvgossip.cli.flags.nodes import Nodes
-from kvgossip.cli.mirror import supervisor
-from kvgossip.cli.mirror.cluster import Cluster
-from kvgossip.cli.remote.client import Client as CommandClient
-from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.cli.watch.event_stream import follow
 from kvgossip.client.nodes import credentials
 from kvgossip.client.nodes.credentials_file import CredentialsFile
+from kvgossip.terminal.exit_code import CommandError
+from kvgossip.tools.mirror import supervisor
+from kvgossip.tools.mirror.cluster import Cluster
+from kvgossip.tools.remote.client import Client as CommandClient
+from kvgossip.tools.remote.nodes import Nodes
+from kvgossip.tools.watch.event_stream import follow
 from tests.api.stub_server import problem, respond_with, stub_server
 from tests.waiting import DEADLINE_S, until
 

@@ -10,8 +10,6 @@ from urllib.request import urlopen
 import pytest
 
 from kvgossip import Client
-from kvgossip.cli.remote.client import Client as CommandClient
-from kvgossip.cli.watch.event_stream import follow
 from kvgossip.client.entry import Entry
 from kvgossip.client.following import node_health, node_search
 from kvgossip.client.following.change_tracker import ChangeTracker
@@ -23,10 +21,12 @@ from kvgossip.client.http.failover import NodeOrder
 from kvgossip.model.health import Finding, HealthProblem
 from kvgossip.replica.membership.swim.membership import Membership
 from kvgossip.replica.watches.resume import RESET_TOKEN_UNKNOWN
+from kvgossip.tools.remote.client import Client as CommandClient
+from kvgossip.tools.watch.event_stream import follow
 from tests.api.server import url_of
-from tests.cli.bench.nodes import running_cluster
 from tests.client.blocking_adapter import values_of
 from tests.client.test_unhealthy_nodes import CURRENT, URLS, findings, pair, reply, run  # noqa: F401
+from tests.lab.partition.nodes import running_cluster
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.usefixtures("findings")

@@ -17,11 +17,6 @@ from openfeature.flag_evaluation import Reason
 
 from kvgossip import Client
 from kvgossip.cli.cluster import members
-from kvgossip.cli.mirror import supervisor
-from kvgossip.cli.mirror.acceptance import Override
-from kvgossip.cli.remote.client import Client as CommandClient
-from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.cli.watch import event_stream
 from kvgossip.client.following.change_tracker import ChangeTracker
 from kvgossip.client.following.node_search import NodeSearch
 from kvgossip.client.following.subscription import StreamSource
@@ -34,8 +29,12 @@ from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.django.cache import Cache
 from kvgossip.model.health import Finding, HealthProblem
 from kvgossip.openfeature import Flags
+from kvgossip.terminal.exit_code import CommandError
+from kvgossip.tools.mirror import supervisor
+from kvgossip.tools.mirror.acceptance import Override
+from kvgossip.tools.remote.client import Client as CommandClient
+from kvgossip.tools.watch import event_stream
 from tests.api.server import memory_node, serving, url_of
-from tests.cli.mirror.test_acceptance import Mirror
 from tests.client.frameworks import test_django_middleware as django_site
 from tests.client.frameworks.django_settings import overriding
 from tests.client.test_cut_off_nodes import BEHIND, CONNECTED, HEALTHY, UNKNOWN, nodes, report  # noqa: F401
@@ -52,6 +51,7 @@ from tests.client.test_unhealthy_nodes import (  # noqa: F401
     run,
 )
 from tests.middleboxes import Tap, running
+from tests.tools.mirror.test_acceptance import Mirror
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.usefixtures("findings")

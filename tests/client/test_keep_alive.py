@@ -7,9 +7,9 @@ from uuid import uuid4
 import pytest
 
 import kvgossip
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.client.keep_alive import keeper
 from kvgossip.config import KEY_BYTES_MAX
+from kvgossip.lab.local_cluster import free_addresses
 from tests.api.server import memory_node, serving
 from tests.waiting import DEADLINE_S, until, until_async
 

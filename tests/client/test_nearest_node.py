@@ -16,7 +16,6 @@ import trustme
 
 from kvgossip import AsyncClient, Client
 from kvgossip.cli.main import main
-from kvgossip.cli.mirror.cluster import Cluster
 from kvgossip.client.errors import UnreachableError
 from kvgossip.client.http import distance, probation
 from kvgossip.client.http.connection_errors import TimedOut
@@ -24,6 +23,7 @@ from kvgossip.client.http.failover import FAILOVER_TIMEOUT_S, NodeOrder, send_wi
 from kvgossip.client.http.request import Request
 from kvgossip.client.nodes.credentials_file import NEAREST, CredentialsFile
 from kvgossip.client.nodes.node_url import parse_urls
+from kvgossip.tools.mirror.cluster import Cluster
 from tests.api.stub_server import StubServer, problem, respond_with, stub_server
 from tests.client.test_failover import NOT_READY
 from tests.waiting import DEADLINE_S, until

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client.errors import SettingError
 from kvgossip.client.nodes.node_url import parse_urls, redact_secrets
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.stub_server import respond_with, stub_server
 
 Captured = pytest.CaptureFixture[str]

@@ -8,12 +8,12 @@ import pytest
 
 from kvgossip import Client, UnreachableError
 from kvgossip.cli.main import main
-from kvgossip.cli.remote.reply import exit_code_of
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client.errors import UnexpectedResponseError
 from kvgossip.client.following import subscription
 from kvgossip.client.http import failover
 from kvgossip.client.http.request import Request
+from kvgossip.terminal.exit_code import ExitCode
+from kvgossip.tools.remote.reply import exit_code_of
 from tests.api.server import memory_node, serving, url_of
 from tests.api.stub_server import Handler, hang_up, problem, respond_with, stub_server
 from tests.security.accounts import token, write_accounts

@@ -11,13 +11,13 @@ from kvgossip.api.fast_path_targets import parse_target
 from kvgossip.api.http_server.head_cache import HeadCache
 from kvgossip.api.http_server.request_reader import RequestReader
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client import calls
 from kvgossip.client.http.connection import Connection
 from kvgossip.client.http.request import Request, build_request
 from kvgossip.client.http.request_encoder import RequestEncoder
 from kvgossip.client.http.transport import Transport
 from kvgossip.client.settings import resolve_settings
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import url_of
 from tests.api.stub_server import hang_up, stub_server
 from tests.waiting import DEADLINE_S

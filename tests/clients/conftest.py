@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvgossip.cli.local_cluster import LocalCluster
+from kvgossip.lab.local_cluster import LocalCluster
 from tests.faults.conftest import MakeCluster
 from tests.faults.forked_nodes import ForkedNode
 

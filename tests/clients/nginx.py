@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from socket import create_connection
 
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from tests.docs.markdown import read
 from tests.waiting import DEADLINE_S, until
 

@@ -11,8 +11,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from urllib.request import Request, urlopen
 
-from kvgossip.cli.demo.command import NODE_COUNT, TUNING
-from kvgossip.cli.local_cluster import LocalCluster
+from kvgossip.cli.lab.demo import NODE_COUNT, TUNING
+from kvgossip.lab.local_cluster import LocalCluster
 from tests.clients.lab import press
 from tests.clients.tab import Tab, open_tab
 from tests.faults.calls import put

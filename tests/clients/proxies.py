@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from tests.clients.nginx import MAIN, ONLY_KEYS, SITE
 from tests.faults.conftest import need
 from tests.redis_suites.installation import traefik

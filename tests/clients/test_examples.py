@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import requests
 
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from tests.clients.workers import example, workers
 from tests.docs.markdown import blocks, read, section
 from tests.faults.conftest import MakeCluster, need

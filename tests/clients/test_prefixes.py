@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import requests
 
-from kvgossip.cli.local_cluster import LocalCluster
+from kvgossip.lab.local_cluster import LocalCluster
 from tests.faults.conftest import need
 from tests.waiting import DEADLINE_S
 

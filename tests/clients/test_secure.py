@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, serving
 from tests.clients.browser import Site, site, trust, visit
 from tests.clients.senders import SENDERS, Send, Target

@@ -7,7 +7,7 @@ from threading import Thread
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from tests.api.server import memory_node, serving
 from tests.cli.processes import command
 from tests.clients.browser import site, visit

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import requests
 
-from kvgossip.cli.local_cluster import LocalCluster, free_addresses
+from kvgossip.lab.local_cluster import LocalCluster, free_addresses
 from tests.docs.markdown import blocks, read, section
 from tests.waiting import DEADLINE_S, until
 

@@ -15,9 +15,9 @@ from trustme import CA
 from kvgossip import __version__
 from kvgossip.api.routes.route import PUBLIC
 from kvgossip.api.routes.table import BY_EXACT_PATH
-from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.settings import Settings
+from kvgossip.terminal.exit_code import CommandError
 from tests.deploy.documents import DOCKER, Yaml, at, items, load, mapping, settings_of
 from tests.deploy.kustomization import build
 from tests.docs.markdown import read, section

@@ -11,7 +11,7 @@ import pytest
 
 from kvgossip.cli.host.serve import OPEN_FILES_MAX
 from kvgossip.cli.main import build_parser
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.terminal.exit_code import CommandError, ExitCode
 from tests.deploy.documents import DOCKER, settings_of
 from tests.waiting import DEADLINE_S
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from random import SystemRandom
 from typing import Final
 
-from kvgossip.cli.local_cluster import PORTS, _is_free
+from kvgossip.lab.local_cluster import PORTS, _is_free
 from tests.convergence import Convergence, differing_at
 from tests.docker.api import Api, NoResponse
 from tests.docker.engine import DOCKER, IMAGE, find_compose, inspect, run

@@ -49,7 +49,7 @@ def test_the_parts_of_rich_that_kvgossip_uses_work_without_the_packages_that_wer
 
 
 def test_the_image_can_import_from_redis(image: str) -> None:
-    program = "import kvgossip.cli.data.redis_import.importer, rich.progress; print('loaded')"
+    program = "import kvgossip.tools.data.redis_import.importer, rich.progress; print('loaded')"
     assert "loaded" in run("docker", "run", "--rm", "--entrypoint", "python", image, "-c", program)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from tests.docs.console import ConsoleStep, Shell, parse_steps
 from tests.docs.markdown import ROOT, section
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.security.auth import accounts_file, authenticator, password_verifier
 from kvgossip.security.auth import password_verifier as login_throttle
 from kvgossip.security.auth.accounts_file import parse_accounts

@@ -11,7 +11,7 @@ import pytest
 from kvgossip.cli.flags.command_settings import commands_of
 from kvgossip.cli.flags.parser import move_command_first, reject_unknown_arguments
 from kvgossip.cli.main import build_parser
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
 from tests.docs.markdown import ROOT, blocks, read, rows, section
 from tests.docs.nodes import has_curl, run_section
 

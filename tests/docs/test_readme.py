@@ -1,6 +1,6 @@
 """The README's commands work when they are pasted, as does the cluster of docs/operations/running.md.
 
-``tests/cli/test_demo.py`` runs its command for the lab, and ``tests/docker/test_readme.py`` those for Docker.
+``tests/lab/test_demo.py`` runs its command for the lab, and ``tests/docker/test_readme.py`` those for Docker.
 """
 
 import os
@@ -82,7 +82,7 @@ def test_make_test_installs_what_the_plot_needs() -> None:
     ids=["make demo", "make test"],
 )
 def test_each_of_the_first_two_commands_installs_what_it_runs(tmp_path, line, installs, runs) -> None:
-    """``tests/cli/test_demo.py`` runs the demo itself, and ``.ci/run`` runs ``make test`` as a new user."""
+    """``tests/lab/test_demo.py`` runs the demo itself, and ``.ci/run`` runs ``make test`` as a new user."""
     for name in ("Makefile", "pyproject.toml"):
         (tmp_path / name).write_text(read(name))
     listed = [command for command in commands("".join(scripts(PAGE))) if command.startswith("make ")]

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip import Node
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.runtime import graceful_leave
 from tests.waiting import until_async
 

@@ -8,8 +8,8 @@ import pytest
 
 import kvgossip
 from kvgossip import Client, Conflict, Node
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.embedded import node
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.runtime.transport import link_opener
 from kvgossip.service import version_check
 from tests.waiting import until_async

@@ -12,10 +12,10 @@ from unittest.mock import AsyncMock
 import pytest
 
 from kvgossip import Node
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.embedded import node as embedded
 from kvgossip.embedded.node import EmbeddedLog
 from kvgossip.errors import KvGossipError
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.model.health import Reaction
 from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime import node as runtime

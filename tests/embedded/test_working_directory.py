@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from kvgossip import AsyncClient, Node
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.runtime.settings import Settings
 from tests.waiting import until_async
 

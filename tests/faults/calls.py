@@ -10,7 +10,7 @@ from time import monotonic
 from typing import Any
 from urllib.parse import quote
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.convergence import Convergence, differing_at
 from tests.delete_header import confirmed
 from tests.waiting import DEADLINE_S, until

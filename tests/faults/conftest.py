@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 
 import pytest
 
-from kvgossip.cli.local_cluster import LocalCluster
+from kvgossip.lab.local_cluster import LocalCluster
 from tests.faults.forked_nodes import ForkedNode
 
 MakeCluster = Callable[..., LocalCluster]

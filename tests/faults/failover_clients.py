@@ -6,7 +6,7 @@ from random import Random
 from threading import Event, Thread
 
 from kvgossip.api.http_server.connection import FIRST_REQUEST_S
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import ACKNOWLEDGED, Client, Response
 from tests.releases.visible_state import siblings
 from tests.waiting import DEADLINE_S, until

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from kvgossip.cli.local_cluster import NodeProcess, _environment
+from kvgossip.lab.local_cluster import NodeProcess, _environment
 from tests.forked_process import ForkedProcess, split_prefixes
 from tests.waiting import DEADLINE_S
 

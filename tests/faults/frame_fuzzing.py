@@ -22,7 +22,7 @@ from threading import Event, Thread
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 from tests.faults.calls import Client, get, put, status
 from tests.faults.hostile_frames import (
     BROKEN,

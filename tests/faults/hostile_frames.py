@@ -10,9 +10,9 @@ import msgpack
 from hypothesis import strategies as st
 from msgspec import structs
 
-from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.config import FEATURES, FRAME_BYTES_MAX, WIRE_VERSION
 from kvgossip.errors import EncodingError, RemoteError
+from kvgossip.lab.local_cluster import NodeProcess
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.encoding.entries import decode_entry, encode_entry

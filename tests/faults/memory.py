@@ -2,7 +2,7 @@
 
 import time
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 
 PRINTED_EVERY_S = 60.0
 _MB = 1 << 20

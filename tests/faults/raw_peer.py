@@ -7,7 +7,7 @@ from os import urandom
 from pathlib import Path
 from struct import pack, unpack
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address
 from kvgossip.runtime.transport.handshake import INSTANCE_BYTES, NONCE_BYTES, Handshake, PeerHello, TlsMode

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import get, put
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until

@@ -14,7 +14,7 @@ from secrets import token_hex
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess, free_addresses
+from kvgossip.lab.local_cluster import NodeProcess, free_addresses
 from kvgossip.runtime.memory_limit import memory_groups, read_memory_limit
 from tests.faults.conftest import MakeCluster, cannot_run, need
 from tests.resp.port import Client

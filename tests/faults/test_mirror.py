@@ -10,11 +10,11 @@ from random import Random
 
 import pytest
 
-from kvgossip.cli.flags.nodes import Nodes
-from kvgossip.cli.local_cluster import NodeProcess
-from kvgossip.cli.remote.current_values import read_range
-from kvgossip.cli.terminal.exit_code import CommandError
+from kvgossip.lab.local_cluster import NodeProcess
 from kvgossip.model.ids import CLIENT_KINDS
+from kvgossip.terminal.exit_code import CommandError
+from kvgossip.tools.remote.current_values import read_range
+from kvgossip.tools.remote.nodes import Nodes
 from tests.faults.calls import call, converged
 from tests.faults.conftest import MakeCluster
 from tests.middleboxes import CHUNK_BYTES, Tap, running

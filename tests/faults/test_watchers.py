@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import call, converged, put
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until

@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from kvgossip.cli.local_cluster import _environment
+from kvgossip.lab.local_cluster import _environment
 from tests.convergence import Convergence, differing_exports
 from tests.faults.conftest import cannot_run, need
 from tests.faults.forked_nodes import Launch, run_command

@@ -4,10 +4,10 @@ import gzip
 import json
 from io import BytesIO
 
-from kvgossip.cli.data.import_convert import FileKeys, read_file_keys
 from kvgossip.client.values import decode
 from kvgossip.formats.parsed import ReadOptions
 from kvgossip.model.ids import name_of
+from kvgossip.tools.data.import_convert import FileKeys, read_file_keys
 
 ENCODINGS = {
     "byte-order-mark": lambda text: b"\xef\xbb\xbf" + text.encode(),

@@ -8,10 +8,10 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.cli.terminal.output import escape
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.formats import limits
+from kvgossip.terminal.exit_code import CommandError
+from kvgossip.terminal.output import escape
 from tests.formats.reading import ENCODINGS, assert_values, read
 from tests.hypothesis_inputs import examples
 

@@ -3,9 +3,9 @@
 import pytest
 
 from kvgossip.api.batches.shorthand_line import ShorthandLine
-from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.formats.own_output import EXPORT_FIELDS, READ_AS_ONE_KEY
 from kvgossip.formats.parsed import FORMATS
+from kvgossip.terminal.exit_code import CommandError
 from tests.formats.reading import read
 
 AMBIGUOUS = b'{"key": "a", "value": "b"}'

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess, free_addresses
+from kvgossip.lab.local_cluster import NodeProcess, free_addresses
 from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.package

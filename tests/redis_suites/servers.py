@@ -3,7 +3,7 @@
 import subprocess
 from dataclasses import dataclass
 
-from kvgossip.cli.local_cluster import LocalCluster, free_addresses
+from kvgossip.lab.local_cluster import LocalCluster, free_addresses
 from tests.waiting import DEADLINE_S
 
 

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from tests.faults.conftest import need
 from tests.redis_suites.installation import NODE_PROGRAMS, node_modules, python_programs
 from tests.redis_suites.runs import isolated_variables

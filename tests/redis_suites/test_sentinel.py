@@ -25,7 +25,7 @@ from threading import Thread
 import pytest
 import redis
 
-from kvgossip.cli.local_cluster import NodeProcess, free_addresses
+from kvgossip.lab.local_cluster import NodeProcess, free_addresses
 from kvgossip.resp.failover import discoveries
 from tests.faults.conftest import MakeCluster, need
 from tests.faults.strace import injecting_into_commits, need_strace

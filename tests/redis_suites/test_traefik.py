@@ -7,7 +7,7 @@ from threading import Thread
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from tests.redis_suites.conftest import MakeServers
 from tests.redis_suites.installation import traefik
 from tests.redis_suites.sites import Visitor, serving

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from tests.faults.conftest import need
 from tests.redis_suites.conftest import MakeServers
 from tests.redis_suites.installation import valkey_tests

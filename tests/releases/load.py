@@ -12,7 +12,7 @@ from http.client import HTTPException
 from random import Random
 from threading import Event, Thread
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import ACKNOWLEDGED, Client, Response
 from tests.releases.history import Stamp, Write, find_violation
 from tests.releases.typed_load import TypedClient

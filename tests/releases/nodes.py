@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from kvgossip.cli.local_cluster import TUNING_PREFIX, NodeProcess, free_addresses
+from kvgossip.lab.local_cluster import TUNING_PREFIX, NodeProcess, free_addresses
 from tests.convergence import Convergence, differing_at
 from tests.faults.calls import call, status
 from tests.faults.forked_nodes import ForkedNode

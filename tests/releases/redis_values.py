@@ -2,7 +2,7 @@
 
 from redis import Redis
 
-from kvgossip.cli.local_cluster import NodeProcess, free_addresses
+from kvgossip.lab.local_cluster import NodeProcess, free_addresses
 from tests.waiting import DEADLINE_S
 
 BINARY = bytes(range(256))

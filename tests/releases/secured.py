@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from kvgossip.store.directory.files import ADMIN_CREDENTIALS
 from tests.releases.nodes import Code, stop
 from tests.waiting import DEADLINE_S, until

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import NodeProcess
+from kvgossip.terminal.exit_code import ExitCode
 from tests.faults.calls import Client
 from tests.releases.nodes import MixedCluster
 from tests.releases.release import (

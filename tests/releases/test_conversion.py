@@ -12,7 +12,6 @@ from shutil import copytree
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.errors import StoreError, StoreFullError
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.gc.deadline import GC_DEADLINE_MAX
@@ -26,6 +25,7 @@ from kvgossip.store.sqlite.opening import open_directory
 from kvgossip.store.sqlite.repair import repair_directory
 from kvgossip.store.sqlite.rocksdb_reader import RocksDirectory
 from kvgossip.store.sqlite.store import SqliteStore
+from kvgossip.terminal.exit_code import ExitCode
 from tests.faults.conftest import need
 from tests.releases.release import CHECKOUT, LAST_WITH_ROCKSDB, WITH_ROCKSDB, Release, unpack
 from tests.store.crashes import crash_images, read_files

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.store.directory.files import CONVERTING
+from kvgossip.terminal.exit_code import ExitCode
 from tests.faults.calls import get, put, status
 from tests.releases.nodes import Code, MixedCluster
 from tests.releases.release import CURRENT, LAST_WITH_ROCKSDB, unpack

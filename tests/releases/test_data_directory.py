@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 import kvgossip
-from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import NodeProcess
+from kvgossip.terminal.exit_code import ExitCode
 from tests.faults.calls import Client, call, status
 from tests.releases.nodes import GC_INTERVAL_VARIABLE, MixedCluster, check_no_errors, stop
 from tests.releases.redis_values import check_redis_databases, check_redis_values, redis_flags

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import call, get, has_key, put
 from tests.faults.failover_clients import FailoverLoad
 from tests.releases.nodes import MixedCluster

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import kvgossip
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.store.directory.files import CA_CERT, CA_KEY, SECRET
 from tests.releases.nodes import Code, error_lines
 from tests.releases.release import CURRENT, LAST, RELEASES, Release, cases_of, unpack

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import call, status
 from tests.releases.nodes import GC_INTERVAL_VARIABLE, MixedCluster, check_no_errors
 from tests.releases.redis_values import check_redis_databases, check_redis_values, redis_flags

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import call, get, put
 from tests.releases.nodes import MixedCluster
 from tests.releases.release import CURRENT, FOURTH, LAST_REFUSED, RELEASES, Release, cases_of

@@ -13,7 +13,7 @@ from random import Random
 from threading import Event
 from typing import NamedTuple
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import Client, Response
 
 PAUSE_S = 0.01

@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
-from tests.cli.data.redis_server import running_redis
 from tests.resp.port import Client, Error, Members, cluster, redis_port
 from tests.suites import long
+from tests.tools.data.redis_server import running_redis
 
 FAR_S = 4_000_000_000
 OPERANDS = {

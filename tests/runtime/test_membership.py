@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.config import Tuning
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.model.ids import format_id
 from kvgossip.replica.interface.effects import MemberEvent
 from kvgossip.runtime.event_loop import run

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.cli.local_cluster import LocalCluster
+from kvgossip.lab.local_cluster import LocalCluster
 from tests.faults.calls import converged, has_key, put
 from tests.faults.failover_clients import FailoverLoad
 from tests.faults.forked_nodes import ForkedNode

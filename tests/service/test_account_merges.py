@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.model.member import AccountMode
 from kvgossip.replica.membership import cluster_check
 from kvgossip.runtime.accounts import enforcement as runtime_accounts

@@ -10,9 +10,9 @@ import pytest
 
 from kvgossip import AsyncClient, Node, RejectedError
 from kvgossip.api.http.problem import Problem
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.client.http.request import Call, ClientOperation, Request
 from kvgossip.embedded.operations import STATUS_BY_REASON
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.tokens.session_token import Session, decode_session, encode_session

@@ -12,15 +12,15 @@ import pytest
 
 from kvgossip import Client, Node, Unavailable
 from kvgossip.cli.main import main
-from kvgossip.cli.remote.client import Client as CommandClient
-from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.watch.event_stream import follow
 from kvgossip.client.retry import remove
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.replica.bootstrap import copy_progress, phases
 from kvgossip.replica.bootstrap.phases import Bootstrap
 from kvgossip.replica.writes.operations import Write
 from kvgossip.service.keyspace import staging
+from kvgossip.terminal.exit_code import ExitCode
+from kvgossip.tools.remote.client import Client as CommandClient
+from kvgossip.tools.watch.event_stream import follow
 from tests.resp.port import Error, redis_port
 from tests.waiting import DEADLINE_S, until
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.model.member import AccountMode
 from kvgossip.runtime.accounts import enforcement as runtime_accounts
 from kvgossip.security.auth import authenticator

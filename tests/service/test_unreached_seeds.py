@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.cli.watch.file_sync import MANIFEST, DirectoryMirror
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.tokens.watch_token import WatchToken, encode_token
+from kvgossip.terminal.exit_code import CommandError
+from kvgossip.tools.watch.file_sync import MANIFEST, DirectoryMirror
 from tests.api.server import memory_node, serving
 from tests.waiting import until
 
@@ -51,7 +51,7 @@ def test_mirroring_names_the_seed_once(site, tmp_path, capsys, monkeypatch):
             consumer.handle_event({"event": name})
         raise CommandError("stopped")
 
-    monkeypatch.setattr("kvgossip.cli.watch.consumer.run_consumer", deliver_and_stop)
+    monkeypatch.setattr("kvgossip.tools.watch.consumer.run_consumer", deliver_and_stop)
     run(site, "watch", "--files", tmp_path)
     assert capsys.readouterr().err.count(f"never reached seed {site.node.settings.seeds[1]} ") == 1
 
@@ -68,7 +68,7 @@ def test_a_restarted_mirror_keeps_files_until_their_keys_are_deleted(site, tmp_p
     with closing(DirectoryMirror(tmp_path, "kv keys that begin with ''")) as earlier_run:
         for name in ("unknown", "deleted", "resent"):
             earlier_run.put(name, b"old")
-    monkeypatch.setattr("kvgossip.cli.watch.consumer.run_consumer", deliver_and_stop)
+    monkeypatch.setattr("kvgossip.tools.watch.consumer.run_consumer", deliver_and_stop)
     run(site, "watch", "--files", tmp_path)
     assert {path.name for path in tmp_path.iterdir()} == {MANIFEST, "unknown"}
     assert "kept 3 files" in capsys.readouterr().err

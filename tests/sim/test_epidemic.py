@@ -12,7 +12,7 @@ from typing import NamedTuple
 import pytest
 
 from kvgossip.config import RumorDirection, RumorTargets, Tuning
-from kvgossip.sim.epidemic import Epidemic
+from kvgossip.lab.sim.epidemic import Epidemic
 from tests.simulation.experiments.paper_epidemic import PAPER, PaperEpidemic
 
 pytestmark = pytest.mark.long

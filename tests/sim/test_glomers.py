@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.sim.scheduler import SECOND
+from kvgossip.lab.sim.scheduler import SECOND
 from tests.simulation import glomers
 from tests.simulation.__main__ import main
 from tests.simulation.commands.glomers import FIGURES, PAGE

@@ -1,7 +1,7 @@
 """Deterministic simulation testing: production replicas with simulated time, network and disks.
 
 A random *seed* determines an entire run, so every failure can be replayed. A *mutant* is a deliberate bug
-that a checker must detect. This package builds on ``kvgossip/sim``, and its tests are in ``tests/sim``.
+that a checker must detect. This package builds on ``kvgossip/lab/sim``, and its tests are in ``tests/sim``.
 
 Start with ``run``, the general simulator. It builds a cluster from ``world``, drives it with ``clients`` and
 ``faults``, and lets the ``checkers`` judge it. A ``case`` is a seed with optional overrides, which ``shrink``

@@ -4,7 +4,7 @@ import argparse
 import sys
 from collections.abc import Sequence
 
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.terminal.exit_code import CommandError, ExitCode
 from tests.simulation import COMMAND
 from tests.simulation.commands import check, experiments, glomers, members, replay, scenarios, ttl
 

@@ -24,11 +24,11 @@ from itertools import combinations
 from random import Random
 
 from kvgossip.config import Profile, RumorTargets, Tuning
+from kvgossip.lab.sim.experiments import markdown
+from kvgossip.lab.sim.scheduler import MS, SECOND, Scheduler
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, Kind, make_key
-from kvgossip.sim.experiments import markdown
-from kvgossip.sim.scheduler import MS, SECOND, Scheduler
 from tests.simulation.world.checker import Checker
 from tests.simulation.world.cluster import Cluster, Trace
 from tests.simulation.world.fault import Fault, FaultCounts

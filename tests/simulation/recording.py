@@ -14,9 +14,9 @@ from operator import itemgetter
 from pathlib import Path
 
 from kvgossip.errors import EncodingError
+from kvgossip.lab.sim.scheduler import MS, SECOND
 from kvgossip.model.ids import Address, Key
 from kvgossip.replica.interface.effects import Event
-from kvgossip.sim.scheduler import MS, SECOND
 from kvgossip.wire.codec import decode
 from tests.simulation.case import Case, Report
 from tests.simulation.run import Simulation

@@ -26,6 +26,8 @@ from functools import partial
 from math import ceil
 from random import Random
 
+from kvgossip.lab.sim.hosts import EPOCH_MS, address_of
+from kvgossip.lab.sim.scheduler import MS, SECOND, Action, Scheduler
 from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.counter import CounterEntry
@@ -34,8 +36,6 @@ from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Key
 from kvgossip.replica.interface.status import ConvergenceReport
-from kvgossip.sim.hosts import EPOCH_MS, address_of
-from kvgossip.sim.scheduler import MS, SECOND, Action, Scheduler
 from tests.simulation import replay_command
 from tests.simulation.case import Case, Report
 from tests.simulation.checkers.absence import AbsenceIsKnown

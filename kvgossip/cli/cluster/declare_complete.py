@@ -3,7 +3,9 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_url
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
+lazy from kvgossip.terminal.output import escape
+lazy from kvgossip.tools.remote.client import Client
 
 
 def add_command(commands: Commands) -> None:
@@ -20,9 +22,6 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.remote.client import Client
-    from kvgossip.cli.terminal.output import escape
-
     result = Client(arguments.url).request_json("POST", "/v1/cluster/declare-complete")
     outcome = "now treats its copy as complete" if result["was_incomplete"] else "was not incomplete"
     if seeds := result["unreached_seeds"]:

@@ -1,10 +1,13 @@
 """``kvgossip events``: stream the membership events that one node observes."""
 
 import argparse
+lazy from datetime import datetime
 
 from kvgossip.cli.cluster import status_format as member_format
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+lazy from kvgossip.terminal.output import escape
+lazy from kvgossip.tools.remote.client import Client
 
 
 def add_command(commands: Commands) -> None:
@@ -22,8 +25,7 @@ def add_command(commands: Commands) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     from json import loads
 
-    from kvgossip.cli.remote.client import Client
-    from kvgossip.cli.terminal.broken_pipe import exit_when_pipe_closes
+    from kvgossip.terminal.broken_pipe import exit_when_pipe_closes
 
     client = Client(arguments.url)
     exit_when_pipe_closes()
@@ -35,10 +37,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 def _print_event(event: dict[str, object], output: str) -> None:
     """Print one event. Raises ``CommandError`` for the event that ends the stream."""
-    from datetime import datetime
     from json import dumps
-
-    from kvgossip.cli.terminal.output import escape
 
     if event["kind"] == "end":
         if event["reason"] == "stopping":

@@ -1,9 +1,11 @@
 """``kvgossip join``: merge two clusters."""
 
 import argparse
+lazy from urllib.parse import quote
 
 from kvgossip.cli.flags.arguments import Commands, add_url
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
+lazy from kvgossip.tools.remote.client import Client
 
 
 def add_command(commands: Commands) -> None:
@@ -24,10 +26,6 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from urllib.parse import quote
-
-    from kvgossip.cli.remote.client import Client
-
     reply = (
         Client(arguments.url)
         .request("POST", f"/v1/cluster/join/{quote(arguments.address, safe='')}")

@@ -6,15 +6,20 @@ node's starts on its data directory, and INCARNATION is SWIM's counter for refut
 
 import argparse
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import sys
+
+lazy from rich.live import Live
+lazy from rich.text import Text
 
 from kvgossip.cli.cluster import status_format as member_format
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, add_wide
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.model.health import BLOCKED_BY_FAULT_RULES
-
-if TYPE_CHECKING:
-    from kvgossip.cli.remote.client import Client
+from kvgossip.terminal.exit_code import ExitCode
+lazy from kvgossip.client.http.failback import Failback
+lazy from kvgossip.client.http.session import Session
+lazy from kvgossip.terminal.output import print_json, print_note, print_rows
+lazy from kvgossip.tools.remote.client import Client
 
 type TableRow = tuple[str, ...]
 
@@ -59,10 +64,6 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    import sys
-
-    from kvgossip.cli.remote.client import Client
-
     client = Client(arguments.url)
     if not arguments.watch:
         _print(arguments, client.read_members())
@@ -76,9 +77,6 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 def _poll_members(client: Client) -> Iterator[dict[str, Any]]:
     from time import sleep
 
-    from kvgossip.client.http.failback import Failback
-    from kvgossip.client.http.session import Session
-
     failback = Failback(client.pool.node_order, client.pool.credentials)
     while True:
         yield client.read_members()
@@ -88,10 +86,7 @@ def _poll_members(client: Client) -> Iterator[dict[str, Any]]:
 
 
 def _draw_live(client: Client, *, is_wide: bool) -> None:
-    from rich.live import Live
-    from rich.text import Text
-
-    from kvgossip.cli.terminal.output import table_lines, terminal_width
+    from kvgossip.terminal.output import table_lines, terminal_width
 
     with Live(auto_refresh=False) as live:
         for response in _poll_members(client):
@@ -100,8 +95,6 @@ def _draw_live(client: Client, *, is_wide: bool) -> None:
 
 
 def _print_changes(client: Client, arguments: argparse.Namespace) -> None:
-    import sys
-
     previous: list[member_format.Member] = []
     for response in _poll_members(client):
         stable_view = [
@@ -117,8 +110,6 @@ def _print_changes(client: Client, arguments: argparse.Namespace) -> None:
 
 
 def _print(arguments: argparse.Namespace, response: dict[str, Any]) -> None:
-    from kvgossip.cli.terminal.output import print_json, print_note, print_rows
-
     if arguments.output == "json":
         print_json(response)
     elif arguments.output == "plain":

@@ -4,7 +4,9 @@ import argparse
 
 from kvgossip.cli.cluster import status_format as member_format
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
+lazy from kvgossip.terminal.output import print_json, print_rows
+lazy from kvgossip.tools.remote.client import Client
 
 
 def add_command(commands: Commands) -> None:
@@ -21,9 +23,6 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.remote.client import Client
-    from kvgossip.cli.terminal.output import print_json, print_rows
-
     response = Client(arguments.url).read_members()
     others = [member for member in response["members"] if not member["is_self"]]
     if arguments.output == "json":

@@ -5,13 +5,13 @@ import json
 
 from kvgossip.cli.flags.arguments import Commands, add_format, add_url
 from kvgossip.cli.flags.replicas import add_read_replicas
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.output import print_json, print_rows, write_value
 from kvgossip.formats.text import value_json
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+from kvgossip.terminal.output import print_json, print_rows, write_value
 lazy from kvgossip.cli.keys.hints import explain_missing
-lazy from kvgossip.cli.remote.client import Client, ClientOperation, raw
-lazy from kvgossip.cli.terminal.names import print_names
 lazy from kvgossip.client import listings
+lazy from kvgossip.terminal.names import print_names
+lazy from kvgossip.tools.remote.client import Client, ClientOperation, raw
 
 
 def add_command(commands: Commands) -> None:

@@ -4,10 +4,10 @@ import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_format, add_url
 from kvgossip.cli.flags.replicas import add_read_replicas
-from kvgossip.cli.terminal.exit_code import ExitCode
-lazy from kvgossip.cli.remote.client import Client, raw
-lazy from kvgossip.cli.terminal.names import print_names
+from kvgossip.terminal.exit_code import ExitCode
 lazy from kvgossip.client import listings
+lazy from kvgossip.terminal.names import print_names
+lazy from kvgossip.tools.remote.client import Client, raw
 
 
 def add_command(commands: Commands) -> None:

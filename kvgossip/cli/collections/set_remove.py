@@ -4,9 +4,9 @@ import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_url
 from kvgossip.cli.flags.replicas import add_delete_replicas, report_replication
-from kvgossip.cli.terminal.exit_code import ExitCode
-lazy from kvgossip.cli.remote.client import Client, raw
+from kvgossip.terminal.exit_code import ExitCode
 lazy from kvgossip.client.element_calls import change_members, clear, validate_members
+lazy from kvgossip.tools.remote.client import Client, raw
 
 
 def add_command(commands: Commands) -> None:

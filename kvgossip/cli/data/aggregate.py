@@ -3,7 +3,9 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
+lazy from kvgossip.terminal.output import print_json, print_rows
+lazy from kvgossip.tools.remote.client import Client
 
 METRICS = ("keys", "writes_per_s", "cpu_permille", "memory_bytes", "disk_free_bytes")
 """Duplicated from ``model/aggregate.py``, which is slow to import. A test keeps them equal."""
@@ -24,9 +26,6 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.remote.client import Client
-    from kvgossip.cli.terminal.output import print_json, print_rows
-
     response = Client(arguments.url).request_json("GET", f"/v1/cluster/aggregate?metric={arguments.metric}")
     if arguments.output == "json":
         print_json(response)

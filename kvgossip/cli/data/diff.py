@@ -6,7 +6,10 @@ from pathlib import Path
 from kvgossip.cli.flags.arguments import KINDS, Commands, add_format, add_url
 from kvgossip.cli.flags.key_selection import add_partial_prefix, check_prefix
 from kvgossip.cli.flags.read_options import add_read_options, read_options
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+lazy from kvgossip.address import is_host_and_port
+lazy from kvgossip.tools.data.diff_engine import compare
+lazy from kvgossip.tools.remote.nodes import Nodes
 
 
 def add_command(commands: Commands) -> None:
@@ -35,10 +38,6 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.address import is_host_and_port
-    from kvgossip.cli.data.diff_engine import compare
-    from kvgossip.cli.flags.nodes import Nodes
-
     def parse_source(text: str | None) -> Nodes | str:
         if text is None:
             return arguments.url  # type: ignore[no-any-return]

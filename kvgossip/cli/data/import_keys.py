@@ -7,9 +7,13 @@ from importlib.util import find_spec
 from kvgossip.cli.flags.arguments import Commands, add_format, add_url
 from kvgossip.cli.flags.key_selection import add_partial_prefix, check_prefix
 from kvgossip.cli.flags.read_options import add_read_options, read_options
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.extras import install_advice
-from kvgossip.cli.terminal.output import Listing
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+from kvgossip.terminal.extras import install_advice
+from kvgossip.terminal.output import Listing
+lazy from kvgossip.model.database_names import DATABASE_COUNT
+lazy from kvgossip.tools.data.import_file import import_file
+lazy from kvgossip.tools.data.redis_import.importer import import_redis
+lazy from kvgossip.tools.data.redis_import.url import is_redis_url, parse_redis_url
 
 
 def add_command(commands: Commands) -> None:
@@ -58,9 +62,6 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.data.import_file import import_file
-    from kvgossip.cli.data.redis_import.url import is_redis_url
-
     if arguments.format is not None and not arguments.dry_run:
         arguments.parser.error("-o requires --dry-run")
     check_prefix(arguments.prefix, is_partial=arguments.partial_prefix)
@@ -85,9 +86,6 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _run_for_redis(arguments: argparse.Namespace, preview: Listing | None) -> ExitCode:
-    from kvgossip.cli.data.redis_import.url import parse_redis_url
-    from kvgossip.model.database_names import DATABASE_COUNT
-
     file_only_flags = {
         "--siblings": arguments.siblings,
         "--input-format": arguments.input_format,
@@ -109,8 +107,6 @@ def _run_for_redis(arguments: argparse.Namespace, preview: Listing | None) -> Ex
             arguments.parser.error("--target-db requires a URL that ends with a database, such as /0")
     if find_spec("redis") is None:
         raise CommandError(f"importing from Redis requires redis-py; {install_advice('redis')}")
-    from kvgossip.cli.data.redis_import.importer import import_redis
-
     return import_redis(
         url,
         arguments.url,

@@ -17,10 +17,7 @@ from pathlib import Path
 from random import SystemRandom
 from shlex import quote
 
-from kvgossip.cli.files.backup_input import checked_rows, format_backup_time, opened_backup, warn_if_partial
 from kvgossip.cli.host.stored_node import save_profile
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.output import confirm
 from kvgossip.errors import BackupError, EncodingError, StoreError
 from kvgossip.formats.text import pluralize
 from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
@@ -37,6 +34,9 @@ from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.store.backup_format import BackupReader, BackupRow
 from kvgossip.store.directory.files import JOINED, SECRET, SECURITY
 from kvgossip.store.sqlite.restore import restore_directory
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+from kvgossip.terminal.output import confirm
+from kvgossip.tools.files.backup_input import checked_rows, format_backup_time, opened_backup, warn_if_partial
 
 LISTED_MEMBERS_MAX = 5
 

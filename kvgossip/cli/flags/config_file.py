@@ -11,8 +11,8 @@ from collections.abc import Iterator, Mapping
 from enum import Enum
 from pathlib import Path
 
-from kvgossip.cli.terminal.exit_code import usage_error
 from kvgossip.decoding import DecodingError, decode_text
+from kvgossip.terminal.exit_code import usage_error
 
 FILE_BYTES_MAX = 1 << 20
 _TYPOGRAPHIC_CHARS = "\u00a0\u2018\u2019\u201c\u201d\u201e"

@@ -14,9 +14,10 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
+lazy from shlex import quote
+lazy from urllib.parse import unquote
 
 from kvgossip.cli.flags.setting import COMPUTED_DEFAULT, ResolvedSetting, Setting
-from kvgossip.cli.terminal.exit_code import CommandError, usage_error
 from kvgossip.errors import DirectoryInUseError, KvGossipError
 from kvgossip.store.directory.files import (
     ACCOUNTS,
@@ -30,6 +31,7 @@ from kvgossip.store.directory.files import (
     SECURITY,
     SETTINGS,
 )
+from kvgossip.terminal.exit_code import CommandError, usage_error
 
 UNNAMED = "default"
 ALTERNATIVES = "name a directory with --data-dir DIR, or keep no data with --in-memory"
@@ -119,9 +121,6 @@ def _check_no_named_node(path: Path) -> None:
     """Refuse to create an empty, open node where the user probably means to restart one that has a secret."""
     if os.path.exists(path):
         return
-    from shlex import quote
-    from urllib.parse import unquote
-
     names = [unquote(secret.parent.name) for secret in sorted(path.parent.glob(f"*/{SECRET}"))]
     if names:
         raise usage_error(

@@ -7,8 +7,9 @@ default. The parsers replace the value by ``HIDDEN``, and ``check_input_files`` 
 import argparse
 from collections.abc import Mapping
 
-from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.inline_secrets import HIDDEN, explain_inline_secret
+from kvgossip.terminal.exit_code import CommandError
+lazy from kvgossip.terminal.output import print_note
 
 _OUTPUTS = ("keep", "out", "plot_file", "save_credentials", "state_file", "to", "trace")
 """Files that the command creates under any name."""
@@ -30,8 +31,6 @@ def check_input_files(arguments: argparse.Namespace, sources: Mapping[str, str])
         flag, source = max(action.option_strings, key=len), sources.get(action.dest, "flag")
         message = explain_inline_secret(flag if source.startswith("flag") else f"{flag} (from {source})")
         if arguments.print_config or action.dest in _OPTIONAL:
-            from kvgossip.cli.terminal.output import print_note
-
             print_note(message)
         elif not action.dest.endswith(_READ_BY_CLIENT):
             # The exit code is that of a missing file, on which a service manager's restart policy may rely.

@@ -8,7 +8,7 @@ be selected only on the command line: a ``prefix`` that a variable or file sets 
 import argparse
 
 from kvgossip.cli.flags.arguments import LastWins, add_mv
-from kvgossip.cli.terminal.exit_code import usage_error
+from kvgossip.terminal.exit_code import usage_error
 lazy from kvgossip.client.http import urls
 
 

@@ -22,6 +22,7 @@ from kvgossip.cli.flags.config_file import format_toml_value, read_config_file
 from kvgossip.cli.flags.setting import ResolvedSetting, TomlPath
 from kvgossip.errors import LocalError
 from kvgossip.store.directory.files import FLAGS, SECRET
+lazy from kvgossip.runtime.addresses.endpoint import Endpoint
 
 _PORTABLE = ("zone", "profile", "tag")
 _ADVERTISED_BY_LISTEN = {
@@ -104,7 +105,6 @@ def _read(
 def _identifies_host(address: object) -> bool:
     """True for an IP address, other than a loopback or wildcard, that this host has."""
     from kvgossip.runtime.addresses.address_discovery import is_local_address
-    from kvgossip.runtime.addresses.endpoint import Endpoint
 
     with suppress(LocalError):
         endpoint = Endpoint.parse(str(address))
@@ -114,7 +114,6 @@ def _identifies_host(address: object) -> bool:
 
 def _can_listen_on(address: object) -> bool:
     from kvgossip.runtime.addresses.address_discovery import is_local_address, resolve_interface_or_subnet
-    from kvgossip.runtime.addresses.endpoint import Endpoint
 
     with suppress(LocalError, OSError, UnicodeError):
         endpoint = Endpoint.parse(str(address))

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable, Sequence
 from difflib import get_close_matches
 
 from kvgossip.cli.flags.interval_hints import guessed_interval
-from kvgossip.cli.terminal.output import escape
+from kvgossip.terminal.output import escape
 
 
 def unknown_command(word: str, path: Sequence[str], known: Collection[str]) -> str:

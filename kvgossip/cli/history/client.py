@@ -2,11 +2,11 @@
 
 import re
 
-from kvgossip.cli.remote.client import Client
-from kvgossip.cli.remote.reply import exit_code_of
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client.errors import RejectedError
 from kvgossip.client.http.request import Call, HttpResponse
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+from kvgossip.tools.remote.client import Client
+from kvgossip.tools.remote.reply import exit_code_of
 
 _PARAMETER = re.compile(r"^(?=(keep|versions|since|to|ttl) (must|applies) )")
 """Matches where ``--`` is inserted, so that the node's "keep must ..." becomes "--keep must ..."."""

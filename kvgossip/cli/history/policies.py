@@ -9,10 +9,13 @@ from contextlib import suppress
 from dataclasses import asdict
 from shlex import quote
 
-from kvgossip.cli.history.times import format_time
-from kvgossip.cli.remote.client import Client, raw
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.output import (
+from kvgossip.client import listings
+from kvgossip.client.history import calls
+from kvgossip.client.history.results import HistoryPolicy
+from kvgossip.duration import format_exact_duration
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+from kvgossip.terminal.humanize import format_time
+from kvgossip.terminal.output import (
     escape,
     print_array,
     print_json,
@@ -20,10 +23,7 @@ from kvgossip.cli.terminal.output import (
     print_rows,
     require_confirmation,
 )
-from kvgossip.client import listings
-from kvgossip.client.history import calls
-from kvgossip.client.history.results import HistoryPolicy
-from kvgossip.duration import format_exact_duration
+from kvgossip.tools.remote.client import Client, raw
 
 
 def show(client: Client, output: str, *, only_mv: bool) -> None:

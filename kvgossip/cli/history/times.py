@@ -6,13 +6,14 @@ Times are printed in UTC, to the second. A time is sent as a plain duration or i
 
 import argparse
 import re
-from time import gmtime, strftime, time
+from time import time
 
 from kvgossip.cli.flags.key_selection import chosen_key_or_prefix
-from kvgossip.cli.terminal.exit_code import usage_error
 from kvgossip.duration import format_exact_duration
 from kvgossip.service.history import parsing
 from kvgossip.service.history.parsing import RFC_3339, VERSION_EXAMPLE, ParsedTime, is_version, parse_time
+from kvgossip.terminal.exit_code import usage_error
+from kvgossip.terminal.humanize import format_time
 
 _TABLE_TIME = re.compile(r"(\d{4}-\d\d-\d\d[ T])?\d\d:\d\d:\d\d( ?UTC)?")
 _WEB_UI_TIME = re.compile(r"\d\d? [A-Za-z]+ \d{4}(,| at) \d\d:\d\d:\d\d \S+")
@@ -29,10 +30,6 @@ def selected_keys(arguments: argparse.Namespace) -> tuple[str | None, str | None
     if arguments.is_prefix and arguments.prefix is None and arguments.key is None:
         arguments.parser.error("--prefix needs a value, as in --prefix config/; --all selects all keys")
     return chosen_key_or_prefix(arguments)
-
-
-def format_time(time_ms: int) -> str:
-    return strftime("%Y-%m-%d %H:%M:%S", gmtime(time_ms // 1_000))
 
 
 def format_target(time_ms: int) -> str:

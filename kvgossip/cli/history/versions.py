@@ -15,11 +15,13 @@ from time import time
 from typing import NamedTuple
 
 from kvgossip.cli.history.policies import describe_keys, how_to_switch_on, is_recorded, other_kind_hint
-from kvgossip.cli.history.times import format_time
-from kvgossip.cli.remote.client import Client, raw
-from kvgossip.cli.remote.expiry import node_time_ms
-from kvgossip.cli.terminal.exit_code import ExitCode, usage_error
-from kvgossip.cli.terminal.output import (
+from kvgossip.client.history import calls
+from kvgossip.client.history.results import Version
+from kvgossip.duration import SECOND
+from kvgossip.formats.text import pluralize, value_json
+from kvgossip.terminal.exit_code import ExitCode, usage_error
+from kvgossip.terminal.humanize import format_time
+from kvgossip.terminal.output import (
     display_width,
     escape,
     print_array,
@@ -28,10 +30,8 @@ from kvgossip.cli.terminal.output import (
     table_lines,
     terminal_width,
 )
-from kvgossip.client.history import calls
-from kvgossip.client.history.results import Version
-from kvgossip.duration import SECOND
-from kvgossip.formats.text import pluralize, value_json
+from kvgossip.tools.remote.client import Client, raw
+from kvgossip.tools.remote.expiry import node_time_ms
 
 PREVIEW_BYTES_MAX = 16 << 10
 """The table describes a larger value by its type and size, and does not fetch it."""

@@ -11,9 +11,9 @@ from glob import glob
 
 from kvgossip.cli.flags.configuration import configure, settings_of_node
 from kvgossip.cli.flags.setting import ResolvedSetting, Setting
-from kvgossip.cli.terminal.exit_code import usage_error
 from kvgossip.client.nodes.credentials_file import CREDENTIALS_VARIABLE
 from kvgossip.store.directory.files import ACCOUNTS, DEFAULT_PARENT, SECRET
+from kvgossip.terminal.exit_code import usage_error
 
 _CLUSTER_SETTINGS = ("url", "timeout", "token_file", "ca_file", "credentials_file", "allow_plaintext")
 

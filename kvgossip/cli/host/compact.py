@@ -1,9 +1,11 @@
 """``kvgossip compact``: reclaim the disk space of deleted and overwritten values immediately."""
 
 import argparse
+lazy import time
 
 from kvgossip.cli.flags.arguments import Commands, add_url
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+lazy from kvgossip.tools.remote.client import Client
 
 POLL_S = 0.25
 IDLE_S_MAX = 10.0
@@ -24,10 +26,6 @@ def add_command(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Start a compaction and poll for the result, since it may outlast the request timeout."""
-    import time
-
-    from kvgossip.cli.remote.client import Client
-
     client = Client(arguments.url)
     response = client.request("POST", "/v1/compact").check(202)
     compaction_number, last_active_s = response.json()["number"], time.monotonic()

@@ -11,7 +11,22 @@ from pathlib import Path
 from shlex import quote
 
 from kvgossip.cli.flags.arguments import Commands
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode, usage_error
+from kvgossip.terminal.exit_code import CommandError, ExitCode, usage_error
+lazy from kvgossip.cli.flags.data_directory import SECURED_LISTEN, default_data_dir, is_secured, make_private
+lazy from kvgossip.cli.host.stored_node import inspect_directory, read_settings, save_settings
+lazy from kvgossip.cli.local_node import find_local_node
+lazy from kvgossip.client.nodes.credentials_file import CREDENTIALS_VARIABLE, CredentialsFile
+lazy from kvgossip.errors import KvGossipError
+lazy from kvgossip.runtime.secret_file import create_secret
+lazy from kvgossip.runtime.security_directory import write_shared_files
+lazy from kvgossip.runtime.settings import DEFAULT_CLUSTER
+lazy from kvgossip.security.auth import accounts_file
+lazy from kvgossip.security.auth.password_hash import make_token, token_hash
+lazy from kvgossip.security.tls import certificate_authority as certificates
+lazy from kvgossip.store.directory import files
+lazy from kvgossip.store.directory.checks import check_directory
+lazy from kvgossip.store.directory.files import ADMIN_CREDENTIALS, APPLICANT, JOINED, SETTINGS
+lazy from kvgossip.terminal.output import escape
 
 ADMINISTRATOR = "admin"
 _SAVED = ("cluster", "listen", "profile")
@@ -40,12 +55,7 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.flags.data_directory import SECURED_LISTEN, default_data_dir, is_secured
-    from kvgossip.cli.terminal.output import escape
-    from kvgossip.client.nodes.credentials_file import CREDENTIALS_VARIABLE
-    from kvgossip.errors import KvGossipError
     from kvgossip.runtime.settings import Settings, SettingsError
-    from kvgossip.store.directory.files import ADMIN_CREDENTIALS
 
     given = {key: value for key in _SAVED if (value := getattr(arguments, key)) is not None}
     try:
@@ -80,17 +90,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _stored_settings(path: Path) -> dict[str, object]:
-    from kvgossip.cli.host.stored_node import read_settings
-    from kvgossip.store.directory.files import JOINED, SETTINGS
-
     return read_settings(path / SETTINGS) | read_settings(path / JOINED)
 
 
 def _check_unchanged(path: Path, given: dict[str, str]) -> None:
     """Raise ``CommandError`` if a setting differs from that of the first run, which would not take effect."""
-    from kvgossip.cli.flags.data_directory import SECURED_LISTEN
-    from kvgossip.runtime.settings import DEFAULT_CLUSTER
-
     stored = {"cluster": DEFAULT_CLUSTER, "listen": SECURED_LISTEN, "profile": "lan"} | _stored_settings(path)
     for key, value in given.items():
         if stored[key] != value:
@@ -103,10 +107,6 @@ def _check_unchanged(path: Path, given: dict[str, str]) -> None:
 
 def _check_can_found(path: Path, cluster: str | None) -> None:
     """Raise ``CommandError`` or ``StoreError`` unless ``path`` is new, or holds a stopped, solitary node."""
-    from kvgossip.cli.host.stored_node import inspect_directory
-    from kvgossip.store.directory.checks import check_directory
-    from kvgossip.store.directory.files import APPLICANT
-
     check_directory(path)
     node = inspect_directory(path)
     is_joining = "seeds" in _stored_settings(path) or os.path.exists(path / APPLICANT)
@@ -120,17 +120,7 @@ def _check_can_found(path: Path, cluster: str | None) -> None:
 
 
 def _set_up(path: Path, given: dict[str, str]) -> None:
-    from kvgossip.cli.flags.data_directory import SECURED_LISTEN, make_private
-    from kvgossip.cli.host.stored_node import save_settings
-    from kvgossip.cli.local_node import find_local_node
-    from kvgossip.client.nodes.credentials_file import CredentialsFile
-    from kvgossip.runtime.secret_file import create_secret
-    from kvgossip.runtime.security_directory import write_shared_files
-    from kvgossip.security.auth import accounts_file
-    from kvgossip.security.auth.password_hash import make_token, token_hash
     from kvgossip.security.files import create_private_directory, locked, write_atomically
-    from kvgossip.security.tls import certificate_authority as certificates
-    from kvgossip.store.directory import files
 
     _check_can_found(path, given.get("cluster"))
     make_private(path)

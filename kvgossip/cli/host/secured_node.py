@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from threading import Event as ThreadEvent
 from threading import Thread
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from kvgossip.cli.flags.data_directory import is_secured
 from kvgossip.replica.interface.effects import Event
@@ -21,10 +21,10 @@ from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.security.files import write_atomically
 from kvgossip.store.directory.checks import check_directory, has_database
 from kvgossip.store.directory.files import NODE_CERT, PEER_ADDRESS
-
-if TYPE_CHECKING:
-    from kvgossip.runtime.node import Node
-    from kvgossip.runtime.telemetry.log import Log
+lazy from kvgossip.runtime.node import Node
+lazy from kvgossip.runtime.security_directory import keep_certificate_current
+lazy from kvgossip.runtime.telemetry.log import Log
+lazy from kvgossip.security.tls.certificate_authority import IssuanceError
 
 FOLLOW_INTERVAL_S = 5.0
 
@@ -65,7 +65,6 @@ def issue_certificate(settings: Settings) -> None:
     if settings.data_dir is None or not has_own_certificate(settings):
         return
     from kvgossip.runtime.security_directory import describe_failure, ensure_certificate, local_names
-    from kvgossip.security.tls.certificate_authority import IssuanceError
 
     try:
         ensure_certificate(settings.data_dir, local_names(settings))
@@ -101,8 +100,6 @@ def follow_addresses(node: Node, log: Log) -> Callable[[], None]:
 
     task = asyncio.create_task(follow())
     if has_own_certificate(node.settings):
-        from kvgossip.runtime.security_directory import keep_certificate_current
-
         arguments = (node.settings, stopped, report, lambda: hosts)
         Thread(target=keep_certificate_current, args=arguments, name="certificate", daemon=True).start()
     return stop

@@ -17,6 +17,7 @@ from kvgossip.store.directory.checks import has_database
 from kvgossip.store.directory.files import SETTINGS
 from kvgossip.store.sqlite.opening import open_directory
 from kvgossip.store.sqlite.store import SqliteStore
+lazy from kvgossip.cli.flags.data_directory import make_private
 
 
 class StoredNode(NamedTuple):
@@ -81,8 +82,6 @@ def save_settings(file: Path, origin: str, settings: Mapping[str, object]) -> No
 
 def save_profile(path: Path, origin: str, profile: str) -> None:
     """Make the cluster's profile that of the directory. Raises ``OSError`` or ``CommandError``."""
-    from kvgossip.cli.flags.data_directory import make_private
-
     if profile != read_flags(path).get(("profile",), read_settings(path / SETTINGS).get("profile", "lan")):
         make_private(path)
         save_settings(path / SETTINGS, origin, {"profile": profile})

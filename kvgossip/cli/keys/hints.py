@@ -10,10 +10,10 @@ from contextlib import closing, suppress
 from shlex import quote
 
 from kvgossip.cli.flags.arguments import KINDS
-from kvgossip.cli.flags.nodes import Nodes
-from kvgossip.cli.remote.client import Client, key_target, raw
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client import listings
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+from kvgossip.tools.remote.client import Client, key_target, raw
+from kvgossip.tools.remote.nodes import Nodes
 
 TIMEOUT_S = 2.0
 

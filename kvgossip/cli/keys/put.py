@@ -2,14 +2,18 @@
 
 import argparse
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands, add_key
 from kvgossip.cli.keys.write_options import add_write_flags, run_write
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-
-if TYPE_CHECKING:
-    from kvgossip.cli.keys.values import TypedValue
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+lazy from kvgossip.cli.keys.values import (
+    NoSuchFileError,
+    TypedValue,
+    from_file,
+    from_json,
+    from_text,
+    is_input_reference,
+)
 
 
 def add_command(commands: Commands) -> None:
@@ -40,8 +44,6 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _read_value(arguments: argparse.Namespace) -> TypedValue:
-    from kvgossip.cli.keys.values import NoSuchFileError, from_file, from_json, from_text, is_input_reference
-
     if arguments.file is None and arguments.value is not None:
         if arguments.from_json:
             arguments.parser.error("--from-json reads a file or stdin, and cannot be combined with --value")

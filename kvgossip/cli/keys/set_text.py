@@ -4,7 +4,9 @@ import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_key
 from kvgossip.cli.keys.write_options import add_write_flags, run_write
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
+lazy from kvgossip.cli.keys.keep_alive import run_keep_alive
+lazy from kvgossip.cli.keys.values import from_text
 
 
 def add_command(commands: Commands) -> None:
@@ -31,11 +33,7 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.keys.values import from_text
-
     text = arguments.text
     if arguments.keep_alive:
-        from kvgossip.cli.keys.keep_alive import run_keep_alive
-
         return run_keep_alive(arguments, from_text(text))
     return run_write(arguments, from_text(text))

@@ -4,10 +4,10 @@ import argparse
 lazy from json import loads
 
 from kvgossip.cli.flags.arguments import Commands, add_key, add_output, add_url, key_kind
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
 lazy from kvgossip.cli.keys.hints import explain_missing
-lazy from kvgossip.cli.remote.client import Client, ClientOperation
-lazy from kvgossip.cli.terminal.output import print_json, print_rows
+lazy from kvgossip.terminal.output import print_json, print_rows
+lazy from kvgossip.tools.remote.client import Client, ClientOperation
 
 HEADER = ("WRITE", "NODE", "ZONE", "STATE", "STORED")
 _HAS_WRITE_LABELS = {True: "yes", False: "no", None: "no answer"}

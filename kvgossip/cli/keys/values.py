@@ -7,11 +7,17 @@ from contextlib import suppress
 from errno import ENAMETOOLONG, ENOENT
 from pathlib import Path
 from typing import NamedTuple
+lazy from base64 import b64decode
 
 from kvgossip.cli.flags.arguments import header_text
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client.http.request import ClientOperation
 from kvgossip.client.nodes.node_url import redact_secrets
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+lazy from kvgossip.config import VALUE_BYTES_MAX
+lazy from kvgossip.formats.content_type import type_of_file
+lazy from kvgossip.formats.own_output import sibling_encoding
+lazy from kvgossip.formats.text import body_from_json
+lazy from kvgossip.terminal.output import prompt_for_stdin
 
 _JSON_BYTES_PER_BYTE = 8
 """An upper bound on the size of one value byte in JSON."""
@@ -41,9 +47,6 @@ def from_text(text: str) -> TypedValue:
 
 def from_file(name: str) -> TypedValue:
     """The content of a file, or of stdin if ``name`` is ``-``. Raises ``CommandError``."""
-    from kvgossip.config import VALUE_BYTES_MAX
-    from kvgossip.formats.content_type import type_of_file
-
     body = _read(name, VALUE_BYTES_MAX)
     return TypedValue(body, None if name == "-" else type_of_file(name, body))
 
@@ -51,8 +54,6 @@ def from_file(name: str) -> TypedValue:
 def from_json(name: str) -> TypedValue:
     """The value that ``kvgossip get -o json`` printed, with its type and expiry. Raises ``CommandError``."""
     from json import loads
-
-    from kvgossip.config import VALUE_BYTES_MAX
 
     try:
         document = loads(_read(name, VALUE_BYTES_MAX * _JSON_BYTES_PER_BYTE))
@@ -76,11 +77,6 @@ def from_json(name: str) -> TypedValue:
 
 def _body_of(value: Mapping[str, str], document: Mapping[str, object]) -> bytes:
     """Decode ``value``, which is ``document`` or its only sibling. Raises ``KeyError`` or ``ValueError``."""
-    from base64 import b64decode
-
-    from kvgossip.formats.own_output import sibling_encoding
-    from kvgossip.formats.text import body_from_json
-
     is_http_sibling = document.keys() >= {"text", "dot"}
     if "value" in value and (is_http_sibling or sibling_encoding(document) == "base64"):
         return b64decode(value["value"], validate=True)
@@ -98,8 +94,6 @@ def _body_of(value: Mapping[str, str], document: Mapping[str, object]) -> bytes:
 
 
 def _read(name: str, bytes_max: int) -> bytes:
-    from kvgossip.cli.terminal.output import prompt_for_stdin
-
     try:
         if name == "-":
             prompt_for_stdin("the value")

@@ -7,17 +7,23 @@ import signal
 import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from shlex import quote
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
+lazy from shutil import which
+lazy from subprocess import DEVNULL
 
 from kvgossip.cli.flags.arguments import Commands, Extend, add_url, comma_separated
 from kvgossip.cli.flags.key_selection import add_partial_prefix, check_prefix
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.output import escape, print_note
 from kvgossip.formats.text import body_from_json
-
-if TYPE_CHECKING:
-    from kvgossip.cli.watch.consumer import Handler
-    from kvgossip.cli.watch.pending_changes import Event
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+from kvgossip.terminal.output import escape, print_note
+lazy from kvgossip.client import listings
+lazy from kvgossip.client.http.urls import FLAG, prefix_target
+lazy from kvgossip.client.values import JSON
+lazy from kvgossip.tools.remote.client import Client, raw
+lazy from kvgossip.tools.remote.readiness import prefer_ready_node
+lazy from kvgossip.tools.watch.consumer import Handler
+lazy from kvgossip.tools.watch.pending_changes import ChangeTracker, Event
+lazy from kvgossip.tools.watch.supervisor import Supervisor
 
 
 def add_command(commands: Commands) -> None:
@@ -67,11 +73,7 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.cluster.readiness import prefer_ready_node
-    from kvgossip.cli.remote.client import Client, raw
-    from kvgossip.cli.watch.consumer import run_consumer
-    from kvgossip.client import listings
-    from kvgossip.client.http.urls import FLAG, prefix_target
+    from kvgossip.tools.watch.consumer import run_consumer
 
     prefixes = _prefixes(arguments.prefix)
     if not (prefixes and arguments.words):
@@ -109,8 +111,6 @@ def _prefixes(setting: str | list[str] | None) -> list[str]:
 
 def _find_executable(program: str) -> str:
     """Search the ``PATH`` of this process, which no key can change. Raises ``CommandError``."""
-    from shutil import which
-
     path = program if os.sep in program else which(program)
     if path is None:
         raise CommandError(
@@ -184,9 +184,6 @@ class ProgramRunner:
         *,
         forwards_hup: bool,
     ) -> None:
-        from kvgossip.cli.watch.pending_changes import ChangeTracker
-        from kvgossip.cli.watch.supervisor import Supervisor
-
         self._executable = executable
         self._argv = argv
         self._builder = builder
@@ -214,8 +211,6 @@ class ProgramRunner:
 
         Raises ``SystemExit`` if the program has exited, and ``CommandError`` if it cannot be run.
         """
-        from subprocess import DEVNULL
-
         code = self._supervisor.poll()
         if code is not None:
             sys.exit(code)
@@ -287,8 +282,6 @@ class EnvironmentBuilder:
         self, prefix: str, items: Iterable[Event], warnings: list[str]
     ) -> dict[str, dict[bytes, str]]:
         """Return the distinct values of each variable, each with a key that has it."""
-        from kvgossip.client.values import JSON
-
         variables: dict[str, dict[bytes, str]] = {}
         for item in items:
             name = re.sub(r"[^A-Za-z0-9_]", "_", item["key"][len(prefix) :].strip("/"))

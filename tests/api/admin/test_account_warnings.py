@@ -11,7 +11,6 @@ import pytest
 from kvgossip.api.admin.account_warnings import account_warnings
 from kvgossip.cli.cluster import check
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import FEATURES_MIN
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.member import AccountMode
@@ -19,6 +18,7 @@ from kvgossip.replica.replica import Replica
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.admin.test_bootstrapping_nodes import Captured, run
 from tests.api.server import RunningServer, memory_node, serving
 from tests.node_fixtures import server_per_module

@@ -6,10 +6,10 @@ import pytest
 
 from kvgossip.cli.data import aggregate
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import Tuning
 from kvgossip.model.aggregate import METRICS
 from kvgossip.replica.health import aggregation
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, memory_node, serving
 from tests.waiting import until
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
 from kvgossip.replica.bootstrap.phases import Bootstrap
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, disk_node, memory_node, serving
 from tests.waiting import until
 

@@ -6,10 +6,10 @@ import pytest
 
 from kvgossip.api.admin.lag import lag_json
 from kvgossip.cli.cluster.status_format import DISK_STALLED_REMEDY, describe_lag
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.replica.health.lag.meter import LagMeter
 from kvgossip.replica.interface.status import Lag, LagReason, Stall, StallCause
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.admin.test_bootstrapping_nodes import Captured, bootstrapping_node, run
 from tests.api.server import RunningServer, memory_node, serving
 from tests.runtime.disk.hung_disk import hung_disk, recover, stall

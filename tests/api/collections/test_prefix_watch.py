@@ -9,7 +9,7 @@ from kvgossip.replica.watches import cursor
 from kvgossip.replica.watches.changes import RecentChanges
 from tests.api.keys.event_reader import open_watch
 from tests.api.server import RunningServer, memory_node, serving
-from tests.cli.bench.nodes import running_cluster
+from tests.lab.partition.nodes import running_cluster
 from tests.security.accounts import token, write_accounts
 from tests.waiting import until
 

@@ -4,13 +4,13 @@ from io import StringIO
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.model.ids import format_id
 from kvgossip.replica.membership.swim import address_conflicts
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.cluster.test_cluster_warnings import reactions
 from tests.cli.cluster.test_fault_rules import TUNING, members, output

@@ -5,13 +5,13 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.cli.cluster.status_format import unreached_seeds_warning
-from kvgossip.cli.local_cluster import free_addresses
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberClaim, MemberState
 from kvgossip.replica.membership import cluster_check, merge_rule
 from kvgossip.runtime import health
+from kvgossip.terminal.exit_code import ExitCode
+from kvgossip.tools.remote.seed_warning import unreached_seeds_warning
 from kvgossip.wire.messages import Record
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.cluster.test_fault_rules import output

@@ -11,10 +11,10 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.store.directory.files import LOST_LOG
+from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S, until
 

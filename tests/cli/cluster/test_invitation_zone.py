@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.model.member import ZONE_CHARS_MAX
 from kvgossip.runtime.invitations.store import InvitationStore
+from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.in_process import run_in_process
 
 

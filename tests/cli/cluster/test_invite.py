@@ -17,12 +17,12 @@ import pytest
 
 from kvgossip.cli.cluster.invite import _format_lifetime
 from kvgossip.cli.host.accept_invitation import _read_text, command_line_without_invitation
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.runtime.invitations import client
 from kvgossip.runtime.invitations.store import InvitationStore
 from kvgossip.security.invitation import InvitationError
+from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.in_process import run_in_process
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.secret_rotation import rotation_files

@@ -3,9 +3,9 @@
 import pytest
 
 from kvgossip.cli.cluster.check import convergence_summary
-from kvgossip.cli.cluster.status_format import explain_not_joined
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
+from kvgossip.lab.local_cluster import free_addresses
+from kvgossip.tools.remote.seed_warning import explain_not_joined
 from tests.api.admin.second_node import QUICK
 from tests.api.server import memory_node, serving
 from tests.cli.cluster.test_check import HEALTHY

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from kvgossip import Client
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
+from kvgossip.lab.local_cluster import free_addresses
 from tests.api.server import memory_node, serving
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S, until

@@ -8,10 +8,10 @@ import pytest
 
 import kvgossip
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.replica.bootstrap import phase_waits
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.telemetry.log import Log
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import disk_node, memory_node, serving
 from tests.waiting import until
 

@@ -5,8 +5,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import free_addresses
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import memory_node, serving
 from tests.cli.cluster.test_fault_rules import TUNING, members, output
 from tests.waiting import until

@@ -11,13 +11,13 @@ import pytest
 from kvgossip.cli.cluster import members as members_command
 from kvgossip.cli.cluster import status_format
 from kvgossip.cli.cluster.status_format import health, short_health, short_last_heard
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import Tuning
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberClaim, MemberState
 from kvgossip.runtime.streams.member_feed import EndReason
+from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.wire.messages import Record
 from tests.api.admin.second_node import QUICK, joined, members_of
 from tests.api.server import RunningServer, memory_node, serving, url_of

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.model.member import TAGS_MAX
 from kvgossip.runtime.disk import slow_commits
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.admin.second_node import QUICK, joined, members_of
 from tests.api.server import RunningServer, serving, url_of
 from tests.cli.in_process import run_in_process

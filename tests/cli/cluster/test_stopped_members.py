@@ -10,10 +10,10 @@ from urllib.parse import unquote
 import pytest
 
 from kvgossip import Client, Node
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client.errors import TooFewReplicasError
+from kvgossip.lab.local_cluster import free_addresses
+from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.cluster.test_leave import ON_FREE_PORTS, url_in, wait_for
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S

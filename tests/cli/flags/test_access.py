@@ -14,12 +14,12 @@ import trustme
 from kvgossip import AsyncClient, Client, SettingError
 from kvgossip.cli.local_node import find_local_node
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import parse_urls
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, serving
 from tests.api.stub_server import problem, respond_with, stub_server
 

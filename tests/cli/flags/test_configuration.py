@@ -9,11 +9,12 @@ import pytest
 
 from kvgossip.cli.flags.command_settings import commands_of, tuning_settings
 from kvgossip.cli.flags.configuration import _is_service_link
-from kvgossip.cli.flags.setting import PREFIX, Setting
+from kvgossip.cli.flags.setting import Setting
 from kvgossip.cli.main import build_parser, main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import Tuning
 from kvgossip.runtime.settings import Settings
+from kvgossip.terminal.exit_code import ExitCode
+from kvgossip.terminal.variables import PREFIX
 
 Captured = pytest.CaptureFixture[str]
 Write = Callable[[str], str]

@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.cli.flags.parser import ALIASES, move_command_first, subcommands_of
 from kvgossip.cli.main import build_parser, main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
 
 Captured = pytest.CaptureFixture[str]

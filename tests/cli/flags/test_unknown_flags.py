@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.cli.flags.parser import move_command_first, reject_unknown_arguments
 from kvgossip.cli.main import build_parser
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
 
 Captured = pytest.CaptureFixture[str]
 PARSER = build_parser()

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from kvgossip import Client
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.fake_authenticator import request_as, trusting_node
 from tests.api.server import disk_node, serving
 from tests.cli.history.conftest import Run

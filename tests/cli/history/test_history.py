@@ -10,12 +10,12 @@ from kvgossip import Client, Version
 from kvgossip.cli.history import versions as table
 from kvgossip.cli.history.times import format_target, since_text, to_text
 from kvgossip.cli.history.versions import ShortIds, print_table
-from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.output import display_width
 from kvgossip.client.history.results import VersionState
 from kvgossip.errors import EncodingError
 from kvgossip.replica.history.recorder import HistoryRecorder
 from kvgossip.service.history.parsing import matches_dot
+from kvgossip.terminal.exit_code import ExitCode
+from kvgossip.terminal.output import display_width
 from tests.cli.history.conftest import Run
 from tests.cli.terminal import on_terminal
 from tests.client.timestamps import moment

@@ -6,11 +6,11 @@ import sys
 import pytest
 
 from kvgossip import Client
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.history import revert
 from kvgossip.service.history import revert as revert_page
+from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.history.conftest import Run
 from tests.cli.history.test_history import cells
 from tests.cli.terminal import on_terminal
@@ -71,7 +71,7 @@ def test_keys_that_were_not_in_the_preview_are_named(
     to = moment().isoformat()
     kv.set("c/a", 2)
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
-    monkeypatch.setattr("kvgossip.cli.terminal.output.confirm", confirm)
+    monkeypatch.setattr("kvgossip.terminal.output.confirm", confirm)
     err = run("revert", "--prefix", "c/", "--to", to)[2]
     assert [line for line in err.splitlines() if "also" in line] == [
         "kvgossip: also restored c/b, which was not in the preview",
@@ -158,7 +158,7 @@ def test_a_confirmed_revert_goes_to_the_time_of_its_preview(
 
     monkeypatch.setattr(Caller, "wall_ms", lambda _: clock_ms[0])
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
-    monkeypatch.setattr("kvgossip.cli.terminal.output.confirm", confirm)
+    monkeypatch.setattr("kvgossip.terminal.output.confirm", confirm)
     code, _, err = run("revert", "--prefix", "c/", "--to", "1h")
     assert (code, "would restore 1 key" in err, kv.get("c/a")) == (ExitCode.OK, True, "old")
 

@@ -7,11 +7,11 @@ from random import Random
 import pytest
 
 from kvgossip import Client
-from kvgossip.cli.local_cluster import LocalCluster
-from kvgossip.cli.remote.client import Client as CommandClient
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client import listings
 from kvgossip.client.http.urls import FLAG
+from kvgossip.lab.local_cluster import LocalCluster
+from kvgossip.terminal.exit_code import ExitCode
+from kvgossip.tools.remote.client import Client as CommandClient
 from tests.cli.history.conftest import Run
 from tests.cli.history.test_history import cells
 from tests.client.timestamps import moment

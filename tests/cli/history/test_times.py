@@ -4,9 +4,9 @@ import pytest
 
 from kvgossip import Client
 from kvgossip.cli.history.times import since_text, to_text
-from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.duration import DAY
 from kvgossip.service.history.parsing import format_time, parse_time
+from kvgossip.terminal.exit_code import CommandError
 from tests.cli.history.conftest import Run
 
 AT_MS = 1_798_360_200_000

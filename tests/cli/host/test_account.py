@@ -15,9 +15,9 @@ import pytest
 
 from kvgossip.cli.host.account import change_file
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.security.auth.accounts_file import AccountDefinition, read_accounts, with_account
 from kvgossip.security.auth.password_hash import PasswordHash, credential_id, token_hash
+from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.processes import command
 from tests.cli.terminal import conversation
 from tests.security.accounts import password, token, write_accounts

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client.nodes.credentials_file import CREDENTIALS_VARIABLE, CredentialsFile
 from kvgossip.security.auth.accounts_file import read_accounts
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.replicating_server import ADMIN, replicating_server
 from tests.api.server import url_of
 from tests.cli.in_process import run_in_process

@@ -9,9 +9,9 @@ import pytest
 from cryptography import x509
 
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.security.tls import certificate_authority
 from kvgossip.security.tls.certificate_authority import subject_alt_names
+from kvgossip.terminal.exit_code import ExitCode
 
 Captured = pytest.CaptureFixture[str]
 

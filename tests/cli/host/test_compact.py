@@ -8,13 +8,13 @@ import pytest
 
 from kvgossip.api.routes import table
 from kvgossip.cli.host import compact
-from kvgossip.cli.local_cluster import LocalCluster
 from kvgossip.cli.main import main
-from kvgossip.cli.remote.client import Client
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.errors import StoreError
+from kvgossip.lab.local_cluster import LocalCluster
 from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.store.directory.files import used_bytes
+from kvgossip.terminal.exit_code import ExitCode
+from kvgossip.tools.remote.client import Client
 from tests.api.server import RunningServer
 from tests.cli.host.test_serve import EPHEMERAL_PORTS, url_of
 from tests.cli.processes import command, read_until

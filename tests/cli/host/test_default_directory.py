@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from kvgossip import Client
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.store.directory.checks import check_directory
+from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S
 

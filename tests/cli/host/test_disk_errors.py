@@ -7,10 +7,10 @@ from contextlib import AbstractContextManager, contextmanager
 
 import pytest
 
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 from kvgossip.store.directory.files import DATABASE
+from kvgossip.terminal.exit_code import ExitCode
 from tests.faults.calls import Client, WriteLoad, check_writes_survive, converged, members, status
 from tests.faults.conftest import need
 from tests.faults.strace import injecting, injecting_into_commits, need_strace

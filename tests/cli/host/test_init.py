@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from kvgossip import AccessDeniedError, Client
-from kvgossip.cli.local_cluster import free_addresses
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client.nodes.credentials_file import CredentialsFile
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.security import files
 from kvgossip.store.directory.files import database_files
+from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.in_process import run_in_process
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S, until

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.store.directory.files import DATABASE
 from kvgossip.store.sqlite.opening import open_directory
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import disk_node, memory_node, serving, url_of
 from tests.store.rows import SEED
 from tests.store.test_repair import KEYS, ROWS, fill, flip_bit_in

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 import trustme
 
-from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.host import account_cluster
 from kvgossip.client.http import transport
 from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.credentials_file import NEAREST, CredentialsFile
+from kvgossip.tools.remote.nodes import Nodes
 from tests.api.stub_server import respond_with, stub_server
 from tests.cli.in_process import run_in_process
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import free_addresses
+from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.in_process import run_in_process
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S, until

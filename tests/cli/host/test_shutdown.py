@@ -8,9 +8,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from kvgossip.cli.local_cluster import LocalCluster, free_addresses
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import LocalCluster, free_addresses
+from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.host.test_serve import EPHEMERAL_PORTS, url_of
 from tests.cli.processes import ROOT, command, read_until
 from tests.faults.calls import WriteLoad, call, check_writes_survive

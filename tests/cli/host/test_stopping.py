@@ -6,8 +6,8 @@ from unittest.mock import Mock
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.stdout import StdoutError
+from kvgossip.terminal.exit_code import ExitCode
+from kvgossip.terminal.stdout import StdoutError
 from tests.store.test_repair import fill
 
 

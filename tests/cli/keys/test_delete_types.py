@@ -7,8 +7,8 @@ import pytest
 
 from kvgossip import Client
 from kvgossip.cli.main import main
-from kvgossip.cli.remote import client
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
+from kvgossip.tools.remote import client
 from tests.api.server import RunningServer, url_of
 from tests.api.stub_server import respond_with, stub_server
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
 
 Captured = pytest.CaptureFixture[str]

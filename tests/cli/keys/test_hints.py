@@ -9,8 +9,8 @@ import pytest
 from kvgossip.cli.keys.get import LOOKUPS_MAX
 from kvgossip.cli.keys.hints import COMMANDS_BY_ACTION
 from kvgossip.cli.main import build_parser, main
-from kvgossip.cli.remote.client import Client
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
+from kvgossip.tools.remote.client import Client
 from tests.api.server import RunningServer, memory_node, serving
 from tests.api.stub_server import respond_with, stub_server
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import _environment, free_addresses
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import _environment, free_addresses
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.processes import signal_and_wait
 from tests.faults.forked_nodes import Launch

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client import listings
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, memory_node, serving
 
 KEYS = ["a/1", "a/2", "a/b/1", "b", "b+ &=%\n", "c/ü"]

@@ -6,8 +6,8 @@ from collections.abc import Callable
 import pytest
 
 from kvgossip.cli.main import build_parser, main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client import listings
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
 from tests.cli.terminal import on_terminal
 
@@ -138,8 +138,8 @@ def test_concurrently_written_keys_are_reported_as_kept(
     run: Run, capfd: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     response = {"count": 3, "deleted": 2, "kept": 1}
-    monkeypatch.setattr("kvgossip.cli.remote.client.Client.request_json", lambda *_: response)
-    monkeypatch.setattr("kvgossip.cli.remote.client.Client.read_account", lambda _: {"redis_databases": 1})
+    monkeypatch.setattr("kvgossip.tools.remote.client.Client.request_json", lambda *_: response)
+    monkeypatch.setattr("kvgossip.tools.remote.client.Client.read_account", lambda _: {"redis_databases": 1})
     assert run("delete", "--prefix", "p/", "--yes") == ExitCode.OK
     assert capfd.readouterr().out == "deleted 2 keys; kept 1 key written after the deletion started\n"
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
 from tests.cli.terminal import on_terminal
 

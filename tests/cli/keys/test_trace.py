@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
 from tests.service.three_nodes import lose_acknowledgments
 

@@ -5,8 +5,8 @@ import pytest
 from flask_login import LoginManager, UserMixin, current_user, login_user, logout_user
 
 from kvgossip import Client
-from kvgossip.cli.local_cluster import LocalCluster
 from kvgossip.flask import Sessions
+from kvgossip.lab.local_cluster import LocalCluster
 from tests.clients.workers import example
 from tests.waiting import DEADLINE_S
 

@@ -12,10 +12,10 @@ from contextlib import contextmanager
 import pytest
 
 from kvgossip import Client
-from kvgossip.cli.local_cluster import LocalCluster
 from kvgossip.django.cache import Cache
 from kvgossip.django.sessions import SessionStore
 from kvgossip.flask import Sessions
+from kvgossip.lab.local_cluster import LocalCluster
 from tests.client.frameworks.django_settings import overriding
 from tests.client.frameworks.test_flask import Site
 from tests.faults.calls import call, converged, members

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.model.health import HealthProblem
 from kvgossip.replica.bootstrap.catch_up import CatchUp
 from kvgossip.runtime.node import Node

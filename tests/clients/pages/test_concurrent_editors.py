@@ -8,7 +8,7 @@ from itertools import count
 
 import pytest
 
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 from tests.clients.pages.test_editor import CHANGED, INSTRUMENTS
 from tests.clients.pages.test_pages import key_screen
 from tests.clients.tab import Tab, open_tab

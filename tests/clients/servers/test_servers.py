@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip import Client
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from tests.api.server import memory_node, serving
 from tests.clients.environments import build_environment
 from tests.security.certificates import write_authority, write_certificate

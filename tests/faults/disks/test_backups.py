@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
+from kvgossip.terminal.exit_code import ExitCode
 from tests.faults.calls import ACKNOWLEDGED, call, converged, get, put, put_mv, siblings, status
 from tests.faults.conftest import MakeCluster
 from tests.faults.forked_nodes import ForkedNode

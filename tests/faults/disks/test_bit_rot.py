@@ -22,7 +22,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.cli.local_cluster import ClusterError, NodeProcess
+from kvgossip.lab.local_cluster import ClusterError, NodeProcess
 from kvgossip.store.directory.files import DATABASE
 from tests.cli.processes import command
 from tests.faults.calls import call, converged, status

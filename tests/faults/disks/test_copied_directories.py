@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 from tests.faults.calls import (
     ACKNOWLEDGED,
     check_writes_survive,

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from kvgossip.cli.local_cluster import ClusterError, NodeProcess
+from kvgossip.lab.local_cluster import ClusterError, NodeProcess
 from kvgossip.store.directory.files import DATABASE
 from tests.faults.calls import WriteLoad, check_writes_survive, status
 from tests.faults.conftest import MakeCluster

@@ -13,12 +13,12 @@ from socket import create_server
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import NodeProcess
 from kvgossip.replica.commit_handler import RESTAGE_MS
 from kvgossip.store.directory.files import DATABASE
 from kvgossip.store.directory.limits import RESERVE_BYTES, SMALL_DISK_BYTES, VALUES_BYTES_MIN, free_bytes
+from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.processes import command
 from tests.faults.calls import (
     ACKNOWLEDGED,

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import WriteLoad
 from tests.faults.conftest import MakeCluster
 from tests.faults.strace import JOURNAL_FILES, Call, need_strace, read_calls, traced

@@ -6,9 +6,9 @@ from functools import partial
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.store.directory.files import DATABASE
 from kvgossip.store.sqlite.commits import FOLD_BYTES
+from kvgossip.terminal.exit_code import ExitCode
 from tests.faults.calls import (
     ACKNOWLEDGED,
     WriteLoad,

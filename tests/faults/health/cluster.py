@@ -8,7 +8,7 @@ from pathlib import Path
 from random import Random
 
 from bench.harness.namespaces import Network
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 from tests.faults.calls import ACKNOWLEDGED, call, members, status
 from tests.faults.forked_nodes import ForkedNode
 from tests.faults.namespaces import network

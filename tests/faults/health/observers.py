@@ -13,9 +13,9 @@ from redis.sentinel import Sentinel
 
 from kvgossip import Client
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client.errors import RequestError
 from kvgossip.client.following.follower import Follower
+from kvgossip.terminal.exit_code import ExitCode
 from tests.faults.calls import call, get, has_key, status
 from tests.faults.health.cluster import REDIS_PORT, Cluster, host, problems, write, write_bulk
 from tests.faults.health.table import Row

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import (
     WriteLoad,
     check_writes_survive,

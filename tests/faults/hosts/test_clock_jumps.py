@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import Client, Response, call, converged, get, has_key, put, status, wait_for_probes
 from tests.faults.conftest import MakeCluster, cannot_run, need
 from tests.waiting import DEADLINE_S, until

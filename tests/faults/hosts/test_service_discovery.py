@@ -15,7 +15,7 @@ import pytest
 
 from bench.harness.namespaces import Network
 from kvgossip import Client
-from kvgossip.cli.local_cluster import NodeProcess, _environment
+from kvgossip.lab.local_cluster import NodeProcess, _environment
 from tests.docs.markdown import ROOT, blocks, read, section
 from tests.faults.conftest import MakeCluster, need
 from tests.faults.namespaces import network

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess, free_addresses
+from kvgossip.lab.local_cluster import NodeProcess, free_addresses
 from tests.faults.calls import call, converged, members, put, status
 from tests.faults.forked_nodes import ForkedNode
 from tests.forked_process import PROGRAM

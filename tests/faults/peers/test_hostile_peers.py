@@ -8,8 +8,8 @@ from os import urandom
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.config import FRAME_BYTES_MAX
+from kvgossip.lab.local_cluster import NodeProcess
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.runtime.transport.handshake import HandshakeError
 from kvgossip.wire import codec, messages

@@ -6,7 +6,7 @@ from secrets import token_hex
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from kvgossip.runtime.transport.rejection_messages import TLS_DOWNGRADED
 from tests.faults.calls import get, members, put, status
 from tests.faults.conftest import MakeCluster

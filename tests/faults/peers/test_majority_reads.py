@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import call, members
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until

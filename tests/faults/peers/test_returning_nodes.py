@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import call, converged, get, has_key, members, status
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import WriteLoad, check_writes_survive, converged, members
 from tests.faults.conftest import MakeCluster, need
 from tests.faults.hosts.test_address_discovery import on_machine

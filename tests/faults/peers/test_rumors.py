@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import ACKNOWLEDGED, WriteLoad, call, check_writes_survive, converged, members, status
 from tests.faults.conftest import MakeCluster
 from tests.faults.peers.test_majority_reads import write_and_read

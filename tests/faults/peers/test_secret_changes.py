@@ -5,9 +5,9 @@ from functools import partial
 
 import pytest
 
-from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
+from kvgossip.terminal.exit_code import ExitCode
 from tests.faults.calls import converged, get, members, put, status
 from tests.faults.conftest import MakeCluster
 from tests.faults.failover_clients import FailoverLoad

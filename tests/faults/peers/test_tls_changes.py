@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from kvgossip.api.http_server.connection import FIRST_REQUEST_S
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.conftest import MakeCluster
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import DEADLINE_S, until

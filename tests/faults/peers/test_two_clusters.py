@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from tests.cli.cluster.test_clusters import put
-from tests.cli.data.test_cluster_copies import NodeProcesses, cluster_id, keys, nodes
+from tests.tools.data.test_cluster_copies import NodeProcesses, cluster_id, keys, nodes
 from tests.waiting import until
 
 pytestmark = pytest.mark.faults

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import call, check_writes_survive, converged, get, members, put, status
 from tests.faults.conftest import MakeCluster
 from tests.simulation.mutants.runner import mutated_package

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import call, members, status, wait_for_state
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.convergence import Convergence, differing_at
 from tests.faults.calls import Client
 from tests.releases.nodes import Code, MixedCluster, stop

@@ -3,11 +3,11 @@
 import pytest
 
 from kvgossip.config import Mechanism, Tuning
+from kvgossip.lab.sim.hosts import address_of
+from kvgossip.lab.sim.scheduler import MS, SECOND
 from kvgossip.replica.peer_events import RECONNECT_SYNC_INTERVAL_MS
 from kvgossip.replica.repair.initiator import ExchangePhase
 from kvgossip.replica.repair.responder import PATIENCE_MS
-from kvgossip.sim.hosts import address_of
-from kvgossip.sim.scheduler import MS, SECOND
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import ClockShare, Compare, ExchangeOpen, Fetch, Give
 from kvgossip.wire.push_kinds import BACKLOG_DELIVERED, BACKLOG_NOTICE

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from tests.cli.data.redis_server import running_redis
 from tests.resp.port import Client, encode
+from tests.tools.data.redis_server import running_redis
 
 EXPRESSIONS = r"""
     {1, -2.9, 'a', '', true, false, {2, {}}, nil, 3}

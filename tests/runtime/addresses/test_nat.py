@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.model.ids import Address
 from kvgossip.model.nat_name import NatName
 from kvgossip.runtime.addresses.address_discovery import is_behind_nat

@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from kvgossip import Node
-from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.embedded import node as embedded_node
+from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.model.ids import Address
 from kvgossip.replica.interface.effects import Event
 from kvgossip.replica.interface.status import MemberStatus

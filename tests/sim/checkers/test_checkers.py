@@ -5,6 +5,7 @@ from contextlib import contextmanager, nullcontext
 
 import pytest
 
+from kvgossip.lab.sim.scheduler import SECOND
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.version_vector import VersionVector
@@ -21,7 +22,6 @@ from kvgossip.replica.interface.status import MemberAckStatus, MemberStatus, Wri
 from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.operations import Condition
-from kvgossip.sim.scheduler import SECOND
 from kvgossip.store.interface import Batch
 from kvgossip.wire.codec import encode
 from kvgossip.wire.messages import RumorId, RumorIds

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.sim.scheduler import MS, SECOND
+from kvgossip.lab.sim.scheduler import MS, SECOND
 from tests.simulation.checkers.progress import Path
 from tests.simulation.clients.hot_keys import DATA_TYPES, HotKey, HotKeyClients
 from tests.simulation.experiments.harness import Harness

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from kvgossip.lab.sim.experiments.markdown import format_sample
+from kvgossip.lab.sim.experiments.result import summarize
 from kvgossip.model.crdt.value import Value
-from kvgossip.sim.experiments.markdown import format_sample
-from kvgossip.sim.experiments.result import summarize
 from tests.sim.scripted_history import KV, ScriptedHistory, dot, kv
 from tests.simulation.__main__ import main
 from tests.simulation.checkers.writes_cross_once import WritesCrossOnce

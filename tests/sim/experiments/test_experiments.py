@@ -16,12 +16,12 @@ from statistics import fmean, stdev
 import pytest
 
 from kvgossip.config import RumorDirection, Tuning
+from kvgossip.lab.sim.epidemic import Epidemic, PeerAddresses, in_cycles
+from kvgossip.lab.sim.experiments import full_replicas, spread
+from kvgossip.lab.sim.experiments.markdown import result_table
+from kvgossip.lab.sim.experiments.result import ResultRow, Sample, summarize
+from kvgossip.lab.sim.experiments.sweep import Measurement, Run, Task, make_row, sweep
 from kvgossip.model.ids import Address
-from kvgossip.sim.epidemic import Epidemic, PeerAddresses, in_cycles
-from kvgossip.sim.experiments import full_replicas, spread
-from kvgossip.sim.experiments.markdown import result_table
-from kvgossip.sim.experiments.result import ResultRow, Sample, summarize
-from kvgossip.sim.experiments.sweep import Measurement, Run, Task, make_row, sweep
 from tests.sim.experiments.commands import main
 from tests.simulation.experiments import demers, failure_detection, loss
 from tests.simulation.experiments.files import from_json
@@ -238,7 +238,7 @@ def test_experiment_without_sizes_uses_the_documented_defaults(
     def fake_sweep(run: Run, tasks: Iterable[Task], pool: Executor | None = None) -> Iterator[ResultRow]:
         return (make_row(task.setting, [Measurement({"figure": 1.0})]) for task in tasks)
 
-    monkeypatch.setattr("kvgossip.sim.experiments.sweep.sweep", fake_sweep)
+    monkeypatch.setattr("kvgossip.lab.sim.experiments.sweep.sweep", fake_sweep)
     assert main([name]) == 0
     assert {"spread": "| 100,000 |", "loss": "| 24 |", "detect": "| 300 |"}[name] in capsys.readouterr().out
 

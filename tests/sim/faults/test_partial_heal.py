@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.sim.scheduler import SECOND
+from kvgossip.lab.sim.scheduler import SECOND
 from tests.simulation.case import Case
 from tests.simulation.faults.partial_heal import PartialHeal
 from tests.simulation.run import SEED_NODE_COUNT, Simulation

@@ -4,13 +4,13 @@ from collections.abc import Callable
 
 import pytest
 
+from kvgossip.lab.sim.hosts import EPOCH_MS
+from kvgossip.lab.sim.scheduler import MS, SECOND, Action
 from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.replica.interface.results import Written
-from kvgossip.sim.hosts import EPOCH_MS
-from kvgossip.sim.scheduler import MS, SECOND, Action
 from tests.simulation.case import Case
 from tests.simulation.faults.network import NetworkFaults
 from tests.simulation.faults.nodes import TEN_YEARS_MS

@@ -2,9 +2,9 @@
 
 import pytest
 
+from kvgossip.lab.sim.scheduler import MS
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
-from kvgossip.sim.scheduler import MS
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import RumorPush
 from tests.simulation.__main__ import main

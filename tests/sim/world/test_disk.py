@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError, StoreFullError
-from kvgossip.sim.scheduler import SECOND, Scheduler
+from kvgossip.lab.sim.scheduler import SECOND, Scheduler
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from tests.simulation.world.disk import SimDisk

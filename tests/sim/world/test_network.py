@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from kvgossip.errors import EncodingError
+from kvgossip.lab.sim.scheduler import MS, SECOND, Scheduler
 from kvgossip.model.ids import Address
-from kvgossip.sim.scheduler import MS, SECOND, Scheduler
 from kvgossip.wire.codec import decode, encode
 from kvgossip.wire.messages import RumorAnswer
 from tests.simulation.world.fault import Fault, FaultCounts

@@ -2,9 +2,9 @@
 
 from functools import partial
 
+from kvgossip.lab.sim.hosts import EPOCH_MS
+from kvgossip.lab.sim.scheduler import MS, SECOND, Scheduler
 from kvgossip.replica.interface.effects import Now
-from kvgossip.sim.hosts import EPOCH_MS
-from kvgossip.sim.scheduler import MS, SECOND, Scheduler
 from tests.simulation.world.node import SimClock
 
 

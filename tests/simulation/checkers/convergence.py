@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 
 from kvgossip.config import SIBLINGS_MAX
+from kvgossip.lab.sim.scheduler import MS
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.replica.interface.results import RejectReason
-from kvgossip.sim.scheduler import MS
 from tests.simulation.world.checker import Checker, NodeState
 from tests.simulation.world.history import ClientWrite, WriteOutcome
 from tests.simulation.world.members import Group

@@ -3,8 +3,8 @@
 from collections import defaultdict
 from collections.abc import Sequence
 
+from kvgossip.lab.sim.scheduler import MS, SECOND
 from kvgossip.model.ids import Key
-from kvgossip.sim.scheduler import MS, SECOND
 from kvgossip.wire.messages import NO_ARC, RumorPush
 from kvgossip.wire.push_kinds import ZONE_KINDS, PushKind, push_kind
 from tests.simulation.world.checker import Checker

@@ -10,10 +10,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from kvgossip.lab.sim.scheduler import SECOND
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Key
-from kvgossip.sim.scheduler import SECOND
 from tests.simulation.world.checker import Checker
 from tests.simulation.world.cluster import Cluster
 from tests.simulation.world.oracle.disk_oracle import DurableBatch

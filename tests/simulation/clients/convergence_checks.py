@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from random import Random
 
+from kvgossip.lab.sim.scheduler import SECOND
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.replica.interface.status import ConvergenceReport
-from kvgossip.sim.scheduler import SECOND
 from tests.simulation.clients.quorum_clients import is_serving, stored_state
 from tests.simulation.faults.bursts import WORKLOAD_US, Burst
 from tests.simulation.world.cluster import Cluster

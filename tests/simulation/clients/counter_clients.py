@@ -8,13 +8,13 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
+from kvgossip.lab.sim.scheduler import MS
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of, make_collection_key, make_element_key
 from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.interface.results import NoChange, Rejected, Written
 from kvgossip.replica.replica import Replica
 from kvgossip.replica.writes.operations import Change, Increment, Touch, Write
-from kvgossip.sim.scheduler import MS
 from tests.simulation.expiry.checker import TtlsHold
 from tests.simulation.expiry.operations import draw_change, owner_of, recording
 from tests.simulation.world.cluster import Cluster

@@ -10,12 +10,12 @@ from random import Random
 from typing import NamedTuple
 
 from kvgossip.config import CHUNK_BYTES, VALUE_BYTES_MAX
+from kvgossip.lab.sim.scheduler import MS
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key, make_key
 from kvgossip.replica.interface.results import NoChange, Rejected, Written
 from kvgossip.replica.writes.operations import Change, Increment, Write
-from kvgossip.sim.scheduler import MS
 from tests.simulation.checkers.progress import KeysAdvance, Path
 from tests.simulation.world.checker import Violation
 from tests.simulation.world.cluster import Cluster

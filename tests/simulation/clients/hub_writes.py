@@ -9,11 +9,11 @@ from collections import Counter
 from collections.abc import Sequence
 from random import Random
 
+from kvgossip.lab.sim.scheduler import MS, SECOND
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of
 from kvgossip.replica.interface.effects import Event
-from kvgossip.sim.scheduler import MS, SECOND
 from kvgossip.wire.messages import RumorPush
 from tests.simulation.world.checker import Checker
 from tests.simulation.world.cluster import Cluster

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
+from kvgossip.lab.sim.scheduler import SECOND
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key
-from kvgossip.sim.scheduler import SECOND
 from tests.simulation.clients.counter_clients import submit_recorded
 from tests.simulation.world.cluster import Cluster
 from tests.simulation.world.fault import Fault

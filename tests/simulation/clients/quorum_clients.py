@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
 
+from kvgossip.lab.sim.scheduler import MS, SECOND, Action
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.value import Value
@@ -20,7 +21,6 @@ from kvgossip.replica.interface.status import ReadQuorumReport, WriteAckReport
 from kvgossip.replica.quorums.row_polls import must_catch_up, rows_read_by
 from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from kvgossip.replica.writes.operations import Condition, Increment, Touch, Write
-from kvgossip.sim.scheduler import MS, SECOND, Action
 from tests.simulation.clients.counter_clients import COUNTER_KEYS, FIELDS, MEMBERS, submit_recorded
 from tests.simulation.faults.bursts import WORKLOAD_US, Burst
 from tests.simulation.world.cluster import ROWS_MAX, Cluster

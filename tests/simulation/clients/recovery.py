@@ -9,13 +9,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from statistics import median_high, median_low
 
+from kvgossip.lab.sim.scheduler import MS, SECOND
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Address, Key
 from kvgossip.replica.gc.coordinator import EPHEMERAL_HOLD_MS
 from kvgossip.replica.interface.status import ConvergenceReport, ReadQuorumReport
 from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
-from kvgossip.sim.scheduler import MS, SECOND
 from kvgossip.wire.codec import decode
 from tests.simulation.clients.convergence_checks import begin_check
 from tests.simulation.world.checker import Checker, Violation

@@ -15,6 +15,7 @@ from functools import partial
 from random import Random
 
 from kvgossip.errors import CorruptRowError
+from kvgossip.lab.sim.scheduler import MS
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.value import Value
@@ -25,7 +26,6 @@ from kvgossip.replica.interface.status import WriteAckReport
 from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from kvgossip.replica.reads.view import View
 from kvgossip.replica.replica import Replica
-from kvgossip.sim.scheduler import MS
 from tests.simulation.world.checker import SessionRead
 from tests.simulation.world.cluster import Cluster
 from tests.simulation.world.history import ClientWrite, WriteOutcome, content_of

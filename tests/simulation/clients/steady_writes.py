@@ -6,9 +6,9 @@ They let ``WritesCrossOnce`` measure the steady-state cost of replication, which
 from collections.abc import Sequence
 from random import Random
 
+from kvgossip.lab.sim.scheduler import MS, SECOND
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of
-from kvgossip.sim.scheduler import MS, SECOND
 from tests.simulation.world.cluster import Cluster
 
 RECOVERY_US = 35 * SECOND

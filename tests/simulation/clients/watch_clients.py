@@ -11,6 +11,7 @@ from functools import partial
 from random import Random
 
 from kvgossip.errors import CorruptRowError
+from kvgossip.lab.sim.scheduler import MS, SECOND
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Key, Kind
 from kvgossip.model.tokens.watch_token import decode_token, encode_token
@@ -20,7 +21,6 @@ from kvgossip.replica.watches.cursor import Watch
 from kvgossip.replica.watches.delivery import WatchStep
 from kvgossip.replica.watches.resume import RESET_TOKEN_UNKNOWN
 from kvgossip.replica.watches.target import WatchTarget
-from kvgossip.sim.scheduler import MS, SECOND
 from tests.simulation.world.checker import WatchedEntry
 from tests.simulation.world.cluster import Cluster
 from tests.simulation.world.history import is_non_register

@@ -15,12 +15,12 @@ from random import Random
 from typing import NamedTuple
 
 from kvgossip.config import CHUNK_BYTES
+from kvgossip.lab.sim.hosts import EPOCH_MS
+from kvgossip.lab.sim.scheduler import MS, SECOND
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of, make_key
 from kvgossip.replica.writes.operations import NO_CONDITION, Condition, Write
-from kvgossip.sim.hosts import EPOCH_MS
-from kvgossip.sim.scheduler import MS, SECOND
 from tests.simulation.faults.bursts import WORKLOAD_US, Burst
 from tests.simulation.world.cluster import Cluster
 from tests.simulation.world.history import ClientWrite, ObservedValues, content_of

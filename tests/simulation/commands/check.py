@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands
-from kvgossip.cli.simulator.sim import add_jobs
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.lab.sim import add_jobs
+from kvgossip.terminal.exit_code import CommandError, ExitCode
 from tests.simulation import COMMAND
 from tests.simulation.commands import jobs
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from kvgossip.cli.flags.arguments import Commands, count_or_share, positive_count, timeout_s
 from kvgossip.cli.flags.tuning import add_tuning_flags
-from kvgossip.cli.simulator.sim import (
+from kvgossip.cli.lab.sim import (
     add_jobs,
     add_nodes,
     add_output_directory,
@@ -21,9 +21,9 @@ from kvgossip.cli.simulator.sim import (
     number_list,
     save_result,
 )
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.sim.experiments.markdown import column_notes, result_table
-from kvgossip.sim.experiments.result import ResultRow
+from kvgossip.lab.sim.experiments.markdown import column_notes, result_table
+from kvgossip.lab.sim.experiments.result import ResultRow
+from kvgossip.terminal.exit_code import CommandError, ExitCode
 
 RESULTS_DIRECTORY = "reports/experiments"
 PAGE = "reports/experiments/README.md"
@@ -151,7 +151,7 @@ def run_partition(arguments: argparse.Namespace) -> ExitCode:
 
 def run_sweep(name: str, flag: str, arguments: argparse.Namespace) -> ExitCode:
     """Run an experiment once for each size that ``flag`` lists."""
-    from kvgossip.sim.experiments import sweep
+    from kvgossip.lab.sim.experiments import sweep
     from tests.simulation.experiments import cross_zone, failure_detection, loss
 
     module = {"loss": loss, "detect": failure_detection, "crossings": cross_zone}[name]
@@ -162,7 +162,7 @@ def run_sweep(name: str, flag: str, arguments: argparse.Namespace) -> ExitCode:
 
 
 def run_demers(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.sim.experiments import sweep
+    from kvgossip.lab.sim.experiments import sweep
     from tests.simulation.experiments import demers
 
     settings = demers.settings(arguments.tables)
@@ -178,7 +178,7 @@ def run_report(arguments: argparse.Namespace) -> ExitCode:
     """Write the page, and draw all plots again."""
     import os
 
-    from kvgossip.cli.simulator.sim import reporting_write_errors
+    from kvgossip.cli.lab.sim import reporting_write_errors
     from tests.simulation.experiments import plots, report
     from tests.simulation.experiments.files import ResultError
 

@@ -7,8 +7,8 @@ itself). A ``Game`` is one simulated run of a setting with one seed (``glomers.p
 import argparse
 from typing import Any
 
-from kvgossip.cli.simulator.sim import add_jobs
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.lab.sim import add_jobs
+from kvgossip.terminal.exit_code import CommandError, ExitCode
 from tests.simulation.commands.jobs import add_seed_count
 
 PAGE, FIGURES = "reports/glomers.md", "reports/glomers.json"

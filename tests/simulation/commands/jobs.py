@@ -7,8 +7,8 @@ from functools import partial
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
-from kvgossip.cli.simulator.sim import add_jobs
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.lab.sim import add_jobs
+from kvgossip.terminal.exit_code import CommandError, ExitCode
 from tests.simulation import replay_command
 
 if TYPE_CHECKING:

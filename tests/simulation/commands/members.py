@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any
 
 from kvgossip.cli.flags.arguments import positive_count
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
 from tests.simulation.commands import jobs
 
 SIZES = ("nodes", "seconds", "percent")

@@ -14,24 +14,24 @@ from math import ceil
 from pathlib import Path
 from textwrap import fill
 
-from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
-from kvgossip.cli.bench.node_client import total_of
-from kvgossip.cli.bench.partition import Scenario, exit_code_of, run_partition
-from kvgossip.cli.bench.reporting.report import text_width_of
-from kvgossip.cli.bench.reporting.result import BenchmarkResult
-from kvgossip.cli.bench.scenarios import convergence_timeout_s
-from kvgossip.cli.bench.simulated.target import SimulatedTarget
 from kvgossip.cli.flags.command_settings import tuning_settings
 from kvgossip.cli.flags.configuration import _check_variable_names, _read_file, _resolve_tuning
 from kvgossip.cli.flags.setting import CONFIG_VARIABLE
 from kvgossip.cli.flags.tuning import checked_tuning, implied_defaults, tuning_overrides
+from kvgossip.cli.lab.partition import Scenario, exit_code_of, run_partition
+from kvgossip.cli.lab.reporting.report import text_width_of
+from kvgossip.cli.lab.scenarios import convergence_timeout_s
+from kvgossip.cli.lab.sim import dated_result, save_result
 from kvgossip.cli.main import build_parser
-from kvgossip.cli.simulator.sim import dated_result, save_result
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.output import terminal_width
 from kvgossip.config import Tuning
-from kvgossip.sim.experiments.result import ResultRow, Setting
-from kvgossip.sim.experiments.sweep import Measurement, make_row
+from kvgossip.lab.partition.measurements import ExperimentPlan, RunMeasurements
+from kvgossip.lab.partition.node_client import total_of
+from kvgossip.lab.partition.result import BenchmarkResult
+from kvgossip.lab.partition.simulated.target import SimulatedTarget
+from kvgossip.lab.sim.experiments.result import ResultRow, Setting
+from kvgossip.lab.sim.experiments.sweep import Measurement, make_row
+from kvgossip.terminal.exit_code import CommandError, ExitCode
+from kvgossip.terminal.output import terminal_width
 from tests.simulation import COMMAND
 from tests.simulation.experiments.plots import MECHANISM_COLORS, MISSING_DATA_CURVE, draw
 

@@ -4,7 +4,7 @@ import argparse
 from pathlib import Path
 from typing import Any
 
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.terminal.exit_code import CommandError, ExitCode
 
 
 def add_action(actions: Any) -> None:

@@ -5,7 +5,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import ExitCode
 from tests.simulation.commands import jobs
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ import gc
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from kvgossip.cli.simulator.sim import GC_THRESHOLD, add_jobs
-from kvgossip.cli.terminal.exit_code import ExitCode, usage_error
+from kvgossip.cli.lab.sim import GC_THRESHOLD, add_jobs
+from kvgossip.terminal.exit_code import ExitCode, usage_error
 
 if TYPE_CHECKING:
     from tests.simulation.ttl.search import Report

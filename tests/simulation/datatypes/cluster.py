@@ -7,6 +7,7 @@ Time advances only when the caller advances it, so a scenario can predict exactl
 from collections.abc import Callable, Collection
 
 from kvgossip.config import Tuning
+from kvgossip.lab.sim.instant_cluster import InstantCluster, InstantNode
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Key, is_element
@@ -15,7 +16,6 @@ from kvgossip.replica.reads.range_delete import CollectionDelete, PrefixDelete
 from kvgossip.replica.reads.scan import Scan
 from kvgossip.replica.reads.view import read_view
 from kvgossip.replica.writes.operations import Change
-from kvgossip.sim.instant_cluster import InstantCluster, InstantNode
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from tests.simulation.checkers.collected_deletes import HorizonsCoverDeletes
@@ -76,7 +76,7 @@ class ThreeNodeCluster(InstantCluster):
 
     def change(self, node: InstantNode, change: Change) -> ChangeOutcome:
         ticket = node.replica.write([change], self.now(node))
-        self.perform(node)
+        node.perform_effects()
         self.deliver()
         result = node.results.pop(ticket)
         assert isinstance(result, WriteOutcomes), result
@@ -121,7 +121,7 @@ class ThreeNodeCluster(InstantCluster):
         peer = next(node for node in self.nodes if node is not absent)
         is_forgotten = peer.replica.forget(absent.replica.status().replica, self.now(peer))
         assert is_forgotten, "the node is not down"
-        self.perform(peer)
+        peer.perform_effects()
         self.deliver()
 
     # -- links
@@ -138,7 +138,7 @@ class ThreeNodeCluster(InstantCluster):
         for _ in range(10):
             for node in self.nodes:
                 node.replica.request_anti_entropy(self.now(node))
-                self.perform(node)
+                node.perform_effects()
             self.deliver()
             self.advance(HEAL_MS // 10)
         roots = {node.replica.status().root for node in self.nodes}

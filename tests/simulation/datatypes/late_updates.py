@@ -5,12 +5,12 @@ A frame is delivered *late* by saving it when a partition drops it, and handing 
 
 from collections.abc import Callable
 
+from kvgossip.lab.sim.instant_cluster import InstantNode
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.idempotency_record import idempotency_record_key
 from kvgossip.model.ids import Key
 from kvgossip.model.member import EPHEMERAL_TAG
 from kvgossip.replica.writes.operations import DropCollection, Increment, Touch, Write
-from kvgossip.sim.instant_cluster import InstantNode
 from tests.simulation.datatypes.cluster import DOWN_MS, ThreeNodeCluster
 from tests.simulation.datatypes.partition_cases import KEY, MAP, X, Y
 from tests.simulation.world.checker import Violation
@@ -121,7 +121,7 @@ def ephemeral_member_returns(seed: int) -> None:
     cluster = ThreeNodeCluster(seed)
     other, _, worker = cluster.nodes
     worker.replica.set_tags((EPHEMERAL_TAG,), cluster.now(worker))
-    cluster.perform(worker)
+    worker.perform_effects()
     cluster.advance(5_000)
     cluster.isolate_and_forget(worker)
     cluster.change(worker, Write(KEY, Value(b"old")))
@@ -166,7 +166,7 @@ def quick_touch(seed: int) -> None:
         cluster.change(node_a, Write(KEY, Value(b"text", "", cluster.wall_ms(node_a) + 1_000)))
         cluster.advance(100)
         node_b.replica.write([Touch(KEY, 0), *other_writes], cluster.now(node_b))
-        cluster.perform(node_b)
+        node_b.perform_effects()
         cluster.deliver()
         cluster.advance(1_500)
         _expect(cluster, KEY, "text")

@@ -7,10 +7,10 @@ that is stored in a map with a TTL.
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from kvgossip.lab.sim.instant_cluster import InstantNode
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key, make_key
 from kvgossip.replica.writes.operations import Change, DropCollection, Increment, Touch, Write
-from kvgossip.sim.instant_cluster import InstantNode
 from tests.simulation.datatypes.cluster import ThreeNodeCluster
 from tests.simulation.world.checker import Violation
 

@@ -7,11 +7,11 @@ it began, and nothing else.
 
 from random import Random
 
+from kvgossip.lab.sim.instant_cluster import InstantNode
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, is_element, make_collection_key
 from kvgossip.replica.reads.scan import Scan
 from kvgossip.replica.writes.operations import Touch, Write
-from kvgossip.sim.instant_cluster import InstantNode
 from tests.simulation.datatypes.cluster import ThreeNodeCluster
 from tests.simulation.datatypes.reference_model import PROPAGATION_MS
 from tests.simulation.world.checker import Violation

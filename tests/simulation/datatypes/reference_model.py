@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import NamedTuple
 
+from kvgossip.lab.sim.hosts import EPOCH_MS
 from kvgossip.model.crdt.value import Value, parse_integer
 from kvgossip.model.ids import Key, Kind, element_bounds, make_collection_key, make_element_key, make_key
 from kvgossip.replica.writes.operations import Change, DropCollection, Increment, Touch, Write
-from kvgossip.sim.hosts import EPOCH_MS
 from tests.simulation.datatypes.cluster import ThreeNodeCluster
 from tests.simulation.world.checker import Violation
 

@@ -13,10 +13,10 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
+from kvgossip.lab.sim.instant_cluster import InstantNode
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.replica.writes.operations import Change, DropCollection, Increment, Touch, Write
-from kvgossip.sim.instant_cluster import InstantNode
 from tests.simulation.datatypes.cluster import DOWN_MS, ThreeNodeCluster
 from tests.simulation.datatypes.reference_model import FIELDS, KEYS, MAP, PROPAGATION_MS, ReferenceModel
 

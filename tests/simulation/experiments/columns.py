@@ -1,6 +1,6 @@
 """The headings and explanations of the columns that ``kvgossip sim spread`` does not have."""
 
-from kvgossip.sim.experiments import markdown
+from kvgossip.lab.sim.experiments import markdown
 
 PARTITION_LABELS = {
     "t_last, ms": "time to converge, ms",

@@ -9,10 +9,10 @@ without faults (``STEADY``), and the zones catch up after a partition (``HEAL``)
 
 from collections.abc import Sequence
 
+from kvgossip.lab.sim.experiments.result import Setting
+from kvgossip.lab.sim.experiments.sweep import Measurement, Task
+from kvgossip.lab.sim.scheduler import MS
 from kvgossip.model.ids import Key
-from kvgossip.sim.experiments.result import Setting
-from kvgossip.sim.experiments.sweep import Measurement, Task
-from kvgossip.sim.scheduler import MS
 from tests.simulation.experiments.harness import Harness
 from tests.simulation.world.checker import Checker
 from tests.simulation.world.frames import FrameContents

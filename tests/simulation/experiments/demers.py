@@ -18,8 +18,8 @@ from dataclasses import dataclass, replace
 from time import process_time
 
 from kvgossip.config import RumorDirection, Tuning
-from kvgossip.sim.experiments.result import ResultRow, Sample, Setting
-from kvgossip.sim.experiments.sweep import Measurement, make_row
+from kvgossip.lab.sim.experiments.result import ResultRow, Sample, Setting
+from kvgossip.lab.sim.experiments.sweep import Measurement, make_row
 from tests.simulation.experiments.paper_epidemic import PAPER, PaperEpidemic
 
 NODES = 1_000

@@ -6,8 +6,8 @@ This runs the ``crash`` experiment of the membership simulator (``swim/``) at ma
 
 from collections.abc import Sequence
 
-from kvgossip.sim.experiments.result import Setting
-from kvgossip.sim.experiments.sweep import Measurement, Task
+from kvgossip.lab.sim.experiments.result import Setting
+from kvgossip.lab.sim.experiments.sweep import Measurement, Task
 from tests.simulation.swim.experiments import crash
 
 SEEDS = 20

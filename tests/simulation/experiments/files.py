@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from kvgossip.errors import KvGossipError
-from kvgossip.sim.experiments.result import Curve, Result, ResultRow, Sample
+from kvgossip.lab.sim.experiments.result import Curve, Result, ResultRow, Sample
 
 
 class ResultError(KvGossipError):

@@ -8,11 +8,11 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from kvgossip.config import DELTA_DOTS_MIN, Tuning
+from kvgossip.lab.sim.hosts import address_of
+from kvgossip.lab.sim.scheduler import MS, Action, Scheduler
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, Kind, make_key
-from kvgossip.sim.hosts import address_of
-from kvgossip.sim.scheduler import MS, Action, Scheduler
 from tests.simulation.checkers.collected_deletes import HorizonsCoverDeletes
 from tests.simulation.experiments.files import ResultError
 from tests.simulation.world.checker import Checker

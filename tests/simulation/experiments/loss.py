@@ -5,9 +5,9 @@ The nodes that gossip misses receive the write by anti-entropy.
 
 from collections.abc import Sequence
 
-from kvgossip.sim.experiments.result import Setting
-from kvgossip.sim.experiments.sweep import Measurement, Task
-from kvgossip.sim.scheduler import MS
+from kvgossip.lab.sim.experiments.result import Setting
+from kvgossip.lab.sim.experiments.sweep import Measurement, Task
+from kvgossip.lab.sim.scheduler import MS
 from tests.simulation.experiments.harness import Harness
 from tests.simulation.world.fault import Fault
 

@@ -1,4 +1,4 @@
-"""The feedback rule of Demers et al. 1987, for the model of ``kvgossip/sim/epidemic.py``.
+"""The feedback rule of Demers et al. 1987, for the model of ``kvgossip/lab/sim/epidemic.py``.
 
 A contact is *useful* if the rumor was new to its receiver, which reports that as *feedback*.
 
@@ -9,9 +9,9 @@ by one (footnote to Table 3).
 """
 
 from kvgossip.config import RumorDirection, RumorTargets, Tuning
+from kvgossip.lab.sim.epidemic import CYCLE_MS, Epidemic, in_cycles
 from kvgossip.model.ids import Address
 from kvgossip.replica.gossip.rumor_mongering import RumorMonger
-from kvgossip.sim.epidemic import CYCLE_MS, Epidemic, in_cycles
 from kvgossip.wire import messages
 
 PAPER = in_cycles(Tuning(fanout=1, rumor_k=1, rumor_targets=RumorTargets.UNIFORM))

@@ -1,13 +1,21 @@
-"""Plots the result of any experiment, in the style of ``kvgossip/sim/experiments/plots.py``."""
+"""Plots the result of any experiment, in the style of ``kvgossip/lab/sim/experiments/plots.py``."""
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from kvgossip.lab.sim.experiments import plots
+from kvgossip.lab.sim.experiments.plots import (
+    BLUE,
+    COLORS,
+    GRAY,
+    GREEN,
+    RED,
+    UNINFORMED_NODES_CURVE,
+    draw_curve,
+)
+from kvgossip.lab.sim.experiments.result import Result, ResultRow
 from kvgossip.replica.health.traffic_stats import ANTI_ENTROPY, RUMORS
-from kvgossip.sim.experiments import plots
-from kvgossip.sim.experiments.plots import BLUE, COLORS, GRAY, GREEN, RED, UNINFORMED_NODES_CURVE, draw_curve
-from kvgossip.sim.experiments.result import Result, ResultRow
 from tests.simulation.experiments.columns import PARTITION_LABELS
 from tests.simulation.experiments.demers import NODES, TABLES, published, residue_bound
 

@@ -13,11 +13,11 @@ from itertools import pairwise
 from math import exp, inf
 from pathlib import Path
 
-from kvgossip.sim.experiments.markdown import format_number, format_sample, result_table, table
-from kvgossip.sim.experiments.plots import expected_rounds
-from kvgossip.sim.experiments.result import Result, ResultRow
-from kvgossip.sim.experiments.spread import loses_interest
-from kvgossip.sim.scheduler import MS
+from kvgossip.lab.sim.experiments.markdown import format_number, format_sample, result_table, table
+from kvgossip.lab.sim.experiments.plots import expected_rounds
+from kvgossip.lab.sim.experiments.result import Result, ResultRow
+from kvgossip.lab.sim.experiments.spread import loses_interest
+from kvgossip.lab.sim.scheduler import MS
 from tests.simulation.experiments import cross_zone, demers, files
 from tests.simulation.experiments.columns import PARTITION_LABELS
 from tests.simulation.experiments.files import ResultError

@@ -7,11 +7,11 @@ TTL passes on one side of a partition while the other side renews it.
 
 from random import Random
 
+from kvgossip.lab.sim.instant_cluster import InstantNode
 from kvgossip.model.crdt.expiry import NO_TTL
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of
 from kvgossip.replica.writes.operations import Change, DropCollection, Increment, Touch, Write
-from kvgossip.sim.instant_cluster import InstantNode
 from tests.simulation.datatypes.cluster import DOWN_MS, ThreeNodeCluster
 from tests.simulation.expiry.operations import COLLECTIONS, OWNERS, TTL_MS, Operation, recording, value_keys
 from tests.simulation.expiry.reads import ReadContext, Snapshot

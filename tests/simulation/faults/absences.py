@@ -9,7 +9,7 @@ from functools import partial
 from random import Random
 
 from kvgossip.config import Tuning
-from kvgossip.sim.scheduler import SECOND, Action
+from kvgossip.lab.sim.scheduler import SECOND, Action
 from tests.simulation.faults.network import NetworkFaults
 from tests.simulation.world.cluster import Cluster
 from tests.simulation.world.fault import Fault

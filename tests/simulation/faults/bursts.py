@@ -8,7 +8,7 @@ to recover between them. Some faults last much longer than their burst.
 from dataclasses import dataclass
 from random import Random
 
-from kvgossip.sim.scheduler import MS, SECOND
+from kvgossip.lab.sim.scheduler import MS, SECOND
 
 WORKLOAD_US = 220 * SECOND
 """The length of the workload phase. All faults are healed at its end."""

@@ -9,11 +9,11 @@ from enum import Enum
 from random import Random
 
 from kvgossip.config import Tuning
+from kvgossip.lab.sim.hosts import address_of
+from kvgossip.lab.sim.scheduler import MS, Action
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, Kind, make_key
 from kvgossip.model.member import EPHEMERAL_TAG
-from kvgossip.sim.hosts import address_of
-from kvgossip.sim.scheduler import MS, Action
 from tests.simulation.experiments.harness import Harness
 from tests.simulation.faults.operator import Operator
 from tests.simulation.world.checker import Checker, Violation

@@ -4,8 +4,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
 
+from kvgossip.lab.sim.scheduler import MS, Action
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.sim.scheduler import MS, Action
 from kvgossip.wire import messages
 from kvgossip.wire.codec import encode
 from tests.simulation.world.cluster import Cluster

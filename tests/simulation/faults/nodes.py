@@ -4,8 +4,8 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
-from kvgossip.sim.hosts import SYNC_US
-from kvgossip.sim.scheduler import MS, SECOND, Action
+from kvgossip.lab.sim.hosts import SYNC_US
+from kvgossip.lab.sim.scheduler import MS, SECOND, Action
 from tests.simulation.world.cluster import Cluster
 from tests.simulation.world.fault import Fault
 from tests.simulation.world.network import links_between

@@ -10,12 +10,12 @@ from functools import partial
 from itertools import permutations
 from random import Random
 
+from kvgossip.lab.sim.scheduler import Action
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.replica.interface.identity import META_GENERATION, META_REPLICA
 from kvgossip.replica.interface.results import LeaveResult
 from kvgossip.replica.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.replica.writes.writer_id import META_WRITER
-from kvgossip.sim.scheduler import Action
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from tests.simulation.world.cluster import Cluster

@@ -8,10 +8,10 @@ from collections.abc import Callable
 from functools import cache, partial
 from random import Random
 
+from kvgossip.lab.sim.scheduler import SECOND, Action
 from kvgossip.model.ids import Address
 from kvgossip.model.member import DATA_INCOMPLETE
 from kvgossip.replica.graceful_leave import LEAVE_TIMEOUT_MS
-from kvgossip.sim.scheduler import SECOND, Action
 from tests.simulation.faults.network import NetworkFaults
 from tests.simulation.faults.operator import Backup, Operator
 from tests.simulation.world.cluster import Cluster

@@ -11,7 +11,7 @@ The hub is a seed node, because nodes that do not know each other can meet only 
 from collections.abc import Sequence
 from random import Random
 
-from kvgossip.sim.scheduler import SECOND
+from kvgossip.lab.sim.scheduler import SECOND
 from tests.simulation.world.cluster import Cluster
 from tests.simulation.world.fault import Fault
 from tests.simulation.world.network import Link, links_between

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from random import Random
 
-from kvgossip.sim.scheduler import MS, SECOND, Action
+from kvgossip.lab.sim.scheduler import MS, SECOND, Action
 from tests.simulation.faults.absences import ABSENCE_US, FIRST_ABSENCE_US, OVERLAP_US, Absences
 from tests.simulation.faults.bursts import WORKLOAD_US, Burst
 from tests.simulation.faults.network import NetworkFaults

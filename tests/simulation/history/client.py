@@ -8,11 +8,11 @@ fault burst.
 from collections.abc import Callable, Sequence
 from random import Random
 
+from kvgossip.lab.sim.scheduler import MS
 from kvgossip.model.history.policy import Policy
 from kvgossip.model.ids import Key, Kind
 from kvgossip.replica.history.reader import HistoryReader
 from kvgossip.replica.writes.operations import Purge, SetPolicy
-from kvgossip.sim.scheduler import MS
 from tests.simulation.faults.bursts import WORKLOAD_US
 from tests.simulation.history.cleanup import HistoryIsBounded, PurgedValuesStayGone
 from tests.simulation.history.completeness import HistoryIsComplete

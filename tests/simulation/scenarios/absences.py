@@ -4,11 +4,11 @@ Times are seconds on the scenario's clock. A member is forgotten after 40, and a
 """
 
 from kvgossip.config import Tuning
+from kvgossip.lab.sim.hosts import EPOCH_MS
+from kvgossip.lab.sim.instant_cluster import InstantNode
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key, make_key
 from kvgossip.replica.writes.operations import Change, Increment, Touch, Write
-from kvgossip.sim.hosts import EPOCH_MS
-from kvgossip.sim.instant_cluster import InstantNode
 from kvgossip.wire.codec import decode_frame, encode
 from kvgossip.wire.messages import FrontierShare, Hello, MemberMessage, RumorPush
 from tests.simulation.datatypes.cluster import ThreeNodeCluster

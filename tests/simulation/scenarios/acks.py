@@ -5,13 +5,13 @@ It raises ``Violation``.
 
 from functools import partial
 
+from kvgossip.lab.sim.scheduler import MS
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.model.version_lineage import SUPERSEDED_DOTS_MAX
 from kvgossip.replica.interface.status import WriteAckReport
 from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from kvgossip.replica.writes.operations import Write
-from kvgossip.sim.scheduler import MS
 from kvgossip.wire.messages import Chunk, ExchangeOpen
 from tests.simulation.checkers.durability import CopiesAreReal
 from tests.simulation.clients.session_clients import check_copies

@@ -5,11 +5,11 @@ Gossip delivers the new writes, but no anti-entropy exchange can begin until the
 """
 
 from kvgossip.config import Tuning
+from kvgossip.lab.sim.hosts import SYNC_US
+from kvgossip.lab.sim.scheduler import MS
 from kvgossip.model.ids import Address
 from kvgossip.replica.gc.scanner import STEP_ROWS
 from kvgossip.replica.interface.status import ConvergenceReport
-from kvgossip.sim.hosts import SYNC_US
-from kvgossip.sim.scheduler import MS
 from kvgossip.wire.messages import ClockShared, ExchangeOpen, Message, RootAnswer, RumorPush
 from tests.simulation.checkers.convergence_checks import ChecksPassTruly
 from tests.simulation.clients.convergence_checks import begin_check

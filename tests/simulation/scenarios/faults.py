@@ -8,12 +8,12 @@ from functools import partial
 from unittest.mock import patch
 
 from kvgossip.config import CHUNK_BYTES, Tuning
+from kvgossip.lab.sim.scheduler import MS
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
 from kvgossip.replica.graceful_leave import LEAVE_TIMEOUT_MS
 from kvgossip.replica.interface.status import WriteAckReport
 from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
-from kvgossip.sim.scheduler import MS
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import RumorPush
 from tests.simulation.checkers.convergence import AvailableAlone, Convergence

@@ -6,10 +6,10 @@ Unless a scenario partitions or slows the network, each request is replicated be
 from collections.abc import Callable
 
 from kvgossip.config import Tuning
+from kvgossip.lab.sim.scheduler import MS
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.replica.writes.operations import Increment, Purge, SetPolicy
-from kvgossip.sim.scheduler import MS
 from tests.simulation.clients.counter_clients import COUNTER_KEYS
 from tests.simulation.experiments.harness import Harness
 from tests.simulation.history.cleanup import HistoryIsBounded, PurgedValuesStayGone

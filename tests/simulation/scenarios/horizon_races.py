@@ -10,11 +10,11 @@ from functools import partial
 from itertools import permutations
 
 from kvgossip.config import Tuning
+from kvgossip.lab.sim.hosts import EPOCH_MS, SYNC_US
+from kvgossip.lab.sim.scheduler import MS, Action
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, Kind, make_key
 from kvgossip.replica.writes.operations import Change, Touch, Write
-from kvgossip.sim.hosts import EPOCH_MS, SYNC_US
-from kvgossip.sim.scheduler import MS, Action
 from kvgossip.wire import messages
 from kvgossip.wire.codec import decode, encode
 from tests.simulation.experiments.harness import Harness

@@ -13,6 +13,7 @@ The service layer is not part of the simulator, so ``_Client`` takes the same st
 from collections.abc import Callable
 from functools import partial
 
+from kvgossip.lab.sim.hosts import EPOCH_MS
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key
 from kvgossip.replica.interface.results import NoChange, Rejected, Written
@@ -22,7 +23,6 @@ from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from kvgossip.replica.quorums.write_order import ContestedPut, is_ordered_put
 from kvgossip.replica.reads.view import View, read_view
 from kvgossip.replica.writes.operations import Condition, DropCollection, Increment, Touch, Write
-from kvgossip.sim.hosts import EPOCH_MS
 from kvgossip.wire.messages import ExchangeOpen, RumorAnswer, RumorIds, RumorPush, WriteTold
 from tests.simulation.clients.counter_clients import COUNTER_KEYS
 from tests.simulation.experiments.harness import Harness

@@ -19,9 +19,9 @@ from itertools import combinations
 from random import Random
 
 from kvgossip.config import Tuning
+from kvgossip.lab.sim.scheduler import MS, Action
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, Kind, ReplicaId, make_key
-from kvgossip.sim.scheduler import MS, Action
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import Chunk, ClockShare, ClockShared, Fetched, SnapshotBlock
 from tests.simulation.checkers.convergence import Convergence

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
-from kvgossip.sim.hosts import address_of
+from kvgossip.lab.sim.hosts import address_of
 from tests.simulation.checkers.absence import AbsenceIsKnown
 from tests.simulation.checkers.convergence import Convergence
 from tests.simulation.checkers.convergence_checks import ChecksPassTruly

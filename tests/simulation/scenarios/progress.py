@@ -17,8 +17,8 @@ from math import comb
 from random import Random
 
 from kvgossip.config import Mechanism, Profile, Tuning
+from kvgossip.lab.sim.scheduler import MS, SECOND
 from kvgossip.model.ids import Key
-from kvgossip.sim.scheduler import MS, SECOND
 from tests.simulation.checkers.progress import Path
 from tests.simulation.clients.hot_keys import HotKey, HotKeyClients, draw_hot_keys
 from tests.simulation.experiments.harness import Harness

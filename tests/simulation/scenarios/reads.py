@@ -7,13 +7,13 @@ from collections.abc import Callable
 from functools import partial
 
 from kvgossip.config import CLOCK_RANGES_MAX, Tuning
+from kvgossip.lab.sim.scheduler import MS
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.idempotency_record import idempotency_record_key
 from kvgossip.model.ids import Address, Key, Kind, make_key
 from kvgossip.replica.gc.scanner import STEP_ROWS
 from kvgossip.replica.quorums.write_acks import AckGoal
 from kvgossip.replica.writes.operations import Condition, Increment, Touch, Write
-from kvgossip.sim.scheduler import MS
 from kvgossip.wire.codec import decode, encode
 from kvgossip.wire.messages import ClockShared, ExchangeOpen, HandoverTold, InlineEntry, RumorPush
 from tests.simulation.checkers.quorum_reads import ReadsReflectCopies

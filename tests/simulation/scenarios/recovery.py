@@ -5,9 +5,9 @@ They run the deployment and the checkers of ``operator_histories.py``, and end w
 
 from collections.abc import Callable
 
+from kvgossip.lab.sim.hosts import address_of
+from kvgossip.lab.sim.scheduler import SECOND
 from kvgossip.model.member import HOST_NAME_TAG
-from kvgossip.sim.hosts import address_of
-from kvgossip.sim.scheduler import SECOND
 from tests.simulation.clients.recovery import run_check
 from tests.simulation.faults.deployment import TUNING, Deployment, Seeds, Storage
 from tests.simulation.faults.operator_plan import UNUSED_ADDRESS

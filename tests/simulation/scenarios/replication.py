@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from random import Random
 
 from kvgossip.config import Tuning
+from kvgossip.lab.sim.scheduler import MS
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
-from kvgossip.sim.scheduler import MS
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import ChunkAsk, ClockShare, Fetched, RumorPush
 from tests.simulation.checkers.durability import DurableBeforeSeen

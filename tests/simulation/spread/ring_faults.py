@@ -4,9 +4,9 @@ from collections.abc import Callable
 from functools import partial
 
 from kvgossip.config import Tuning
+from kvgossip.lab.sim.scheduler import MS, SECOND
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
-from kvgossip.sim.scheduler import MS, SECOND
 from kvgossip.wire import messages
 from tests.simulation.checkers.dissemination import REPAIR_US_MAX, ValuesArriveOnce
 from tests.simulation.experiments.harness import SEED_COUNT

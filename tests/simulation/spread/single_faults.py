@@ -10,10 +10,10 @@ from random import Random
 from typing import NamedTuple
 
 from kvgossip.config import AUTOMATIC_FANOUT, Tuning
+from kvgossip.lab.sim.scheduler import MS, SECOND
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
 from kvgossip.replica.gossip.ring import is_in_arc, ring_point
-from kvgossip.sim.scheduler import MS, SECOND
 from kvgossip.wire import messages
 from kvgossip.wire.codec import decode, encode
 from kvgossip.wire.push_kinds import PushKind, push_kind

@@ -11,9 +11,9 @@ from functools import partial
 from random import Random
 
 from kvgossip.config import Tuning
+from kvgossip.lab.sim.scheduler import MS, Scheduler
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Load, Member, MemberClaim, MemberRow, MemberState
-from kvgossip.sim.scheduler import MS, Scheduler
 from tests.simulation.swim.node import MemberNode
 from tests.simulation.world.fault import FaultCounts
 from tests.simulation.world.network import SimNetwork

@@ -8,6 +8,8 @@ from itertools import combinations
 from random import Random
 
 from kvgossip.errors import StoreError
+from kvgossip.lab.sim.hosts import EPOCH_MS
+from kvgossip.lab.sim.scheduler import MS, SECOND, Scheduler
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
@@ -15,8 +17,6 @@ from kvgossip.model.ids import Address, Key
 from kvgossip.replica.interface.effects import Commit, Done, Event, MemberEvent, Notify, Now, Send, Visible
 from kvgossip.replica.membership.local_cluster import META_CLUSTER
 from kvgossip.replica.replica import Replica
-from kvgossip.sim.hosts import EPOCH_MS
-from kvgossip.sim.scheduler import MS, SECOND, Scheduler
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire.codec import decode

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from kvgossip.lab.sim.scheduler import MS, SECOND, Scheduler
 from kvgossip.model.ids import Address
-from kvgossip.sim.scheduler import MS, SECOND, Scheduler
 from tests.simulation.world.node import Input, SimNode
 
 CONNECT_TIMEOUT_US = 1 * SECOND

@@ -21,11 +21,11 @@ from functools import partial
 from random import Random
 
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError, StoreFullError
+from kvgossip.lab.sim.hosts import SYNC_US, draw_commit_delays_us
+from kvgossip.lab.sim.scheduler import Scheduler
 from kvgossip.model.digest import key_hash
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT
 from kvgossip.model.ids import Key
-from kvgossip.sim.hosts import SYNC_US, draw_commit_delays_us
-from kvgossip.sim.scheduler import Scheduler
 from kvgossip.store.interface import Batch, RowChange
 from kvgossip.store.memory import MemoryStore
 from tests.simulation.world.fault import Fault, FaultCounts

@@ -21,9 +21,9 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
+from kvgossip.lab.sim.hosts import LAN_DELAY_US
+from kvgossip.lab.sim.scheduler import MS, SECOND, Action, Scheduler
 from kvgossip.model.ids import Address
-from kvgossip.sim.hosts import LAN_DELAY_US
-from kvgossip.sim.scheduler import MS, SECOND, Action, Scheduler
 from kvgossip.wire.codec import all_fields, decode_frame, encode
 from tests.simulation.world.fault import Fault, FaultCounts
 

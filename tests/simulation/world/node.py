@@ -5,6 +5,8 @@ from dataclasses import dataclass, field
 from random import Random
 
 from kvgossip.config import DELTA_DOTS_MIN, Tuning
+from kvgossip.lab.sim.hosts import EPOCH_MS
+from kvgossip.lab.sim.scheduler import MS, Action
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.encoding.entries import decode_clock
@@ -14,8 +16,6 @@ from kvgossip.replica.interface.results import Ticket
 from kvgossip.replica.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.replica.membership.seed_list import SeedNames
 from kvgossip.replica.replica import NodeProfile, Replica
-from kvgossip.sim.hosts import EPOCH_MS
-from kvgossip.sim.scheduler import MS, Action
 from tests.simulation.world.checker import BootstrapState, ClockSample, NodeState
 from tests.simulation.world.disk import SimDisk
 from tests.simulation.world.history import ClientWrite

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from kvgossip.lab.sim.scheduler import Scheduler
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
@@ -25,7 +26,6 @@ from kvgossip.replica.reads.view import View, read_view
 from kvgossip.replica.replica import Replica
 from kvgossip.replica.writes.committed_rows import RowError
 from kvgossip.replica.writes.operations import NO_CONDITION, Change, Condition, Write
-from kvgossip.sim.scheduler import Scheduler
 from tests.simulation.world.checker import Checker
 from tests.simulation.world.history import ClientWrite, History, ObservedValues
 from tests.simulation.world.node import Input, SimNode

@@ -11,12 +11,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 
+from kvgossip.lab.sim.scheduler import MS, SECOND, Action, Scheduler
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Address
 from kvgossip.replica.health.reporter import Vitals
 from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.replica import Replica
-from kvgossip.sim.scheduler import MS, SECOND, Action, Scheduler
 from tests.simulation.world.node import Input, SimNode
 
 REDIAL_WINDOW_US = 60 * SECOND

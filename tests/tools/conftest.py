@@ -1,0 +1,3 @@
+from tests.node_fixtures import server_per_module
+
+server = server_per_module

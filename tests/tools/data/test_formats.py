@@ -1,0 +1,445 @@
+"""``kvgossip import`` detects, reports and reads the formats of other stores and tools."""
+
+import json
+from base64 import b64encode
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+import yaml
+
+from kvgossip import Client
+from kvgossip.api.http.problem import Problem, problem_document
+from kvgossip.cli.main import main
+from kvgossip.config import VALUE_BYTES_MAX
+from kvgossip.terminal.exit_code import ExitCode
+from tests.api.server import RunningServer, memory_node, serving
+from tests.formats.reading import ENCODINGS
+from tests.formats.test_config_files import SAMPLES, TYPED
+from tests.node_fixtures import server_per_test
+from tests.tools.data.test_backup import fill, state
+
+Captured = pytest.CaptureFixture[str]
+RunImport = Callable[..., int]
+TEXT = "text/plain; charset=utf-8"
+AS_ENV = ("--input-format", "env")
+
+
+server = server_per_test
+
+
+def import_as(file: Path) -> RunImport:
+    def run_import(server: RunningServer, content: str | bytes, *argv: str) -> int:
+        file.write_bytes(content.encode() if isinstance(content, str) else content)
+        return main(["import", str(file), "--url", f"http://127.0.0.1:{server.port}", *argv])
+
+    return run_import
+
+
+@pytest.fixture
+def run_import(tmp_path: Path) -> RunImport:
+    return import_as(tmp_path / "file")
+
+
+def stored_values(server: RunningServer) -> dict[str, str]:
+    items = server.get("/v1/kv?values&limit=1000").json()["items"]
+    return {item["key"]: item["value"] for item in items}  # type: ignore[index,union-attr,call-overload]
+
+
+def base64(text: str) -> str:
+    return b64encode(text.encode()).decode()
+
+
+CONSUL = json.dumps(
+    [
+        {"key": "app/", "flags": 0, "value": ""},
+        {"key": "app/db", "flags": 42, "value": base64("für alle")},
+    ],
+    indent="\t",
+)
+CONSUL_RESPONSE = json.dumps(
+    [
+        {"LockIndex": 0, "Key": "app/", "Flags": 0, "Value": None, "CreateIndex": 1, "ModifyIndex": 1},
+        {"LockIndex": 0, "Key": "app/db", "Flags": 0, "Value": base64("für alle"), "ModifyIndex": 1},
+    ]
+)
+ETCD = json.dumps(
+    {
+        "header": {"cluster_id": 1, "member_id": 2, "revision": 3, "raft_term": 4},
+        "kvs": [
+            {"key": base64("app/"), "create_revision": 2, "mod_revision": 2, "version": 1},
+            {"key": base64("app/db"), "create_revision": 3, "version": 1, "value": base64("für alle")},
+        ],
+        "count": 2,
+    }
+)
+APP_VALUES = {"app/": "", "app/db": "für alle"}
+CONFIG_MAP = {
+    "apiVersion": "v1",
+    "kind": "ConfigMap",
+    "metadata": {"name": "web"},
+    "data": {"PORT": "8080", "nginx.conf": "a;\nb;\n"},
+    "binaryData": {"extra": base64("x")},
+}
+SECRET = {
+    "apiVersion": "v1",
+    "kind": "Secret",
+    "metadata": {"name": "login"},
+    "data": {"user": base64("ada")},
+    "stringData": {"password": "sesame"},
+}
+SECRET_LIST = {"kind": "SecretList", "items": [{"metadata": {"name": "login"}, "data": SECRET["data"]}]}
+"""In a response of the Kubernetes API, the items of a list have no ``kind``."""
+ENV = r"""
+# a comment
+PLAIN=two words   # another one
+export EXPORTED = yes
+EMPTY=
+URL=https://a.example/#part
+SINGLE='$HOME # \n it\'s'   # literally
+DOUBLE="a \"b\"\tc
+d"
+JSON={"a": "b"}
+PLAIN=again
+""".lstrip()
+ENV_VALUES = {
+    "PLAIN": "again",
+    "EXPORTED": "yes",
+    "EMPTY": "",
+    "URL": "https://a.example/#part",
+    "SINGLE": r"$HOME # \n it's",
+    "DOUBLE": 'a "b"\tc\nd',
+    "JSON": '{"a": "b"}',
+}
+FLAT = '{"PORT": 8080, "rate": 1.10, "debug": true, "name": "für alle"}'
+FLAT_VALUES = {"PORT": "8080", "rate": "1.10", "debug": "true", "name": "für alle"}
+FILES = {
+    "a Consul export": (CONSUL, APP_VALUES),
+    "a Consul response": (CONSUL_RESPONSE, APP_VALUES),
+    "an etcd response": (ETCD, APP_VALUES),
+    "a Kubernetes ConfigMap": (
+        json.dumps(CONFIG_MAP, indent=4),
+        {"PORT": "8080", "nginx.conf": "a;\nb;\n", "extra": "x"},
+    ),
+    "a Kubernetes Secret": (json.dumps(SECRET), {"user": "ada", "password": "sesame"}),
+    "a list of Kubernetes resources": (
+        json.dumps({"apiVersion": "v1", "kind": "List", "items": [CONFIG_MAP, SECRET]}),
+        {
+            "web/PORT": "8080",
+            "web/nginx.conf": "a;\nb;\n",
+            "web/extra": "x",
+            "login/user": "ada",
+            "login/password": "sesame",
+        },
+    ),
+    "a list of Kubernetes resources; its keys": (
+        "\n".join(
+            json.dumps(resource, indent=4) for resource in (CONFIG_MAP, {"apiVersion": "v1", **SECRET_LIST})
+        ),
+        {"web/PORT": "8080", "web/nginx.conf": "a;\nb;\n", "web/extra": "x", "login/user": "ada"},
+    ),
+    "a file of environment variables": (ENV, ENV_VALUES),
+    "JSON": (FLAT, FLAT_VALUES),
+    "an empty list": ("[]\n", {}),
+}
+
+
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize("case", FILES)
+def test_format_is_detected_reported_and_imported(
+    server: RunningServer, run_import: RunImport, capsys: Captured, case: str
+) -> None:
+    content, keys = FILES[case]
+    flags = AS_ENV if content is ENV else ()
+    assert run_import(server, content, *flags, "--dry-run") == ExitCode.OK
+    out, err = capsys.readouterr()
+    assert f"file is {case}" in err.splitlines()[0]
+    assert len(out.splitlines()) == len(keys)
+    assert stored_values(server) == {}
+    assert run_import(server, content, *flags) == ExitCode.OK
+    assert stored_values(server) == keys
+
+
+def test_a_config_map_may_be_yaml(server: RunningServer, run_import: RunImport, capsys: Captured) -> None:
+    """As ``kubectl get -o yaml`` writes it."""
+    content = yaml.safe_dump(CONFIG_MAP, default_flow_style=False)
+    assert run_import(server, content, "--input-format", "yaml") == ExitCode.OK
+    assert "file is a Kubernetes ConfigMap" in capsys.readouterr().err
+    assert stored_values(server) == FILES["a Kubernetes ConfigMap"][1]
+
+
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize("variant", ENCODINGS)
+@pytest.mark.parametrize("case", ["a Consul export", "a file of environment variables", "JSON"])
+def test_common_encodings_and_line_endings_are_accepted(
+    server: RunningServer, run_import: RunImport, case: str, variant: str
+) -> None:
+    content, keys = FILES[case]
+    assert run_import(server, ENCODINGS[variant](content), *AS_ENV * (content is ENV)) == ExitCode.OK
+    assert stored_values(server) == keys
+
+
+@pytest.mark.long
+def test_json_output_of_kvgossip_round_trips(
+    server: RunningServer, run_import: RunImport, capfd: Captured
+) -> None:
+    """This includes content types, expiry times, siblings and binary values."""
+    fill(server)
+    server.put("/v1/kv/bytes", b"\xff\x00")
+    url = f"http://127.0.0.1:{server.port}"
+    printed = []
+    for kind in ([], ["--mv"]):
+        assert main(["get", "--all", "-o", "json", "--url", url, *kind]) == ExitCode.OK
+        printed.append(capfd.readouterr().out)
+    pages = [server.get(f"/v1/{kind}?values").body for kind in ("kv", "mv")]
+    assert main(["get", "--mv", "cart", "-o", "json", "--url", url]) == ExitCode.CONFLICT
+    (cart,) = [capfd.readouterr().out]
+    for contents in (printed, pages):
+        with serving(memory_node()) as other:
+            for content in contents:
+                assert run_import(other, content) == ExitCode.OK
+            assert state(other) == state(server)
+    with serving(memory_node()) as other:
+        assert run_import(other, cart) == ExitCode.OK
+        assert state(other) == {name: value for name, value in state(server).items() if name == "mv cart"}
+
+
+def test_content_type_is_inferred_from_name_and_value(server: RunningServer, run_import: RunImport) -> None:
+    content = {"a.json": base64("{}"), "b": base64("text"), "c": "/wA="}
+    run_import(
+        server, json.dumps([{"key": key, "flags": 0, "value": value} for key, value in content.items()])
+    )
+    types = [server.get(f"/v1/kv/{key}").headers["content-type"] for key in content]
+    assert types == ["application/json", TEXT, "application/octet-stream"]
+
+
+@pytest.mark.parametrize("content", [FLAT, '\n{"key": "PORT", "value": "8080"}\n'])
+def test_a_prefix_is_put_before_each_key(server: RunningServer, run_import: RunImport, content: str) -> None:
+    assert run_import(server, content, "--prefix", "app/") == ExitCode.OK
+    assert stored_values(server)["app/PORT"] == "8080"
+    assert all(key.startswith("app/") for key in stored_values(server))
+
+
+def test_prefix_preserves_line_numbers_in_errors(
+    server: RunningServer, run_import: RunImport, capsys: Captured
+) -> None:
+    content = '{"key": "a", "value": "1"}\n\n\n{"key": "b", "vlaue": "1"}\n'
+    assert run_import(server, content, "--prefix", "app/") == ExitCode.FAILURE
+    assert "line 4: op is missing" in capsys.readouterr().err
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("indent", [None, 2])
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"key": "abc"},
+        {"port": "80", "key": "abc"},
+        {"key": "abc", "value": "1", "port": "80"},
+        {"key": "abc", "type": "rsa", "status": "active"},
+        {"op": "sum"},
+        {"session": "redis"},
+        {"problem": "none", "session": "redis"},
+    ],
+    ids=",".join,
+)
+def test_flat_json_may_have_the_field_names_of_an_export(
+    server: RunningServer, run_import: RunImport, fields: dict[str, str], indent: int | None
+) -> None:
+    assert run_import(server, json.dumps(fields, indent=indent).replace("{\n  ", "{")) == ExitCode.OK
+    assert stored_values(server) == fields
+
+
+@pytest.mark.parametrize("options", [(), ("--prefix", "app/")])
+@pytest.mark.parametrize("keys", ["", '{"key": "a", "value": "1"}\n'])
+def test_an_aborted_listing_is_rejected_with_its_cause(
+    server: RunningServer, run_import: RunImport, capsys: Captured, keys: str, options: tuple[str, ...]
+) -> None:
+    last_line = json.dumps({"problem": problem_document(Problem.NOT_READY, "the node is stopping")})
+    assert run_import(server, f"{keys}{last_line}\n", *options) == ExitCode.FAILURE
+    assert "aborted this listing with 'the node is stopping'" in capsys.readouterr().err
+    assert stored_values(server) == {}
+
+
+def test_flat_json_is_not_taken_for_an_aborted_listing(server: RunningServer, run_import: RunImport) -> None:
+    fields = {"problem": "none", "detail": "high"}
+    assert run_import(server, json.dumps(fields)) == ExitCode.OK
+    assert stored_values(server) == fields
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("end", ["\r", "\r\n", "\r\r\n"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_an_export_may_have_any_line_ends(
+    server: RunningServer, run_import: RunImport, end: str, encoding: str
+) -> None:
+    content = "".join(json.dumps({"op": "put", "key": key, "value": "1"}) + end for key in "ab")
+    assert run_import(server, content.encode(encoding)) == ExitCode.OK
+    assert stored_values(server) == {"a": "1", "b": "1"}
+
+
+AS_COMPOSE = {
+    "A= # comment": {"A": "# comment"},
+    "A=x\t# comment": {"A": "x\t# comment"},
+    "A=x # comment": {"A": "x"},
+    "A: b": {"A": "b"},
+    "A:b=c\nB=c:d": {"A": "b=c", "B": "c:d"},
+    'A : "x" # comment': {"A": "x"},
+    "INHERITED\nUNSET\nB=1": {"INHERITED": "from outside", "B": "1"},
+    "export INHERITED": {"INHERITED": "from outside"},
+    "UNSET=1\nUNSET": {"UNSET": "1"},
+    "1A=x\na[0]=y\nж=z": {"1A": "x", "a[0]": "y", "ж": "z"},
+    "export=1": {"export": "1"},
+    "A='x' B=2": {"A": "x", "B": "2"},
+    r'A="\a\b\f\v\0101\x41\'\`\$\\n"': {"A": "\a\b\f\vA\\x41\\'\\`$\\n"},
+    r"A='a\\b\n'": {"A": r"a\\b\n"},
+}
+"""The expected values are those of ``docker-compose config`` 5.5.1."""
+
+
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize("content", AS_COMPOSE)
+def test_an_env_file_is_read_as_compose_reads_it(
+    server: RunningServer, run_import: RunImport, monkeypatch: pytest.MonkeyPatch, content: str
+) -> None:
+    monkeypatch.setenv("INHERITED", "from outside")
+    monkeypatch.delenv("UNSET", raising=False)
+    assert run_import(server, f"{content}\n", *AS_ENV, "--from-env", "INHERITED,UNSET") == ExitCode.OK
+    assert stored_values(server) == AS_COMPOSE[content]
+
+
+@pytest.mark.parametrize("name", ["PRIVATE", "NOT_SET_ANYWHERE"])
+def test_a_bare_name_is_refused_unless_the_user_names_it(
+    server: RunningServer,
+    run_import: RunImport,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    name: str,
+) -> None:
+    monkeypatch.setenv("PRIVATE", "secret")
+    assert run_import(server, f"A=1\n{name}\n", *AS_ENV, "--from-env", "OTHER") == ExitCode.FAILURE
+    errors = capsys.readouterr().err
+    assert ("line 2" in errors, "--from-env" in errors, name in errors) == (True, True, False)
+    assert stored_values(server) == {}
+    assert run_import(server, f"A=1\n{name}\n", *AS_ENV, "--from-env", name) == ExitCode.OK
+    assert ("skipped, because the file gives no value: line 2" in capsys.readouterr().err) == (
+        name != "PRIVATE"
+    )
+    assert stored_values(server).get(name) == ("secret" if name == "PRIVATE" else None)
+
+
+def test_no_value_is_interpolated(
+    server: RunningServer, run_import: RunImport, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PRIVATE", "secret")
+    assert (
+        run_import(server, 'A=$PRIVATE\nB="${PRIVATE:-b}"\n', *AS_ENV, "--from-env", "PRIVATE") == ExitCode.OK
+    )
+    assert stored_values(server) == {"A": "$PRIVATE", "B": "${PRIVATE:-b}"}
+
+
+NOTICES = {
+    "leases": (ETCD.replace('"version": 1,', '"version": 1, "lease": 7,'), "1 key had a lease"),
+    "flags": (CONSUL, "Consul's flags are not stored: app/db"),
+    "repeated-in-json": ('{"a": 1, "b": 1, "a": 2, "b": 1}', "the last value is used: a\n", "--last-wins"),
+    "repeated-in-env": ("A=1\nB=1\nA=2\nB=1\n", "the last value is used: A\n", *AS_ENV),
+    "comment-as-value": ("A= # comment\n", "so it is kept: A\n", *AS_ENV),
+    "variables": (
+        "A=$HOME/a\nB='$HOME'\nC=\"\\$HOME ${A}\"\nD=$(date)\nE=$5\n",
+        "a shell would expand something in it, such as $HOME: A, C, D\n",
+        *AS_ENV,
+    ),
+}
+
+
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize("case", NOTICES)
+def test_dropped_or_surprising_content_gets_a_notice(
+    server: RunningServer, run_import: RunImport, capsys: Captured, case: str
+) -> None:
+    content, message, *flags = NOTICES[case]
+    assert run_import(server, content, *flags) == ExitCode.OK
+    assert message in capsys.readouterr().err
+
+
+REJECTED = {
+    "cut-json": (CONSUL[:-9], "file is truncated"),
+    "broken-json": ('{\n"a": 1,,\n}', "file is not valid JSON at line 2, column 8"),
+    "a-page": ('{"items": [{"key": "a", "value": "1"}], "cursor": "x"}', "use kvgossip export"),
+    "a-page-without-values": (
+        '{"items": [{"key": "a", "size": 1}], "cursor": null}',
+        "key a: it has no value",
+    ),
+    "other-list": ("[1, 2]", "is a JSON list, but not a list of keys"),
+    "empty-value": (ETCD.replace('"value"', '"x"'), 'If they are all empty, add "value": ""'),
+    "keys-only": (ETCD.replace('"value"', '"x"'), "get the keys without --keys-only"),
+    "no-base64": ('[{"key": "a", "flags": 0, "value": "ü"}]', "key a: its value is not base64"),
+    "etcd-fields": ('"ClusterID" : 14841639068965178418\n', "(etcdctl get --prefix '' -w json)"),
+    "etcd-simple": ("app/db\nvalue\n", "(etcdctl get --prefix '' -w json)"),
+    "pod": (
+        '{"apiVersion": "v1", "kind": "Pod"}',
+        "holds a Kubernetes Pod: import reads ConfigMaps and Secrets",
+    ),
+    "no-name-of-a-config-map": (
+        json.dumps([CONFIG_MAP])[1:-1] + '{"apiVersion": "v1", "kind": "Secret"}',
+        "a name",
+    ),
+    "no-data": (
+        '{"apiVersion": "v1", "kind": "Secret", "data": [1]}',
+        "whose data is not a mapping of names to values",
+    ),
+    "two-documents": ('{"a": 1}\n{"a": 2}', "not valid JSON at line 2, column 1: Extra data"),
+    "etcd-limit": (ETCD.replace('"count"', '"more": true, "count"'), "get the keys without --limit"),
+    "yaml-of-a-pod": ("apiVersion: v1\nkind: Pod\nspec:\n", "name its format with --input-format"),
+    "yaml-documents": ("a: 1\n---\na: 2\n", "line 2: it is not of the form NAME=VALUE", *AS_ENV),
+    "words": ("greeting\nhello\n", "name its format with --input-format"),
+    "env-line": ("A=1\nB C\n", "line 2: it is not of the form NAME=VALUE", *AS_ENV),
+    "env-quote": ("A=1\n\nB='x\n", "line 3: its quote is not closed", *AS_ENV),
+    "env-rest": ("A='x'y\n", "line 1: its quote is not closed, or is followed", *AS_ENV),
+    "latin-1": ("A=1\nB=ü\n".encode("latin-1"), "file is not valid UTF-8 at line 2; save it as UTF-8"),
+    "no-text": (b"\x7fELF\x02\x01\0\0\xff", "file is not valid UTF-8 at line 1"),
+    "half-a-pair": ('{"a": "\\ud800"}', "key a: an unpaired surrogate"),
+    "too-large": (json.dumps({"a": "x" * (VALUE_BYTES_MAX + 1)}), "key a: the value is 1048577 bytes"),
+    "no-name": ('{"": "x"}', "key : the key is empty"),
+}
+
+
+@pytest.mark.sampled(6)
+@pytest.mark.parametrize("variant", REJECTED)
+def test_invalid_file_is_reported_and_nothing_is_written(
+    server: RunningServer, run_import: RunImport, capsys: Captured, variant: str
+) -> None:
+    content, reason, *flags = REJECTED[variant]
+    text = content if isinstance(content, bytes) else content.encode()
+    assert run_import(server, text, *flags) == ExitCode.FAILURE
+    assert reason in capsys.readouterr().err
+    assert stored_values(server) == {}
+
+
+def test_import_and_diff_agree(server: RunningServer, tmp_path: Path, capsys: Captured) -> None:
+    url = f"http://127.0.0.1:{server.port}"
+    file = tmp_path / "settings"
+    file.write_bytes(SAMPLES["a.toml"][0].encode())
+    argv = [str(file), "--prefix", "app/", "--input-format", "toml", "--url", url]
+    assert main(["import", *argv]) == ExitCode.OK
+    assert main(["diff", *argv]) == ExitCode.OK
+    with Client(url) as client:
+        assert {name: client.get(f"app/{name}") for name in TYPED} == TYPED
+    server.put("/v1/kv/app/db/port", b"1")
+    capsys.readouterr()
+    assert main(["diff", *argv]) == ExitCode.CONFLICT
+    assert capsys.readouterr().out.split() == ["differs", "kv", "app/db/port"]
+
+
+@pytest.mark.parametrize("command", ["import", "apply"])
+def test_import_and_apply_store_the_same_values(server: RunningServer, tmp_path: Path, command: str) -> None:
+    url = f"http://127.0.0.1:{server.port}"
+    file = tmp_path / "a.yaml"
+    file.write_text("port: 80\npin: '80'\n")
+    argv = [str(file), "--prefix", "app/", "--url", url]
+    assert main([command, *argv]) == ExitCode.OK
+    assert main(["diff", *argv]) == main(["apply", "--check", *argv]) == ExitCode.OK
+    with Client(url) as client:
+        assert (client.get("app/port"), client.get("app/pin")) == (80, "80")
+        client.set("app/port", "80")
+    assert main(["diff", *argv]) == ExitCode.CONFLICT
