@@ -67,13 +67,14 @@ def _status(
     membership: Membership, peer: TrackedMember, now_ms: int, replaced_by: ReplicaId | None = None
 ) -> MemberStatus:
     replica = peer.member.replica
-    heard_ms = peer.heard_ms if membership.table.watches(peer) else peer.last_run_ms
+    is_watched = membership.table.watches(peer)
+    heard_ms = peer.heard_ms if is_watched else peer.last_run_ms
     return MemberStatus(
         member=peer.member,
         state=state_of(peer),
         incarnation=peer.claim.incarnation,
         heard_ms_ago=None if heard_ms is None else now_ms - heard_ms,
-        phi=membership.phi(replica, now_ms),
+        phi=membership.phi(replica, now_ms) if is_watched else 0.0,
         round_trip_ms=peer.round_trip_ms,
         is_self=False,
         replaced_by=replaced_by,

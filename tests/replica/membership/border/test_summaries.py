@@ -26,6 +26,14 @@ def test_an_inner_node_learns_that_a_majority_has_been_running():
 
 
 @pytest.mark.long
+def test_a_member_that_is_not_probed_has_no_suspicion_level():
+    sites = two_zones()
+    sites.run(30_000)
+    far = [each for each in sites["a6"].replica.members(sites["a6"].now) if each.member.zone == "b"]
+    assert {(each.state, each.phi) for each in far} == {("alive", 0.0)}
+
+
+@pytest.mark.long
 def test_a_border_does_not_vouch_for_neighbors_that_died_in_a_restart():
     """Six of thirteen members run, and the rows on their disks say that all do."""
     sites = start(f"{names('a', 3)} {names('b', 9)} c1", tuning=with_tuning(suspicion_mult=60))
