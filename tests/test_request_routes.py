@@ -184,7 +184,9 @@ def sources(*globs):
 
 
 def test_every_request_of_the_client_and_the_cli_has_a_route():
-    texts = sources("kvgossip/client/**/*.py", "kvgossip/cli/**/*.py")
+    texts = sources(
+        "kvgossip/client/**/*.py", *(f"kvgossip/{name}/**/*.py" for name in ("cli", "lab", "tools"))
+    )
     modules = {file.removeprefix("kvgossip/"): Module(text) for file, text in texts.items()}
     requests = list(find_requests(modules))
     assert not wrong_requests([*requests, *find_targets(modules)])

@@ -1,7 +1,7 @@
 """Tells the user what a command had changed when it stopped halfway, and how to finish.
 
-The causes are Ctrl-C, lost output and errors. ``remote/client.py`` records every write request here, so a
-command gets a report without any code of its own, and one that has only read gets none. A command that can
+The causes are Ctrl-C, lost output and errors. ``tools/remote/client.py`` records every write request here, so
+a command gets a report without any code of its own, and one that has only read gets none. A command that can
 count its keys or name a better remedy wraps its writes in ``reporting_progress``.
 """
 

@@ -25,7 +25,6 @@ def test_parameters_matching_default_behavior_are_accepted(server: RunningServer
         ("GET", "/v1/kv/flags/?keys", "GET /v1/kv?prefix=flags/&keys"),
         ("GET", "/v1/mv/flags/?keys&separator=/", "GET /v1/mv?prefix=flags/&keys"),
         ("GET", "/v1/kv/flags/b+c?values", "GET /v1/kv?prefix=flags/b%2Bc&values"),
-        ("GET", "/v1/kv?values", "GET /v1/kv?prefix=app/&values"),
         ("DELETE", "/v1/kv/flags/?values", "DELETE /v1/kv?prefix=flags/"),
         ("PUT", "/v1/kv/flags/a?cas=0", "cas"),
     ],

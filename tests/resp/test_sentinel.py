@@ -4,6 +4,7 @@ import asyncio
 import socket
 from dataclasses import replace
 from math import inf
+from operator import attrgetter
 
 import pytest
 
@@ -133,15 +134,15 @@ def test_a_stopping_node_closes_the_connection_instead_of_failing_a_command(port
     ("part", "name", "value"),
     [
         ("accounts", "mode", AccountMode.SUSPENDED),
-        ("replica", "is_incomplete", True),
-        ("replica", "disk_problem", HealthProblem.DISK_FAILED),
-        ("replica", "catch_up_cause", HealthProblem.CATCHING_UP),
+        ("replica.bootstrap", "is_incomplete", True),
+        ("replica.admission", "health_problem", HealthProblem.DISK_FAILED),
+        ("replica.catch_up", "cause", HealthProblem.CATCHING_UP),
     ],
 )
 def test_a_node_that_cannot_serve_declines(port, monkeypatch, part, name, value):
     client = discover(port)
     with monkeypatch.context() as patch:
-        patch.setattr(type(getattr(port.node, part)), name, property(lambda _: value))
+        patch.setattr(type(attrgetter(part)(port.node)), name, property(lambda _: value))
         client.sock.sendall(encode("ping"))
         assert client.is_closed()
         assert_declines(port)

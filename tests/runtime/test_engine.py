@@ -54,12 +54,12 @@ from tests.waiting import DEADLINE_S, until_async
 class StubReplica:
     """A minimal replica with one deadline, which records the order of its inputs."""
 
-    account_mode = None
-    clock_step = None
+    local_member = SimpleNamespace(account_mode=None)
+    catch_up = SimpleNamespace(clock_step=None)
     can_ingest_snapshot = False
-    clock_correction_ms = 0
-    is_incomplete = False
-    may_have_collections = False
+    wall_clock = SimpleNamespace(offsets=SimpleNamespace(correction_ms=0))
+    bootstrap = SimpleNamespace(is_incomplete=False)
+    group_commit = SimpleNamespace(formats=SimpleNamespace(has_extended_types=False))
 
     def __init__(self, due_ms: int) -> None:
         self.calls: list[str] = []

@@ -214,7 +214,7 @@ def test_hot_reads_touch_no_rows(monkeypatch):
                 expected = [await send(*arguments) for send, *arguments in reads]
             with monkeypatch.context() as patch:
                 for method in ("get", "read", "read_many", "scan", "scan_bytes", "element_index"):
-                    patch.setattr(type(ends.node.replica), method, None)
+                    patch.setattr(type(ends.node.replica.rows), method, None)
                 assert [await send(*arguments) for send, *arguments in reads] == expected
                 assert await ends.redis(encode("mget", "no", "k")) == b"*2\r\n$-1\r\n$1\r\nv\r\n"
 

@@ -181,6 +181,13 @@ def test_a_key_that_appears_behind_a_scan_is_in_the_next_listing(monkeypatch, co
 
 @pytest.mark.parametrize("is_in_clock", [True, False])
 def test_a_session_gets_all_deletes_of_a_listing_with_many_tombstones(monkeypatch, is_in_clock):
+    summarize = read_recorder.ReadRecorder._summarize_dots
+
+    def summarize_without_clock(recorder):
+        with monkeypatch.context() as patch:
+            patch.setattr(recorder._node.replica.group_commit, "committed_clock", NodeClock({}))
+            summarize(recorder)
+
     async def main():
         async with front_ends() as ends:
             node, deletes = ends.node, [put(f"a/{number}", None) for number in range(200)]
@@ -192,7 +199,7 @@ def test_a_session_gets_all_deletes_of_a_listing_with_many_tombstones(monkeypatc
                 patch.setattr(scan, "view_of", None)  # none of these rows needs a view
                 patch.setattr(scan, "View", None)
                 if not is_in_clock:
-                    patch.setattr(node.replica.group_commit, "committed_clock", NodeClock({}))
+                    patch.setattr(read_recorder.ReadRecorder, "_summarize_dots", summarize_without_clock)
                 assert await count_hits(ends, "kv?prefix=a/") == (2 if is_in_clock else 0)
                 token = SESSION.search(await ends.http("kv?prefix=a/", "Kv-Session: new"))[0]
             observed = decode_session(node.secret, token.decode()).observed.join(

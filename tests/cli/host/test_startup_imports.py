@@ -37,7 +37,7 @@ atexit.register(lambda: print(json.dumps([list(sys.modules), sum(ca_counts), os.
 """
 UNNEEDED_MODULES = {
     *("cryptography", "lupa", "redis", "rich", "yaml"),
-    *(f"kvgossip.{name}" for name in ("embedded", "formats", "resp", "sim")),
+    *(f"kvgossip.{name}" for name in ("embedded", "formats", "lab", "resp")),
     *(f"kvgossip.cli.{name}" for name in ("bench", "data", "demo", "keys", "mirror", "remote")),
     "kvgossip.client.client",
     "kvgossip.runtime.invitations.client",

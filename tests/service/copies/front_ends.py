@@ -123,7 +123,7 @@ def instrumented(goal: Goal) -> Iterator[set[str]]:
     with (
         patch.object(FastPath, "begin", begin_unless_routed),
         patch("kvgossip.cli.keys.write_options.COPIES_WAIT_S", goal.wait_s),  # no flag sets it
-        patch("kvgossip.cli.flags.replicas.COPIES_WAIT_S", goal.wait_s),
+        patch("kvgossip.tools.remote.nodes.COPIES_WAIT_S", goal.wait_s),
         patch.multiple(sys, stdout=output, stderr=output),
     ):
         yield fast_keys

@@ -68,7 +68,7 @@ def test_mutants_are_selected_by_file_or_directory(monkeypatch: pytest.MonkeyPat
     for name in ("kvgossip/replica/replica.py", "replica/replica.py", str(PACKAGE / "replica/replica.py")):
         assert mutants_of([name]) == of_replica
     assert mutants_of(["kvgossip/replica", "replica/replica.py"]) == [
-        mutant for mutant in MUTANTS if mutant.path.startswith("node/")
+        mutant for mutant in MUTANTS if mutant.path.startswith("replica/")
     ]
     assert mutants_of([]) == list(MUTANTS)
 

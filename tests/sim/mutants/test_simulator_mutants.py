@@ -108,14 +108,14 @@ CAUGHT_BY: dict[Mutant, Callable[[], None]] = {
     SimulatorMutant(
         "operator-joins-only-wiped-nodes",
         "simulation/faults/operator.py",
-        "node.running.cluster_id in wiped_ids or peer.running.cluster_id in wiped_ids",
+        "_cluster_id(node) in wiped_ids or _cluster_id(peer) in wiped_ids",
         "node.name in self._wiped_names or peer.name in self._wiped_names",
         "the new node stays apart",
     ): split_clusters.test_node_that_followed_wiped_seeds_is_joined_while_they_are_cut_off,
     SimulatorMutant(
         "session-goes-on-in-another-cluster",
         "simulation/clients/session_clients.py",
-        "if replica.gc_horizon.id <= gc_horizon.id or replica.clock.includes(gc_horizon.seen):",
+        "if horizon.id <= gc_horizon.id or clock.includes(gc_horizon.seen):",
         "if True:",
         "the session went on",
     ): false_alarms.test_session_ends_only_at_a_later_horizon_of_another_cluster_that_lacks_its_writes,

@@ -144,10 +144,8 @@ class SessionClients:
         can accept a session because its own horizon has a higher number, although it lacks the session's
         writes. No guarantee applies across clusters, so the client must then start a new session.
         """
-        if (
-            replica.horizon_state.effective.id <= gc_horizon.id
-            or replica.group_commit.committed_clock.includes(gc_horizon.seen)
-        ):
+        horizon, clock = replica.horizon_state.effective, replica.group_commit.committed_clock
+        if horizon.id <= gc_horizon.id or clock.includes(gc_horizon.seen):
             return False
         return (
             self._cluster.cluster_id_by_horizon[replica.horizon_state.effective.id]

@@ -166,14 +166,9 @@ class Operator:
         All nodes of such a cluster take part, because the partial heal may cut off the wiped one.
         """
         nodes = [node for node in self._cluster.nodes if node.is_up]
-        wiped_ids = {
-            node.running.peers.local_cluster.identity.id for node in nodes if node.name in self._wiped_names
-        }
+        wiped_ids = {_cluster_id(node) for node in nodes if node.name in self._wiped_names}
         for node, peer in permutations(nodes, 2):
-            has_wiped_node = (
-                node.running.peers.local_cluster.identity.id in wiped_ids
-                or peer.running.peers.local_cluster.identity.id in wiped_ids
-            )
+            has_wiped_node = _cluster_id(node) in wiped_ids or _cluster_id(peer) in wiped_ids
             if has_wiped_node and self._must_reject(node, peer) and self._must_reject(peer, node):
                 self._cluster.join_clusters(node, peer.address)
 
@@ -207,7 +202,7 @@ class Operator:
 
     def _must_reject(self, node: SimNode, peer: SimNode) -> bool:
         """Return True if ``node`` is settled or standalone in another cluster, and does not know ``peer``."""
-        if node.running.peers.local_cluster.identity.id == peer.running.peers.local_cluster.identity.id:
+        if _cluster_id(node) == _cluster_id(peer):
             return False
         peer_id, *_ = self._member_ids(peer)
         return (node.has_settled_in_cluster or node.is_standalone) and peer_id not in self._member_ids(node)
@@ -230,3 +225,7 @@ class Operator:
                 cluster.history.mark_erased(operation)
         for checker in cluster.checkers:
             checker.on_disk_replaced(node.name)
+
+
+def _cluster_id(node: SimNode) -> bytes:
+    return node.running.peers.local_cluster.identity.id
