@@ -23,7 +23,7 @@ from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
 from kvgossip.replica.gc.horizon_state import META_GC_HORIZON
 from kvgossip.replica.membership.local_cluster import META_CLUSTER
 from kvgossip.replica.writes.metadata import META_CLOCK
-from kvgossip.store.interface import Batch, RowChange
+from kvgossip.store.interface import CommitBatch, RowChange
 from kvgossip.store.sqlite.store import SqliteStore
 
 KEY_BYTES = 20
@@ -60,7 +60,7 @@ def fill(store: SqliteStore, digest_seed: int, entries: int, make_value: MakeVal
     numbers = list(range(entries))
     rng.shuffle(numbers)
     for start in range(0, entries, BATCH_ROWS):
-        batch = Batch()
+        batch = CommitBatch()
         for counter, number in enumerate(numbers[start : start + BATCH_ROWS], start=start + 1):
             key, data = key_of(number), entry_of(counter, make_value(number, rng))
             digest = entry_digest(digest_seed, key, data)
@@ -83,7 +83,7 @@ def record_cluster(node: NodeProcess) -> None:
     """Give a filled directory a cluster ID, so that nodes that start on copies of it are in one cluster."""
     with closing(_open_store(node)) as store:
         identity = ClusterIdentity.generate(Random(1), wall_ms=WALL_MS, digest_seed=store.digest_seed)
-        batch = Batch()
+        batch = CommitBatch()
         batch.meta[META_CLUSTER] = ClusterRecord(_flag(node, "--cluster"), identity).encode()
         _commit(store, batch)
 
@@ -99,7 +99,7 @@ def _flag(node: NodeProcess, name: str) -> str:
     return node.command[node.command.index(name) + 1]
 
 
-def _commit(store: SqliteStore, batch: Batch) -> None:
+def _commit(store: SqliteStore, batch: CommitBatch) -> None:
     store.prepare(batch)
     store.write(batch)
     store.publish(batch)

@@ -10,7 +10,7 @@ from time import monotonic
 
 from kvgossip.api.http.problem import Problem, ProblemError, problem_of
 from kvgossip.api.http.request import Request
-from kvgossip.runtime.admission import Admission, ClientRefusal
+from kvgossip.runtime.admission import ClientAdmission, ClientRefusal
 from kvgossip.service.access import AccessControl, Permit
 from kvgossip.service.errors import OperationError
 
@@ -26,7 +26,7 @@ _REFUSAL_PROBLEMS = {
 }
 
 
-def check_admission(admission: Admission, request: Request) -> None:
+def check_admission(admission: ClientAdmission, request: Request) -> None:
     """Raise 403, or 503 while the node may yet get accounts, if the request's connection rules it out."""
     has_credentials = "Authorization" in request.headers
     refusal = admission.refuse_client(request.connection.restrictions, has_credentials=has_credentials)

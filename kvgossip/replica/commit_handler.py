@@ -27,7 +27,7 @@ from kvgossip.replica.writes.pending_batch import (
     StagedRow,
 )
 from kvgossip.replica.writes.writer_id import META_WRITER
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.wire.messages import RumorAnswer
 
 RESTAGE_MS = 1_000
@@ -55,7 +55,7 @@ class CommitHandler:
         self._restage_ms: int | None = None
         self._announcer = announcer
 
-    def finish(self, batch: Batch, now: Now) -> PendingBatch:
+    def finish(self, batch: CommitBatch, now: Now) -> PendingBatch:
         """Publish a batch that has become durable, and return its contents."""
         omissions = self._group_commit.omissions
         applied_before = self._group_commit.committed_clock

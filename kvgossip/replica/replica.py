@@ -58,7 +58,7 @@ from kvgossip.replica.writes.operations import Change
 from kvgossip.replica.writes.pending_batch import RumorOrigin
 from kvgossip.replica.writes.transaction import Transaction
 from kvgossip.store.element_index import ElementIndexes
-from kvgossip.store.interface import Batch, Store
+from kvgossip.store.interface import CommitBatch, Store
 from kvgossip.wire.messages import ChannelMessage, LedgerAsk, LedgerTold, Message, SentinelReferral
 
 __all__ = ["NodeProfile", "Replica"]
@@ -543,7 +543,7 @@ class Replica(ReplicaQueries):
         """Include a frame that bypasses the replica in the traffic statistics."""
         self._components.traffic.count_received(message, size, is_cross_zone=self.peers.is_cross_zone(peer))
 
-    def handle_committed(self, batch: Batch, now: Now) -> None:
+    def handle_committed(self, batch: CommitBatch, now: Now) -> None:
         """Report that the batch of the last ``Commit`` is durable."""
         committed = self._commit_handler.finish(batch, now)
         self._write_lock.handle_committed()
@@ -566,7 +566,7 @@ class Replica(ReplicaQueries):
         self.bootstrap.handle_commit_failed()
         self._react(now)
 
-    def handle_commit_failed(self, batch: Batch, error: StoreError, now: Now) -> None:
+    def handle_commit_failed(self, batch: CommitBatch, error: StoreError, now: Now) -> None:
         """Report a failed or uncertain commit. All writes staged on top of it are rejected too."""
         rejection = self._commit_handler.fail(error, now.monotonic_ms)
         self._write_lock.fail_holder(rejection)

@@ -64,7 +64,7 @@ class Restrictions(NamedTuple):
 NO_RESTRICTIONS = Restrictions()
 
 
-class Admission:
+class ClientAdmission:
     """``is_joining`` tells whether the node has yet to get its cluster's data."""
 
     def __init__(

@@ -12,7 +12,7 @@ from time import time
 from kvgossip.model.ids import Address, Key
 from kvgossip.replica.interface.effects import ArrivalPath, Arrived
 from kvgossip.runtime.addresses.endpoint import is_loopback_address
-from kvgossip.runtime.addresses.origin import Origin, OriginError
+from kvgossip.runtime.addresses.origin import OriginError, WebOrigin
 from kvgossip.runtime.transport.fault_injection import Faults
 
 ARRIVALS_MAX = 1_000
@@ -47,10 +47,10 @@ class Laboratory:
         return [arrival for arrival in self._arrivals if arrival.sequence > sequence]
 
 
-def origins_of(api: str) -> list[Origin]:
+def origins_of(api: str) -> list[WebOrigin]:
     """Return the origins of pages served at ``api``, including ``localhost`` if it is loopback."""
     try:
-        origins = [Origin.parse(f"{scheme}://{api}") for scheme in ("http", "https")]
+        origins = [WebOrigin.parse(f"{scheme}://{api}") for scheme in ("http", "https")]
     except OriginError:
         return []
     return [*origins, *(origin._replace(name=LOCALHOST) for origin in origins if is_loopback_address(api))]

@@ -7,13 +7,13 @@ from kvgossip.runtime.accounts.ledger_rows import ChangeId, id_of, write_of
 from kvgossip.runtime.clock import wait_until
 from kvgossip.runtime.health import explain_incomplete
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.writes.abandoned_writes import SETTLE_S, Origin, waiting, waiting_for_commit
+from kvgossip.runtime.writes.abandoned_writes import SETTLE_S, WriteOrigin, waiting, waiting_for_commit
 from kvgossip.runtime.writes.write_batcher import ABANDONED
 from kvgossip.security.auth.ledger import AccountChange, Edit, EditError, NotFoundError
 from kvgossip.service import operations
 from kvgossip.service.access import Permit
 from kvgossip.service.caller import Caller, check_ready
-from kvgossip.service.confirmation import Poll, Unconfirmed, find_conflict
+from kvgossip.service.confirmation import Poll, LaggingMember, find_conflict
 from kvgossip.service.errors import OperationError, Reason
 
 CATCH_UP_S_MAX = 1.0
@@ -24,8 +24,8 @@ _TOO_MANY_HELD = Rejected(
 
 
 async def edit_account(
-    node: Node, edit: Edit, permit: Permit, wait_s: float, origin: Origin | None = None
-) -> list[Unconfirmed]:
+    node: Node, edit: Edit, permit: Permit, wait_s: float, origin: WriteOrigin | None = None
+) -> list[LaggingMember]:
     """Store the change, and wait up to ``wait_s`` for the members. Raises ``KvGossipError``.
 
     A revocation also waits for the account's earlier ones, so it can be repeated until it is confirmed. It
@@ -44,7 +44,9 @@ async def edit_account(
     return unconfirmed if conflict is None else [conflict, *unconfirmed]
 
 
-async def _make_change(node: Node, edit: Edit, permit: Permit, origin: Origin | None, poll: Poll) -> None:
+async def _make_change(
+    node: Node, edit: Edit, permit: Permit, origin: WriteOrigin | None, poll: Poll
+) -> None:
     accounts = node.accounts
     # Whoever holds the lock is waiting for a commit.
     with waiting_for_commit(origin) if accounts.edit_lock.locked() else nullcontext():
@@ -69,7 +71,7 @@ async def _make_change(node: Node, edit: Edit, permit: Permit, origin: Origin | 
         accounts.edit_lock.release()
 
 
-async def _apply(node: Node, change: AccountChange, author: str, origin: Origin | None) -> ChangeId:
+async def _apply(node: Node, change: AccountChange, author: str, origin: WriteOrigin | None) -> ChangeId:
     """Store a grant. Enforce a revocation at once, and start to store it."""
     rows = node.accounts.rows
     body = rows.body_for(change, author, node.replica.peers.local_cluster.identity.id)

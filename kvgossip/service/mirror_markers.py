@@ -26,7 +26,7 @@ _ROW_PREFIX = Key(bytes([Kind.RECEIPT]) + b"\x1fmirror/")
 """No idempotency key starts with a control character, and no change marker with this one."""
 
 
-class Link(msgspec.Struct, frozen=True, order=True):
+class AcceptedMirror(msgspec.Struct, frozen=True, order=True):
     """One accepted mirror of one prefix."""
 
     prefix: str
@@ -37,12 +37,12 @@ class Link(msgspec.Struct, frozen=True, order=True):
 
 
 class Marker(msgspec.Struct, frozen=True, omit_defaults=True):
-    link: Link
+    link: AcceptedMirror
     source_url: str = ""
     """The source node at the time of the acceptance, for messages."""
-    upstream: tuple[Link, ...] = ()
+    upstream: tuple[AcceptedMirror, ...] = ()
     """The mirrors that feed this prefix at the source, directly or through other clusters."""
-    replaced: tuple[Link, ...] = ()
+    replaced: tuple[AcceptedMirror, ...] = ()
     """The mirrors that the operator has overridden in favor of this one."""
 
 

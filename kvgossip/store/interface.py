@@ -74,7 +74,7 @@ class RowChange:
 
 
 @dataclass(slots=True)
-class Batch:
+class CommitBatch:
     """Row changes and metadata records that are committed atomically. Each key occurs at most once."""
 
     changes: list[RowChange] = field(default_factory=list)
@@ -166,7 +166,7 @@ class Store(Protocol):
         ...
 
     def reseed(self, digest_seed: int) -> None:
-        """Write and publish a rehash (``Batch.digest_seed``) at once. No commit may be in progress.
+        """Write and publish a rehash (``CommitBatch.digest_seed``) at once. No commit may be in progress.
 
         This reads every row, so the replica calls it only on a small store. Raises like ``write``.
         """
@@ -263,11 +263,11 @@ class Store(Protocol):
         """
         ...
 
-    def prepare(self, batch: Batch) -> None:
+    def prepare(self, batch: CommitBatch) -> None:
         """Fill in ``batch.leaves``. Called on either thread, when no other commit is in progress."""
         ...
 
-    def write(self, batch: Batch) -> None:
+    def write(self, batch: CommitBatch) -> None:
         """Make ``batch`` durable. Called on the writer thread; blocks.
 
         Raises ``CommitRefusedError`` (``StoreFullError`` if there is no space) when nothing was stored, and
@@ -275,7 +275,7 @@ class Store(Protocol):
         """
         ...
 
-    def publish(self, batch: Batch) -> None: ...
+    def publish(self, batch: CommitBatch) -> None: ...
 
     def check_invariants(self) -> None:
         """Assert that the tree matches one recomputed from all rows. Slow: for tests and the simulator."""

@@ -18,7 +18,7 @@ from kvgossip.model.encoding.entries import decode_entry, peek_stamp
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT, gc_deadline_of
 from kvgossip.model.ids import Key
 from kvgossip.store.interface import (
-    Batch,
+    CommitBatch,
     HashRow,
     RowChange,
     RowSummary,
@@ -135,7 +135,7 @@ class MemoryStore:
         self.digest_seed = digest_seed
         self.full_reason: str | None = None
         """Tests set this to simulate a full disk, on which the node accepts only deletes."""
-        self.on_ingest: Callable[[Batch], None] = lambda batch: None
+        self.on_ingest: Callable[[CommitBatch], None] = lambda batch: None
         """Shows the simulated disk a snapshot as it is ingested. It may raise ``CommitRefusedError``."""
         self._rows: SortedDict[Key, bytes] = SortedDict()
         self._digests: SortedDict[tuple[int, Key], int] = SortedDict()
@@ -146,7 +146,7 @@ class MemoryStore:
         self._gc_deadlines: dict[Key, int] = {}
         self._gc_index: SortedSet[tuple[int, Key]] = SortedSet()
         self.tombstone_count = 0
-        self._written: Batch | None = None
+        self._written: CommitBatch | None = None
         """The batch between ``write`` and ``publish``. Reads do not see it, but ``reopen`` applies it."""
         self._rehashed: MemoryStore | None = None
         """If ``_written`` is a rehash, a store without rows that holds the new digests and tree."""
@@ -235,7 +235,7 @@ class MemoryStore:
     def ingest_snapshot(self, staged: SnapshotImport, meta: Mapping[str, bytes | None]) -> None:
         assert isinstance(staged, MemoryImport)
         assert not self._rows, "only an empty store ingests a snapshot"
-        batch = Batch([self._insertion(Key(key), data) for key, data in staged.items], dict(meta))
+        batch = CommitBatch([self._insertion(Key(key), data) for key, data in staged.items], dict(meta))
         self.prepare(batch)
         self.on_ingest(batch)
         self.write(batch)
@@ -248,18 +248,18 @@ class MemoryStore:
 
     # -- commits
 
-    def prepare(self, batch: Batch) -> None:
+    def prepare(self, batch: CommitBatch) -> None:
         batch.leaves = self._tree.prepare(batch.changes, batch.corrections)
         batch.tombstone_count = self.tombstone_count + count_new_tombstones(batch.changes)
 
-    def write(self, batch: Batch) -> None:
+    def write(self, batch: CommitBatch) -> None:
         assert self._written is None, "one batch at a time"
         if batch.digest_seed is not None:
             batch.tombstone_count = self.tombstone_count
             self._rehashed = self._index_rows(batch.digest_seed)
         self._written = batch
 
-    def publish(self, batch: Batch) -> None:
+    def publish(self, batch: CommitBatch) -> None:
         assert self._written is batch, "only a written batch is published"
         self._written = None
         if self._rehashed is not None:
@@ -274,7 +274,7 @@ class MemoryStore:
             snapshot.close()
 
     def reseed(self, digest_seed: int) -> None:
-        batch = Batch(digest_seed=digest_seed)
+        batch = CommitBatch(digest_seed=digest_seed)
         self.write(batch)
         self.publish(batch)
 
@@ -327,7 +327,7 @@ class MemoryStore:
 
     # -- private
 
-    def _apply(self, batch: Batch) -> None:
+    def _apply(self, batch: CommitBatch) -> None:
         """Apply ``batch`` to everything that a disk would hold. The caller updates the in-memory tree."""
         for snapshot in self._snapshots:
             for change in batch.changes:
@@ -388,7 +388,7 @@ class MemoryStore:
             leaves = indexes._tree.prepare(changes)
             for change in changes:
                 indexes._digests[change.hash, change.key] = change.digest
-            indexes._apply(Batch(leaves=leaves))
+            indexes._apply(CommitBatch(leaves=leaves))
             indexes._tree.publish(changes, leaves)
             if len(changes) < INDEXED_ROWS_MAX:
                 return indexes

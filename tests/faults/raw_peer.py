@@ -10,7 +10,13 @@ from struct import pack, unpack
 from kvgossip.lab.local_cluster import NodeProcess
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address
-from kvgossip.runtime.transport.handshake import INSTANCE_BYTES, NONCE_BYTES, Handshake, PeerHello, TlsMode
+from kvgossip.runtime.transport.handshake import (
+    INSTANCE_BYTES,
+    NONCE_BYTES,
+    LinkHandshake,
+    PeerHello,
+    TlsMode,
+)
 from tests.waiting import DEADLINE_S
 
 BINARY, TEXT, CONTINUATION, PING = 2, 1, 0, 9
@@ -48,7 +54,7 @@ class RawPeer:
         """Raises ``HandshakeError`` if the node rejects the handshake. ``sent`` collects our frames."""
         nonce = (TlsMode.PLAIN.nonce_prefix + urandom(NONCE_BYTES))[:NONCE_BYTES]
         introduction = PeerHello(secret.cluster, UNUSED_ADDRESS, urandom(INSTANCE_BYTES), nonce)
-        handshake = Handshake(introduction, secret.handshake_key, is_dialer=True)
+        handshake = LinkHandshake(introduction, secret.handshake_key, is_dialer=True)
         frame = handshake.start()
         while not handshake.is_done:
             if frame is not None:

@@ -15,7 +15,7 @@ from kvgossip.replica.replica import NodeProfile, Replica
 from kvgossip.replica.writes.committed_rows import RowError
 from kvgossip.replica.writes.metadata import META_CLOCK, read_clock
 from kvgossip.replica.writes.operations import Write
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec, messages
 from tests.convergence import Roots
@@ -64,7 +64,7 @@ class ManualReplica:
         self.tuning = tuning
         self.ms = ms
         self.wall_ms = wall_ms
-        self.commits: list[Batch] = []
+        self.commits: list[CommitBatch] = []
         self.sends: list[Send] = []
         self.results: dict[Ticket, Result | RowError] = {}
         """The results by ticket. The outcome of a single write is unwrapped from its ``WriteOutcomes``."""

@@ -26,7 +26,7 @@ from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.replica.repair.initiator import Exchange, ExchangePhase
 from kvgossip.replica.repair.repair_phase import ExchangeSnapshot
 from kvgossip.replica.repair.responder import ExchangeResponder
-from kvgossip.store.interface import Batch, RowChange
+from kvgossip.store.interface import CommitBatch, RowChange
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec, messages
 from tests.convergence import differing_keys, key_label
@@ -97,7 +97,7 @@ class ExchangePeer:
 
     def commit_entries(self, entries: dict[Key, Entry]) -> None:
         """Commit entries as they are, with their dots."""
-        batch = Batch()
+        batch = CommitBatch()
         for key, entry in entries.items():
             data = encode_entry(entry)
             old = self.store.get(key)
@@ -113,7 +113,7 @@ class ExchangePeer:
         """Remove a row without a trace. The clock keeps its dots."""
         data = self.store.get(key)
         assert data is not None
-        batch = Batch()
+        batch = CommitBatch()
         batch.changes.append(RowChange(key, self._hash_key(key), None, None, entry_digest(SEED, key, data)))
         self.store.prepare(batch)
         self.store.write(batch)

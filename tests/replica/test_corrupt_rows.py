@@ -15,7 +15,7 @@ from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.replica.interface.effects import EffectQueue, Event, Notify
 from kvgossip.replica.interface.results import Written
 from kvgossip.replica.writes.operations import Write
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import messages
 from tests.replica.manual_replica import SECRET, ManualReplica, kv, mv, run
@@ -30,7 +30,7 @@ class CorruptingStore(MemoryStore):
         self.corrupt_keys: set[Key] = set()
         self.error = CorruptRowError
 
-    def publish(self, batch: Batch) -> None:
+    def publish(self, batch: CommitBatch) -> None:
         super().publish(batch)
         self.corrupt_keys |= self.keys_to_corrupt & {change.key for change in batch.changes}
 

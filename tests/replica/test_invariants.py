@@ -12,7 +12,7 @@ from kvgossip.model.gc.deadline import TOMBSTONE_BIT
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberState
-from kvgossip.replica.bootstrap.copy_progress import _Stage
+from kvgossip.replica.bootstrap.copy_progress import _WaitStage
 from kvgossip.replica.bootstrap.phases import BootstrapPhase
 from kvgossip.replica.components import Components
 from kvgossip.replica.gc.scanner import _IndexScan
@@ -22,7 +22,7 @@ from kvgossip.replica.interface.status import EntryCounts
 from kvgossip.replica.membership.seed_discovery import DiscoveryRecord
 from kvgossip.replica.quorums.ack_responder import WaitingRequest
 from kvgossip.replica.quorums.write_acks import AckGoal
-from kvgossip.replica.repair.freshness import _Probe
+from kvgossip.replica.repair.freshness import _ClockProbe
 from kvgossip.replica.watches.changes import ChangeReason
 from kvgossip.replica.watches.cursor import Resetting, Watch
 from kvgossip.replica.watches.target import WatchTarget
@@ -108,7 +108,7 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
         c.tombstone_collector, _is_pausing_exchanges=True
     ),
     "clock probe has outlasted a pause": lambda c: set_fields(
-        c.freshness, _probes={UNKNOWN_PEER: _Probe(c.clock_polls.open(-9))}
+        c.freshness, _probes={UNKNOWN_PEER: _ClockProbe(c.clock_polls.open(-9))}
     ),
     "has the wrong GC deadline": lambda c: c.store._gc_deadlines.clear(),  # type: ignore[attr-defined]
     "is not covered by the node clock": lambda c: set_fields(c.group_commit, committed_clock=NodeClock()),
@@ -173,7 +173,7 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
     "bootstrap phase is not announced": lambda c: set_fields(c.bootstrap, phase=BootstrapPhase.COPYING),
     "partial data is served although a source is reachable": lambda c: (
         set_fields(c.bootstrap, phase=BootstrapPhase.COPYING),
-        set_fields(c.bootstrap._copy, _stage=_Stage.TIMED_OUT),
+        set_fields(c.bootstrap._copy, _stage=_WaitStage.TIMED_OUT),
         set_fields(c.bootstrap._peers, has_source=True),
         c.bootstrap.announce(),
     ),

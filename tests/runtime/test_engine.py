@@ -43,7 +43,7 @@ from kvgossip.runtime.telemetry.replica_reporter import ReplicaReporter
 from kvgossip.runtime.transport.transport import Transport
 from kvgossip.runtime.writes.abandoned_writes import AbandonedWrites
 from kvgossip.runtime.writes.write_batcher import STAGED_WRITES_MAX
-from kvgossip.store.interface import Batch, RowChange
+from kvgossip.store.interface import CommitBatch, RowChange
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire.handling import Lane
 from tests.runtime.nodes import FAST_TUNING, LoopbackNode, converged, kv, start_cluster, start_nodes
@@ -208,7 +208,7 @@ def commit_sizes(node: LoopbackNode, monkeypatch: pytest.MonkeyPatch) -> list[in
     sizes: list[int] = []
     write = node._store.write
 
-    def counting_write(batch: Batch) -> None:
+    def counting_write(batch: CommitBatch) -> None:
         sizes.append(len(batch.changes))
         write(batch)
 
@@ -396,7 +396,7 @@ def test_writes_are_rejected_when_a_hung_disk_fills_the_queue(monkeypatch: pytes
             gate = threading.Event()
             write = node._store.write
 
-            def hung(batch: Batch) -> None:
+            def hung(batch: CommitBatch) -> None:
                 gate.wait()
                 write(batch)
 
@@ -428,7 +428,7 @@ def test_deferred_callback_runs_between_two_commits(monkeypatch: pytest.MonkeyPa
             commit_started, gate = threading.Event(), threading.Event()
             write = node._store.write
 
-            def blocked_write(batch: Batch) -> None:
+            def blocked_write(batch: CommitBatch) -> None:
                 if batch.changes:
                     commit_started.set()
                     gate.wait(DEADLINE_S)

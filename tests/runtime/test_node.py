@@ -17,7 +17,7 @@ from kvgossip.runtime import graceful_leave
 from kvgossip.runtime import node as node_module
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.settings import SettingsError
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.memory import MemoryStore
 from tests.runtime.nodes import (
     LoopbackNode,
@@ -201,7 +201,7 @@ def test_failed_commit_rejects_its_writes_and_the_next_succeeds(
             node = LoopbackNode("n1")
             await start_nodes(stack, node)
 
-            def full(batch: Batch) -> None:
+            def full(batch: CommitBatch) -> None:
                 raise StoreFullError("no space")
 
             with monkeypatch.context() as patch:
@@ -221,7 +221,7 @@ def test_node_started_on_a_failing_disk_is_read_only_until_it_recovers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def main() -> None:
-        def refuse(store: MemoryStore, batch: Batch) -> None:
+        def refuse(store: MemoryStore, batch: CommitBatch) -> None:
             raise CommitRefusedError("not now")
 
         async with AsyncExitStack() as stack:

@@ -10,7 +10,7 @@ import pytest
 
 from kvgossip.config import Profile, Tuning
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
-from kvgossip.runtime.addresses.origin import Origin
+from kvgossip.runtime.addresses.origin import WebOrigin
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.runtime.transport.websocket import bind
 
@@ -75,7 +75,7 @@ def test_defaults_describe_a_standalone_node() -> None:
 def test_origin_is_normalized_as_in_browsers(text: str, serialized: str) -> None:
     (origin,) = Settings(allow_origin=(text,)).allowed_origins
     assert str(origin) == serialized
-    assert Origin.parse(serialized) == origin
+    assert WebOrigin.parse(serialized) == origin
 
 
 def test_a_wildcard_is_advertised_as_the_host_name() -> None:

@@ -8,7 +8,7 @@ from kvgossip.model.tokens.session_token import CommitPosition, Session
 from kvgossip.replica.writes.commit_positions import EARLIER_RUNS_MAX, CommitPositions
 from kvgossip.service.caller import Caller
 from kvgossip.service.sessions import SessionCache
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.memory import MemoryStore
 from tests.api.server import memory_node, serving
 
@@ -54,7 +54,7 @@ def test_node_does_not_vouch_for_a_session_that_it_cannot_serve(servers) -> None
 def test_only_the_latest_runs_are_remembered() -> None:
     store = MemoryStore(0)
     for run in range(1, EARLIER_RUNS_MAX + 2):
-        batch = Batch([], {})
+        batch = CommitBatch([], {})
         CommitPositions(store, run).begin_commit(batch.meta, has_rows=False)
         store.prepare(batch)
         store.write(batch)

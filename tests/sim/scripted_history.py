@@ -15,7 +15,7 @@ from kvgossip.model.encoding.entries import encode_clock, encode_entry
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
 from kvgossip.replica.interface.results import Rejected, RejectReason, Written
-from kvgossip.store.interface import Batch, RowChange
+from kvgossip.store.interface import CommitBatch, RowChange
 from tests.simulation.world.checker import Checker, NodeState
 from tests.simulation.world.history import ClientWrite, History
 from tests.simulation.world.oracle.disk_oracle import DiskOracle
@@ -92,7 +92,7 @@ class ScriptedHistory:
     ) -> None:
         """A batch of ``rows`` becomes durable; from now on the clock covers ``dots`` as well."""
         disk = self.oracle.disks[f"n{node}"]
-        batch = Batch()
+        batch = CommitBatch()
         for key, entry in rows.items():
             data = encode_entry(entry)
             old = disk.rows.get(key)

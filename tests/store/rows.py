@@ -9,7 +9,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import DIGEST_MASK, entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
-from kvgossip.store.interface import HASH_MAX, Batch, HashRow, RowChange, Store
+from kvgossip.store.interface import HASH_MAX, CommitBatch, HashRow, RowChange, Store
 
 SEED = 7
 
@@ -41,7 +41,7 @@ def removal(store: Store, name: str, *, digest_seed: int = SEED) -> RowChange:
     return RowChange(row_key, position[0], None, None, summary.digest, old_gc_deadline=summary.gc_deadline)
 
 
-def commit(store: Store, batch: Batch) -> None:
+def commit(store: Store, batch: CommitBatch) -> None:
     store.prepare(batch)
     store.write(batch)
     store.publish(batch)
@@ -49,13 +49,13 @@ def commit(store: Store, batch: Batch) -> None:
 
 def put(store: Store, **rows: bytes) -> None:
     """Commit one batch."""
-    commit(store, Batch([change(store, name, data) for name, data in rows.items()]))
+    commit(store, CommitBatch([change(store, name, data) for name, data in rows.items()]))
 
 
-def random_batch(store: Store, rng: Random, *, row_count: int, name_count: int) -> Batch:
+def random_batch(store: Store, rng: Random, *, row_count: int, name_count: int) -> CommitBatch:
     """New rows and overwrites of some of ``name_count`` names; every eighth that exists is removed."""
     names = [f"{name}" for name in rng.sample(range(name_count), row_count)]
-    return Batch(
+    return CommitBatch(
         [
             removal(store, name)
             if rng.random() < 0.125 and store.get(key(name))

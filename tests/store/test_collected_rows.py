@@ -12,7 +12,7 @@ from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT, gc_deadline_of
 from kvgossip.model.ids import ReplicaId
-from kvgossip.store.interface import Batch, RowChange, Store
+from kvgossip.store.interface import CommitBatch, RowChange, Store
 from tests.store.conftest import Disk
 from tests.store.rows import SEED, all_hash_rows, commit, key, put, removal
 
@@ -46,7 +46,7 @@ def test_a_removed_row_leaves_nothing(disk: Disk) -> None:
     put(store, a=b"1", b=b"2")
     root_before = store.tree.root
     put(store, c=b"3")
-    commit(store, Batch([removal(store, "c")]))
+    commit(store, CommitBatch([removal(store, "c")]))
     assert store.get(key("c")) is None
     assert store.tree.root == root_before
     assert len(all_hash_rows(store)) == 2
@@ -59,7 +59,7 @@ def test_a_removed_row_leaves_nothing(disk: Disk) -> None:
 
 def test_a_removal_is_not_seen_before_it_is_published(store: Store) -> None:
     put(store, a=b"1")
-    batch = Batch([removal(store, "a")])
+    batch = CommitBatch([removal(store, "a")])
     store.prepare(batch)
     store.write(batch)
     assert store.get(key("a")) == b"1"
@@ -76,7 +76,7 @@ def test_a_store_can_shrink_to_nothing_and_grow_again(disk: Disk) -> None:
         put(store, **dict.fromkeys(names[start : start + 1_000], b"v"))
     full = store.tree.root
     for start in range(0, len(names), 1_000):
-        commit(store, Batch([removal(store, name) for name in names[start : start + 1_000]]))
+        commit(store, CommitBatch([removal(store, name) for name in names[start : start + 1_000]]))
     assert store.tree.root == (0, 0)
     store.check_invariants()
     store = disk.crash(store)
@@ -88,7 +88,7 @@ def test_a_store_can_shrink_to_nothing_and_grow_again(disk: Disk) -> None:
 def test_rows_are_indexed_by_gc_deadline(store: Store) -> None:
     commit(
         store,
-        Batch(
+        CommitBatch(
             [
                 entry_change(store, "later", expires_ms=300),
                 entry_change(store, "soon", expires_ms=100),
@@ -108,14 +108,14 @@ def test_rows_are_indexed_by_gc_deadline(store: Store) -> None:
 
 def test_row_has_only_one_gc_deadline(disk: Disk) -> None:
     store = disk.open()
-    commit(store, Batch([entry_change(store, "a", expires_ms=100)]))
-    commit(store, Batch([entry_change(store, "a", expires_ms=200)]))
+    commit(store, CommitBatch([entry_change(store, "a", expires_ms=100)]))
+    commit(store, CommitBatch([entry_change(store, "a", expires_ms=200)]))
     assert deadlines(store) == [(200, "a")]
-    commit(store, Batch([entry_change(store, "a", deleted_ms=7)]))
+    commit(store, CommitBatch([entry_change(store, "a", deleted_ms=7)]))
     assert (deadlines(store), store.tombstone_count) == ([(TOMBSTONE_BIT | 7, "a")], 1)
     store = disk.crash(store)
     assert (deadlines(store), store.tombstone_count) == ([(TOMBSTONE_BIT | 7, "a")], 1)
-    commit(store, Batch([removal(store, "a")]))
+    commit(store, CommitBatch([removal(store, "a")]))
     assert (deadlines(store), store.tombstone_count) == ([], 0)
     store.check_invariants()
 
@@ -123,8 +123,8 @@ def test_row_has_only_one_gc_deadline(disk: Disk) -> None:
 @pytest.mark.parametrize("seed", [SEED + 1])
 def test_gc_index_survives_a_reseed(disk: Disk, seed: int) -> None:
     store = disk.open()
-    commit(store, Batch([entry_change(store, f"{i}", expires_ms=i) for i in range(1, 4)]))
-    commit(store, Batch([entry_change(store, "gone", deleted_ms=9)]))
+    commit(store, CommitBatch([entry_change(store, f"{i}", expires_ms=i) for i in range(1, 4)]))
+    commit(store, CommitBatch([entry_change(store, "gone", deleted_ms=9)]))
     before = deadlines(store)
     store.reseed(seed)
     assert (deadlines(store), store.tombstone_count) == (before, 1)
@@ -146,7 +146,7 @@ def test_random_writes_and_removals_keep_the_index_right(disk: Disk) -> None:
             else:
                 when = {"expires_ms": rng.randrange(5)} if rng.random() < 0.6 else {"deleted_ms": 3}
                 changes.append(entry_change(store, f"{name}", **when))
-        commit(store, Batch(changes))
+        commit(store, CommitBatch(changes))
         store.check_invariants()
         if rng.random() < 0.2:
             store = disk.crash(store)

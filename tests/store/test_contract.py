@@ -10,7 +10,7 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_entry, peek_stamp
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
-from kvgossip.store.interface import HASH_MAX, Batch, HashRow, RowChange, RowSummary, Store
+from kvgossip.store.interface import HASH_MAX, CommitBatch, HashRow, RowChange, RowSummary, Store
 from tests.store.conftest import Disk
 from tests.store.rows import SEED, all_hash_rows, change, commit, key, put, value
 
@@ -75,13 +75,13 @@ def test_get_summaries_preserves_the_requested_order(store: Store) -> None:
 
 def test_summary_of_an_mv_entry_has_no_timestamp(store: Store) -> None:
     mv, data = make_key(Kind.MV, b"k"), bytes(range(20))
-    commit(store, Batch([RowChange(mv, 9, 10, data, None)]))
+    commit(store, CommitBatch([RowChange(mv, 9, 10, data, None)]))
     assert store.get_summaries([(9, mv)]) == [RowSummary(10, Stamp(0))]
 
 
 def test_multi_gets_see_only_published_rows(store: Store) -> None:
     put(store, a=b"1", b=b"2")
-    batch = Batch([change(store, "a", b"later"), change(store, "c", b"new")])
+    batch = CommitBatch([change(store, "a", b"later"), change(store, "c", b"new")])
     store.prepare(batch)
     store.write(batch)
     assert store.get_many([key("b"), key("a"), key("c")]) == [b"2", b"1", None]
@@ -94,7 +94,7 @@ def test_multi_gets_see_only_published_rows(store: Store) -> None:
 
 def test_keys_are_any_bytes(store: Store) -> None:
     keys = [Key(b"\x01"), Key(b"\x01\x00"), Key(b"\x01\xff\xff"), Key(b"\x02" + b"k" * 1_024)]
-    commit(store, Batch([RowChange(k, i, i, k, None) for i, k in enumerate(keys)]))
+    commit(store, CommitBatch([RowChange(k, i, i, k, None) for i, k in enumerate(keys)]))
     assert [store.get(k) for k in keys] == keys
     assert [row.key for row in store.scan(Key(b""), None, rows_max=9, bytes_max=MANY)] == sorted(keys)
 
@@ -151,7 +151,9 @@ def put_colliding_rows(store: Store) -> list[HashRow]:
         for hash_ in (0, 1, 5, 1 << 63, HASH_MAX - 1, HASH_MAX)
         for i in range(4)
     ]
-    commit(store, Batch([RowChange(row.key, row.hash, row.digest, b"", None) for row in reversed(rows)]))
+    commit(
+        store, CommitBatch([RowChange(row.key, row.hash, row.digest, b"", None) for row in reversed(rows)])
+    )
     return sorted(rows)
 
 
@@ -195,8 +197,8 @@ def test_clustered_lookups_find_exactly_the_published_rows(
 ) -> None:
     positions = [(1_000 + number, key(f"{number}")) for number in range(100)]
     rows = [(999, key("before")), (1_100, key("behind")), *([] if stored is None else [positions[stored]])]
-    commit(store, Batch([RowChange(name, hash_, 7, b"", None) for hash_, name in rows]))
-    unpublished = Batch([RowChange(positions[20][1], positions[20][0], 8, b"", None)])
+    commit(store, CommitBatch([RowChange(name, hash_, 7, b"", None) for hash_, name in rows]))
+    unpublished = CommitBatch([RowChange(positions[20][1], positions[20][0], 8, b"", None)])
     store.prepare(unpublished)
     store.write(unpublished)
     if not is_in_order:
@@ -225,8 +227,8 @@ def test_hash_scan_resumes_after_an_absent_row(store: Store) -> None:
 
 
 def test_meta_records_are_kept_replaced_and_removed(store: Store) -> None:
-    commit(store, Batch(meta={"clock": b"1", "member/a": b"2", "member/b": b"", "z": b"3"}))
-    commit(store, Batch(meta={"clock": b"4", "z": None, "never": None}))
+    commit(store, CommitBatch(meta={"clock": b"1", "member/a": b"2", "member/b": b"", "z": b"3"}))
+    commit(store, CommitBatch(meta={"clock": b"4", "z": None, "never": None}))
     assert store.get_meta("clock") == b"4"
     assert store.get_meta("z") is None
     assert store.get_meta("never") is None
@@ -235,7 +237,7 @@ def test_meta_records_are_kept_replaced_and_removed(store: Store) -> None:
 
 
 def test_metadata_is_not_counted_as_a_row(store: Store) -> None:
-    commit(store, Batch(meta={"clock": b"1"}))
+    commit(store, CommitBatch(meta={"clock": b"1"}))
     assert names(store) == []
     assert all_hash_rows(store) == []
     assert store.tree.root == (0, 0)
@@ -247,7 +249,7 @@ def test_metadata_is_not_counted_as_a_row(store: Store) -> None:
 def test_nothing_is_seen_before_it_is_published(store: Store) -> None:
     put(store, a=b"old")
     root = store.tree.root
-    batch = Batch([change(store, "a", b"new"), change(store, "b", b"new")], {"clock": b"1"})
+    batch = CommitBatch([change(store, "a", b"new"), change(store, "b", b"new")], {"clock": b"1"})
 
     def check_unseen() -> None:
         assert store.get(key("a")) == b"old"
@@ -269,7 +271,7 @@ def test_nothing_is_seen_before_it_is_published(store: Store) -> None:
 
 def test_a_batch_that_was_prepared_and_dropped_leaves_nothing(store: Store) -> None:
     put(store, a=b"1")
-    store.prepare(Batch([change(store, "a", b"2"), change(store, "b", b"2")]))
+    store.prepare(CommitBatch([change(store, "a", b"2"), change(store, "b", b"2")]))
     put(store, b=b"3")
     assert (store.get(key("a")), store.get(key("b"))) == (b"1", b"3")
     store.check_invariants()
@@ -278,7 +280,7 @@ def test_a_batch_that_was_prepared_and_dropped_leaves_nothing(store: Store) -> N
 def test_a_batch_that_was_written_is_there_after_a_crash(disk: Disk) -> None:
     store = disk.open()
     put(store, a=b"1")
-    batch = Batch([change(store, "a", b"2"), change(store, "b", b"2")], {"clock": b"9"})
+    batch = CommitBatch([change(store, "a", b"2"), change(store, "b", b"2")], {"clock": b"9"})
     store.prepare(batch)
     store.write(batch)
     after = disk.crash(store)
@@ -291,7 +293,7 @@ def test_a_batch_that_was_written_is_there_after_a_crash(disk: Disk) -> None:
 def test_a_batch_that_was_only_prepared_is_gone_after_a_crash(disk: Disk) -> None:
     store = disk.open()
     put(store, a=b"1")
-    store.prepare(Batch([change(store, "b", b"2")], {"clock": b"9"}))
+    store.prepare(CommitBatch([change(store, "b", b"2")], {"clock": b"9"}))
     after = disk.crash(store)
     assert names(after) == [b"a"]
     assert after.get_meta("clock") is None

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from kvgossip.store import merkle_leaves, merkle_tree
-from kvgossip.store.interface import Batch, RowChange, Store
+from kvgossip.store.interface import CommitBatch, RowChange, Store
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.merkle_tree import MerkleTree
 from tests.store.conftest import Disk
@@ -74,7 +74,7 @@ def test_may_contain_has_no_false_negatives(store: Store) -> None:
     fill(store, rng, row_count=700)
     tree = store.tree
     removed = [row for row in all_hash_rows(store) if rng.random() < 0.9]
-    commit(store, Batch([RowChange(row.key, row.hash, None, None, row.digest) for row in removed]))
+    commit(store, CommitBatch([RowChange(row.key, row.hash, None, None, row.digest) for row in removed]))
     rows = all_hash_rows(store)
     assert 0 < len(rows) < 200
     for bits in range(65):
@@ -134,10 +134,10 @@ def test_the_order_of_commits_does_not_matter(store: Store) -> None:
         RowChange(key(f"{i}"), rng.getrandbits(64), rng.getrandbits(128), b"", None) for i in range(900)
     ]
     other = MemoryStore(SEED)
-    commit(other, Batch(changes))
+    commit(other, CommitBatch(changes))
     rng.shuffle(changes)
     for start in range(0, 900, 100):
-        commit(store, Batch(changes[start : start + 100]))
+        commit(store, CommitBatch(changes[start : start + 100]))
     assert store.tree.root == other.tree.root
     assert store.tree.children(0, 0, 12) == other.tree.children(0, 0, 12)
 
@@ -145,7 +145,8 @@ def test_the_order_of_commits_does_not_matter(store: Store) -> None:
 def test_rows_of_one_hash_fill_one_leaf(store: Store) -> None:
     for start in range(0, 9_000, 1_000):
         commit(
-            store, Batch([RowChange(key(f"{i}"), 5, i + 1, b"", None) for i in range(start, start + 1_000)])
+            store,
+            CommitBatch([RowChange(key(f"{i}"), 5, i + 1, b"", None) for i in range(start, start + 1_000)]),
         )
     assert store.tree.fingerprint(5, 64) == store.tree.root == (sum(range(9_001)), 9_000)
     store.tree.check_invariants()
@@ -195,7 +196,7 @@ def test_splits_left_over_from_a_large_batch_happen_in_the_next(store: Store) ->
     rng = Random(8)
     commit(store, random_batch(store, rng, row_count=20_000, name_count=20_000))
     assert store.tree.leaf_count == 512
-    commit(store, Batch())
+    commit(store, CommitBatch())
     assert store.tree.leaf_count == 20_000 // merkle_tree.ROWS_PER_LEAF
     store.check_invariants()
 
@@ -205,7 +206,7 @@ def stream(store: Store, numbers: range, *, old_digest: int | None = None) -> li
     leaf_counts = []
     for start in numbers[::512]:
         rows = [RowChange(key(f"{n}"), n << 49, 5, b"", old_digest) for n in range(start, start + 512)]
-        commit(store, Batch(rows))
+        commit(store, CommitBatch(rows))
         leaf_counts.append(store.tree.leaf_count)
     return leaf_counts
 
@@ -240,7 +241,7 @@ def test_tree_with_full_leaves_does_not_presplit() -> None:
 def records_of(store: MemoryStore) -> dict[int, bytes]:
     records: dict[int, bytes] = {}
     for i in range(0, 3_000, 100):
-        batch = Batch([RowChange(key(f"{n}"), n << 52, n + 1, b"", None) for n in range(i, i + 100)])
+        batch = CommitBatch([RowChange(key(f"{n}"), n << 52, n + 1, b"", None) for n in range(i, i + 100)])
         store.prepare(batch)
         records.update(batch.leaves)
         store.write(batch)

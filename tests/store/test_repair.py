@@ -12,7 +12,7 @@ from kvgossip.errors import StoreError, StoreFullError
 from kvgossip.model.digest import key_hash
 from kvgossip.model.ids import Key
 from kvgossip.store.directory.files import DAMAGED, DATABASE, REPAIRED
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.sqlite.opening import open_directory
 from kvgossip.store.sqlite.repair import repair_directory
 from kvgossip.store.sqlite.store import SqliteStore
@@ -32,7 +32,7 @@ ROWS = {key: data_of(key) for key in KEYS}
 
 def fill(path: Path) -> None:
     with closing(open_directory(path, SEED)) as store:
-        commit(store, Batch(meta={"clock": b"the clock"}))
+        commit(store, CommitBatch(meta={"clock": b"the clock"}))
         store.insert([*ROWS.items()])
 
 
@@ -136,7 +136,7 @@ def test_a_truncated_file_keeps_the_rows_that_remain(tmp_path: Path) -> None:
 def test_unreadable_metadata_loses_no_row_and_no_commit(tmp_path: Path, damage: str) -> None:
     fill(tmp_path / "live")
     with closing(open_directory(tmp_path / "live", SEED)) as store:
-        commit(store, Batch([removal(store, "k0001")], meta={"name": b"the name"}))
+        commit(store, CommitBatch([removal(store, "k0001")], meta={"name": b"the name"}))
         store.fold()
         put(store, new=value(b"the last commit"))
         path = copytree(store.path, tmp_path / "killed")
@@ -179,7 +179,7 @@ def test_a_repair_that_would_keep_nothing_fails_and_changes_nothing(tmp_path: Pa
 
 def test_a_store_that_never_had_rows_is_repaired(tmp_path: Path) -> None:
     with closing(open_directory(tmp_path, SEED)) as store:
-        commit(store, Batch(meta={"clock": b"the clock"}))
+        commit(store, CommitBatch(meta={"clock": b"the clock"}))
     erase_page(tmp_path, root_pages(tmp_path)["hashes"])
     assert repair_directory(tmp_path, SEED).kept_count == 0
 
@@ -188,7 +188,7 @@ def test_a_store_that_never_had_rows_is_repaired(tmp_path: Path) -> None:
 def test_commits_in_the_journal_are_kept_up_to_any_damage(tmp_path: Path, is_damaged: bool) -> None:
     fill(tmp_path / "live")
     with closing(open_directory(tmp_path / "live", SEED)) as store:
-        commit(store, Batch([removal(store, "k0001"), change(store, "k0002", value(b"overwritten"))]))
+        commit(store, CommitBatch([removal(store, "k0001"), change(store, "k0002", value(b"overwritten"))]))
         put(store, new=value(b"the last commit"))
         killed = copytree(store.path, tmp_path / "killed")
     expected = {**ROWS, key("k0002"): value(b"overwritten")}

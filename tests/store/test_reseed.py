@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from kvgossip.errors import StoreFullError
-from kvgossip.store.interface import Batch, Store
+from kvgossip.store.interface import CommitBatch, Store
 from tests.store.conftest import Disk, SqliteDisk
 from tests.store.rows import SEED, all_hash_rows, change, commit, key, put, value
 
@@ -26,7 +26,7 @@ def test_reseeded_store_is_consistent_and_survives_a_crash(disk: Disk) -> None:
     assert {row.key for row in changed} == {row.key for row in before}
     assert {row.hash for row in changed}.isdisjoint(row.hash for row in before)
     store.check_invariants()
-    commit(store, Batch([change(store, "new", value(b"y"), digest_seed=OTHER)]))
+    commit(store, CommitBatch([change(store, "new", value(b"y"), digest_seed=OTHER)]))
     again = disk.crash(store, digest_seed=OTHER)
     assert again.get(key("new")) == value(b"y")
     assert again.tree.root == store.tree.root
@@ -47,7 +47,7 @@ def test_reads_use_the_old_seed_until_a_rehash_is_published(store: Store) -> Non
     rows, root = all_hash_rows(store), store.tree.root
     positions = [(row.hash, row.key) for row in rows[:10]]
     summaries = store.get_summaries(positions)
-    rehash = Batch(digest_seed=OTHER)
+    rehash = CommitBatch(digest_seed=OTHER)
     store.write(rehash)
     assert (store.digest_seed, store.tree.root, all_hash_rows(store)) == (SEED, root, rows)
     assert store.get_summaries(positions) == summaries
@@ -60,7 +60,7 @@ def test_reads_use_the_old_seed_until_a_rehash_is_published(store: Store) -> Non
 def test_crash_before_a_rehash_is_published_loses_nothing(disk: Disk, seed: int) -> None:
     store = disk.open()
     put(store, a=value(b"1"), b=value(b"2"))
-    store.write(Batch(digest_seed=OTHER))
+    store.write(CommitBatch(digest_seed=OTHER))
     again = disk.crash(store, digest_seed=seed)
     assert again.get_many([key("a"), key("b")]) == [value(b"1"), value(b"2")]
     again.check_invariants()
@@ -78,7 +78,7 @@ def test_rehash_that_fails_midway_changes_nothing(tmp_path: Path) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
     with patch("kvgossip.store.sqlite.tables.write_leaves", fail_midway), pytest.raises(StoreFullError):
-        store.write(Batch(digest_seed=OTHER))
+        store.write(CommitBatch(digest_seed=OTHER))
     assert next(checks) == 1
     put(store, later=value(b"y"))
     for survivor in (store, disk.crash(store)):

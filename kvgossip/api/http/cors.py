@@ -6,9 +6,9 @@ therefore rejected if their headers show another origin:
 
 * The browser sets ``Sec-Fetch-Site``, but only over TLS and to loopback. The accepted values are
   ``same-origin`` and ``none``, which means that no page was involved.
-* Without that header, ``Origin`` must match the host that the request was sent to.
+* Without that header, ``WebOrigin`` must match the host that the request was sent to.
 * A page can become same-origin by pointing its own name at this machine (DNS rebinding). If there is an
-  ``Origin``, the ``Host`` must therefore be an IP address, a name that nobody can register, such as
+  ``WebOrigin``, the ``Host`` must therefore be an IP address, a name that nobody can register, such as
   ``localhost``, or the host of an allowed origin.
 
 Pages cannot forge these headers. Non-browser clients send neither, so they always pass. Reads pass too,
@@ -38,7 +38,7 @@ from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import split_authority
 from kvgossip.api.http.response import BufferedResponse
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.addresses.origin import Host, Origin, OriginError
+from kvgossip.runtime.addresses.origin import Host, OriginError, WebOrigin
 from kvgossip.runtime.node import Node
 
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -93,7 +93,7 @@ def check_origin(
     method: str,
     raw_target: str,
     headers: MultiMapping[str],
-    allowed: Collection[Origin],
+    allowed: Collection[WebOrigin],
     allowed_hosts: AllowedHosts | None = None,
 ) -> None:
     """Raise ``ProblemError``: 400 for an invalid ``Host``, 403 for a cross-origin write.
@@ -134,7 +134,7 @@ def check_origin(
     )
 
 
-def cors_headers(headers: MultiMapping[str] | None, allowed: Collection[Origin]) -> Mapping[str, str]:
+def cors_headers(headers: MultiMapping[str] | None, allowed: Collection[WebOrigin]) -> Mapping[str, str]:
     """Return the CORS response headers. The request's ``headers`` may be None if it has no origin."""
     if not allowed:
         return {}
@@ -149,7 +149,7 @@ def cors_headers(headers: MultiMapping[str] | None, allowed: Collection[Origin])
 
 
 def preflight_response(
-    method: str, headers: MultiMapping[str], allowed: Collection[Origin]
+    method: str, headers: MultiMapping[str], allowed: Collection[WebOrigin]
 ) -> BufferedResponse | None:
     """Return the response to a preflight from an allowed origin, or None for any other request."""
     if method != "OPTIONS" or "Access-Control-Request-Method" not in headers:
@@ -166,21 +166,21 @@ def preflight_response(
     )
 
 
-def _is_trusted_host(host: Host, allowed: Collection[Origin], allowed_hosts: AllowedHosts | None) -> bool:
+def _is_trusted_host(host: Host, allowed: Collection[WebOrigin], allowed_hosts: AllowedHosts | None) -> bool:
     """Return True if an untrusted page cannot use ``host`` for DNS rebinding."""
     is_known = allowed_hosts is not None and allowed_hosts.allows(host.name)
     return is_known or host.is_rebinding_safe or host.name in {origin.name for origin in allowed}
 
 
-def _parse_origin(text: str) -> Origin | None:
+def _parse_origin(text: str) -> WebOrigin | None:
     """Return None for ``null`` or a malformed origin."""
     try:
-        return Origin.parse(text)
+        return WebOrigin.parse(text)
     except OriginError:
         return None
 
 
-def _are_allowed(parsed_origins: list[Origin | None], allowed: Collection[Origin]) -> bool:
+def _are_allowed(parsed_origins: list[WebOrigin | None], allowed: Collection[WebOrigin]) -> bool:
     return bool(parsed_origins) and all(origin in allowed for origin in parsed_origins)
 
 

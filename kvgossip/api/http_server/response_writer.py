@@ -15,7 +15,7 @@ from math import inf
 from kvgossip.runtime.listeners.lingering_close import LingeringClose
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.streams.write_buffers import WriteBuffers
-from kvgossip.runtime.writes.abandoned_writes import Origin
+from kvgossip.runtime.writes.abandoned_writes import WriteOrigin
 
 WRITE_TIMEOUT_S = 60.0
 """Roughly the transfer time of the largest value at the minimum rate (``api/http/body.py``)."""
@@ -24,7 +24,7 @@ WRITE_TIMEOUT_S = 60.0
 class ResponseWriter:
     """Tracks a connection's unsent output, and disconnects a client that does not read it."""
 
-    def __init__(self, transport: asyncio.Transport, node: Node, origin: Origin, client: str) -> None:
+    def __init__(self, transport: asyncio.Transport, node: Node, origin: WriteOrigin, client: str) -> None:
         self._transport: asyncio.Transport | None = transport
         """None once the connection is lost."""
         self._node, self._origin, self._client = node, origin, client

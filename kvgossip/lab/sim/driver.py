@@ -4,7 +4,7 @@ from abc import ABC, abstractmethod
 
 from kvgossip.replica.interface.effects import Commit, Done, Notify, Send
 from kvgossip.replica.replica import Replica
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 
 
 class Driver(ABC):
@@ -27,7 +27,7 @@ class Driver(ABC):
     def send(self, send: Send) -> None: ...
 
     @abstractmethod
-    def begin_commit(self, batch: Batch) -> None:
+    def begin_commit(self, batch: CommitBatch) -> None:
         """Write ``batch``, now or later, and then report it to ``replica.handle_committed``."""
 
     @abstractmethod

@@ -18,7 +18,7 @@ from kvgossip.replica.interface.identity import NodeProfile
 from kvgossip.replica.interface.results import Result, Ticket
 from kvgossip.replica.membership.local_cluster import META_CLUSTER
 from kvgossip.replica.replica import Replica
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.memory import MemoryStore
 
 
@@ -37,7 +37,7 @@ class InstantNode(Driver):
         """The frame waits for ``InstantCluster.deliver``."""
         self.cluster.frames.append((self, send.to, send.data))
 
-    def begin_commit(self, batch: Batch) -> None:
+    def begin_commit(self, batch: CommitBatch) -> None:
         self.cluster.commit(self, batch)
         self.replica.handle_committed(batch, self.cluster.now(self))
         self.perform_effects()
@@ -66,7 +66,7 @@ class InstantCluster:
         """Whether a frame arrives. An experiment overrides this to count frames or to lose them."""
         return True
 
-    def commit(self, node: InstantNode, batch: Batch) -> None:
+    def commit(self, node: InstantNode, batch: CommitBatch) -> None:
         """Make a batch durable. An experiment overrides this to observe it."""
         node.store.write(batch)
 
@@ -76,7 +76,7 @@ class InstantCluster:
         store = MemoryStore(secret.digest_seed)
         # Store the same cluster identity on every node, so that even nodes without seeds form one cluster.
         identity = ClusterIdentity(bytes(ID_BYTES), secret.digest_seed)
-        batch = Batch(meta={META_CLUSTER: ClusterRecord(secret.cluster, identity).encode()})
+        batch = CommitBatch(meta={META_CLUSTER: ClusterRecord(secret.cluster, identity).encode()})
         store.prepare(batch)
         store.write(batch)
         store.publish(batch)

@@ -17,7 +17,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId
 
 
-class Touch(NamedTuple):
+class TouchVersion(NamedTuple):
     """The dot and timestamp of a value's latest touch. The new expiry time is stored in the value."""
 
     dot: Dot
@@ -40,7 +40,7 @@ class LwwRegister(NamedTuple):
     stamp: Stamp
     value: Value | None
     """Its ``expires_ms`` reflects the latest touch."""
-    touch: Touch | None = None
+    touch: TouchVersion | None = None
 
     @property
     def is_tombstone(self) -> bool:
@@ -87,7 +87,7 @@ class LwwRegister(NamedTuple):
         assert self.value is not None
         original_expires_ms = self.value.expires_ms if self.touch is None else self.touch.original_expires_ms
         value = Value(self.value.body, self.value.content_type, expires_ms)
-        touch = Touch(dot, stamp, original_expires_ms)
+        touch = TouchVersion(dot, stamp, original_expires_ms)
         return LwwRegister(self.dot, self.stamp, value, touch)
 
     def without_touch(self) -> LwwRegister:
@@ -113,5 +113,5 @@ class LwwRegister(NamedTuple):
 
 
 _NO_VALUE = Value(b"")
-_UNTOUCHED = Touch(Dot(ReplicaId(0), 0), STAMP_ZERO, 0)
+_UNTOUCHED = TouchVersion(Dot(ReplicaId(0), 0), STAMP_ZERO, 0)
 """Sorts before every real touch."""

@@ -22,7 +22,12 @@ from itertools import starmap
 
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.model.crdt.counter import CounterEntry, Register
-from kvgossip.model.crdt.counter_shards import EXPIRED_SNAPSHOTS_MAX, CounterShard, CounterShards, Snapshot
+from kvgossip.model.crdt.counter_shards import (
+    EXPIRED_SNAPSHOTS_MAX,
+    CounterShard,
+    CounterShards,
+    ShardAtExpiry,
+)
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry, TtlPeriod, maximal_periods
 from kvgossip.model.encoding.fields import checked_dot, checked_stamp, is_ascending, require, require_format
 from kvgossip.model.ids import ReplicaId
@@ -140,7 +145,7 @@ def _with_expired_totals(shards: CounterShards, data: bytes, start: int) -> tupl
         expired = []
         for _ in range(count):
             seq, total, stamp = _SNAPSHOT.unpack_from(data, start)
-            expired.append(Snapshot(seq, total, checked_stamp(stamp)))
+            expired.append(ShardAtExpiry(seq, total, checked_stamp(stamp)))
             start += _SNAPSHOT.size
         if expired:
             seqs = [

@@ -17,7 +17,7 @@ from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_MAX, Stamp
-from kvgossip.model.crdt.lww_register import LwwRegister, Touch
+from kvgossip.model.crdt.lww_register import LwwRegister, TouchVersion
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.fields import (
     ENTRY_FORMAT,
@@ -67,7 +67,7 @@ def encode_kv(entry: LwwRegister) -> bytes:
     return header + encode_attributes(value) + value.body
 
 
-def _encode_touched(entry: LwwRegister, touch: Touch) -> bytes:
+def _encode_touched(entry: LwwRegister, touch: TouchVersion) -> bytes:
     """Encode the original write, with the touch inserted before the content type.
 
     In memory, the value has the current expiry time and the touch remembers the original one. The encoding is
@@ -165,7 +165,7 @@ def _decode_touched(data: bytes, flags: int, dot: Dot, stamp: Stamp) -> LwwRegis
         require(touch_expires_ms <= STAMP_MS_MAX, "the expiry is beyond the year 3000")
         checked_dot(writer, counter)
         checked_stamp(touch_stamp)
-    touch = Touch(Dot(writer, counter), touch_stamp, original_expires_ms)
+    touch = TouchVersion(Dot(writer, counter), touch_stamp, original_expires_ms)
     end += _TOUCH_BYTES.size
     if flags == TOMBSTONE_FLAG:
         require(len(data) == end and not touch_expires_ms, "a tombstone has trailing bytes or an expiry time")

@@ -7,7 +7,7 @@ last-write-wins order:
     value   = format  header-length  header  the client's value
 
 UTF-8 has no byte 0xff, so the records of one key never mix with those of another. The header is a MessagePack
-array of the fields in ``_Header``, followed by optional fields.
+array of the fields in ``_RecordHeader``, followed by optional fields.
 
 Sets and maps have no history, nor do ``mv`` keys under a policy for ``kv`` keys only. A revert can only warn
 that they have changed, but GC removes the tombstones of a deleted set within minutes. It therefore leaves a
@@ -195,7 +195,7 @@ FORMAT = 1
 _PREFIX = struct.Struct(">BI")  # format, header length
 
 
-class _Header(NamedTuple):
+class _RecordHeader(NamedTuple):
     """The required fields, in encoded order. ``Record`` explains their meaning."""
 
     node: str
@@ -214,15 +214,15 @@ class _Header(NamedTuple):
     policy_counter: int
 
 
-_FIELD_COUNT = len(_Header._fields)
+_FIELD_COUNT = len(_RecordHeader._fields)
 _OPTIONAL_FIELD_COUNT = 4
 """``last_increment_stamp``, and then the timestamp, writer and counter of ``repeat_of``."""
-_RECORD_COUNT_FIELD = _Header._fields.index("record_count")
+_RECORD_COUNT_FIELD = _RecordHeader._fields.index("record_count")
 
 
 def encode_record(record: Record) -> bytes:
     value, retention = record.value, record.retention
-    header = _Header(
+    header = _RecordHeader(
         node=record.node,
         account=record.account,
         content_type=None if value is None else value.content_type,
@@ -246,7 +246,7 @@ def decode_record(row_key: Key, body: bytes) -> Record:
         format_, header_size = _PREFIX.unpack_from(body)
         value_offset = _PREFIX.size + header_size
         fields = msgpack.unpackb(body[_PREFIX.size : value_offset], use_list=False)
-        header = _Header._make(fields[:_FIELD_COUNT])
+        header = _RecordHeader._make(fields[:_FIELD_COUNT])
         optional = fields[_FIELD_COUNT : _FIELD_COUNT + _OPTIONAL_FIELD_COUNT]
         last_increment_stamp, repeat_of = _parse_optional_fields(optional)
         is_valid = format_ == FORMAT and _is_valid(header, optional)
@@ -309,7 +309,7 @@ def _parse_optional_fields(fields: tuple[int, ...]) -> tuple[Stamp, VersionId | 
     return Stamp(last_increment_stamp), VersionId(Stamp(stamp), Dot(ReplicaId(writer), counter))
 
 
-def _is_valid(header: _Header, optional: tuple[int, ...]) -> bool:
+def _is_valid(header: _RecordHeader, optional: tuple[int, ...]) -> bool:
     """Check the types and ranges of decoded fields, which MessagePack does not guarantee."""
     numbers = [
         header.expires_ms,

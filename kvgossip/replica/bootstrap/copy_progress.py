@@ -50,7 +50,7 @@ NO_SOURCE_REMEDY = (
 )
 
 
-class _Stage(Enum):
+class _WaitStage(Enum):
     """How far the wait for a source has escalated. It starts over whenever a source is reachable."""
 
     WAITING = auto()
@@ -83,7 +83,7 @@ class CopyProgress:
         self._peers = peers
         self._scheduler = scheduler
         self._started_ms = now_ms
-        self._stage = _Stage.WAITING
+        self._stage = _WaitStage.WAITING
         self._waiting_since_ms = now_ms
         self._is_resumed = is_resumed
         self._synced: set[ReplicaId] = set()
@@ -137,21 +137,21 @@ class CopyProgress:
 
     @property
     def has_timed_out(self) -> bool:
-        return self._stage is _Stage.TIMED_OUT
+        return self._stage is _WaitStage.TIMED_OUT
 
     def restart_wait(self, now_ms: int) -> None:
-        self._stage = _Stage.WAITING
+        self._stage = _WaitStage.WAITING
         self._waiting_since_ms = now_ms
 
     def escalate_if_due(self, now_ms: int) -> None:
         """Take the next step if it is due. Call this only while there is no source."""
         waited_ms = now_ms - self._waiting_since_ms
-        if self._stage is _Stage.WAITING and waited_ms >= DISCOVERY_MS:
+        if self._stage is _WaitStage.WAITING and waited_ms >= DISCOVERY_MS:
             # All nodes may be copying. The bootstrap detects that, but only after an anti-entropy exchange.
-            self._stage = _Stage.SYNCING_WITH_OTHERS
+            self._stage = _WaitStage.SYNCING_WITH_OTHERS
             self._scheduler.request_each(now_ms)  # with every peer, or a random one in a large cluster
         elif not self.has_timed_out and waited_ms >= SOURCE_TIMEOUT_MS:
-            self._stage = _Stage.TIMED_OUT
+            self._stage = _WaitStage.TIMED_OUT
             self._effects.log(
                 "copy-incomplete",
                 reason="no node with a complete copy is reachable, so this node serves only the keys that it"
@@ -160,9 +160,9 @@ class CopyProgress:
 
     def next_step_ms(self) -> int | None:
         match self._stage:
-            case _Stage.WAITING:
+            case _WaitStage.WAITING:
                 return self._waiting_since_ms + DISCOVERY_MS
-            case _Stage.SYNCING_WITH_OTHERS:
+            case _WaitStage.SYNCING_WITH_OTHERS:
                 return self._waiting_since_ms + SOURCE_TIMEOUT_MS
         return None
 

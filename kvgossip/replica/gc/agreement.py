@@ -230,7 +230,7 @@ RETRY_MS = 3_000
 
 
 @dataclass(slots=True)
-class Round:
+class GcRound:
     number: int
     participants: Sequence[Address]
     groups: Groups
@@ -286,7 +286,7 @@ class GcLeader:
         self.agreed: AgreedHorizon | None = None
         self.unresponsive: frozenset[Address] = frozenset()
         """The members that are holding up the agreement by not responding."""
-        self.round: Round | None = None
+        self.round: GcRound | None = None
 
     @property
     def is_running(self) -> bool:
@@ -298,7 +298,7 @@ class GcLeader:
 
     def begin(self, number: int, participants: Sequence[Address], groups: Groups, now_ms: int) -> None:
         report = self._read_report()
-        self.round = Round(
+        self.round = GcRound(
             number=number,
             participants=participants,
             groups=groups,
@@ -393,7 +393,7 @@ class GcLeader:
             assert round_.until <= round_.own_report.until, "the horizon exceeds the local timestamp"
             assert round_.seen.includes(round_.own_report.clock), "the horizon does not cover the local clock"
 
-    def _propose(self, round_: Round) -> None:
+    def _propose(self, round_: GcRound) -> None:
         proposal = encode_clock(round_.seen)
         if len(proposal) > CLOCK_BYTES_MAX:  # it would not fit in a frame
             self.abandon()
@@ -402,7 +402,7 @@ class GcLeader:
         round_.awaited = set(round_.participants)
         self._send_requests(round_)
 
-    def _try_finish(self, round_: Round) -> None:
+    def _try_finish(self, round_: GcRound) -> None:
         """Finish if the leader has the proposed writes itself. If not, each commit tries again."""
         report = self._read_report()
         has_member_list_changed = report.members != round_.own_report.members
@@ -412,7 +412,7 @@ class GcLeader:
             self.agreed = AgreedHorizon(round_.number, round_.seen, round_.until, round_.cleared_ms)
             self.round = None
 
-    def _send_requests(self, round_: Round) -> None:
+    def _send_requests(self, round_: GcRound) -> None:
         """Members that have confirmed the proposal get it too, so that they start no competing round."""
         grouped = {address for group in round_.groups.values() for address in group}
         for address in round_.participants:

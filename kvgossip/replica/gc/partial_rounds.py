@@ -44,7 +44,7 @@ class PartialRound(NamedTuple):
     """The horizon's timestamp must precede this wall time."""
 
 
-class _Checkpoint(NamedTuple):
+class _GcCheckpoint(NamedTuple):
     at_ms: int
     """Monotonic, like the times below."""
     clock: NodeClock
@@ -54,12 +54,12 @@ class _Checkpoint(NamedTuple):
 
 @dataclass(slots=True)
 class _Contact:
-    shared: _Checkpoint | None
+    shared: _GcCheckpoint | None
     """The latest checkpoint up to which the member and this node have exchanged their writes."""
     since_ms: int | None = None
     """When the current contact began, or None if there is none."""
 
-    def share(self, checkpoint: _Checkpoint) -> None:
+    def share(self, checkpoint: _GcCheckpoint) -> None:
         if self.shared is None or checkpoint.at_ms > self.shared.at_ms:
             self.shared = checkpoint
 
@@ -72,7 +72,7 @@ class PartialRounds:
         self._cluster_time = cluster_time
         self._poll_interval_ms = poll_interval_ms
         self._sync_ms = max(SYNC_POLLS * poll_interval_ms, SYNC_MS_MIN)
-        self._recent: deque[_Checkpoint] = deque(
+        self._recent: deque[_GcCheckpoint] = deque(
             maxlen=self._sync_ms // max(poll_interval_ms, 1) + SPARE_POLLS
         )
         self._contacts: dict[ReplicaId, _Contact] = {}
@@ -102,7 +102,7 @@ class PartialRounds:
             replica: None if contact.shared is None else contact.shared.at_ms
             for replica, contact in self._contacts.items()
         }
-        self._recent.append(_Checkpoint(now_ms, clock, complete_until_ms))
+        self._recent.append(_GcCheckpoint(now_ms, clock, complete_until_ms))
 
     def record_synced(self, peer: Address, at_ms: int) -> None:
         """Record a complete exchange as of ``at_ms``. A member in a crash loop gives no other proof."""
@@ -155,14 +155,14 @@ class PartialRounds:
             contact.share(synced)
         return contact
 
-    def _synced_by(self, contact_ms: int | None) -> _Checkpoint | None:
+    def _synced_by(self, contact_ms: int | None) -> _GcCheckpoint | None:
         """Return the latest checkpoint that has had time to replicate by ``contact_ms``."""
         return None if contact_ms is None else self._checkpoint_at(contact_ms - self._sync_ms)
 
-    def _checkpoint_at(self, at_ms: int) -> _Checkpoint | None:
+    def _checkpoint_at(self, at_ms: int) -> _GcCheckpoint | None:
         return next((each for each in reversed(self._recent) if each.at_ms <= at_ms), None)
 
-    def _shared_checkpoint(self, absent: list[TrackedMember]) -> _Checkpoint | None:
+    def _shared_checkpoint(self, absent: list[TrackedMember]) -> _GcCheckpoint | None:
         """Return the latest checkpoint that all of ``absent`` have."""
         checkpoint = self._recent[-1]
         for peer in absent:
@@ -186,7 +186,7 @@ def _is_up(peer: TrackedMember) -> bool:
     return peer.is_live and peer.claim.state is MemberState.ALIVE
 
 
-def _complete_until_ms(checkpoint: _Checkpoint, protected: set[ReplicaId], clock: NodeClock) -> int | None:
+def _complete_until_ms(checkpoint: _GcCheckpoint, protected: set[ReplicaId], clock: NodeClock) -> int | None:
     """Return up to when ``checkpoint`` has the writes of ``protected``, and those that are in ``clock``."""
     complete_ms = checkpoint.at_ms
     for replica, until_ms in checkpoint.complete_until_ms.items():

@@ -77,7 +77,7 @@ class _IndexScan:
 
 
 @dataclass(slots=True)
-class _ElementScan:
+class _ExpiredElementScan:
     """A cursor over an expired set or map, whose elements written before ``cutoff`` are removed."""
 
     collection: Key
@@ -109,7 +109,7 @@ class GcScanner:
         self._effects = effects
         self._backfill = backfill
         self._index_scans: list[_IndexScan] = []
-        self._element_scans: deque[_ElementScan] = deque()
+        self._element_scans: deque[_ExpiredElementScan] = deque()
         self._pass_horizon = horizon_state.effective
         """The horizon when the collection scans began. A later one may cover a returning node's writes."""
 
@@ -187,7 +187,7 @@ class GcScanner:
             cutoff = entry.expiry.gc_cutoff(self._horizon_state.effective.expired_ms)
             start, end = element_bounds(key)
             is_cleared_elsewhere = self._pass_horizon.can_collect(entry)
-            self._element_scans.append(_ElementScan(key, cutoff, start, end, is_cleared_elsewhere))
+            self._element_scans.append(_ExpiredElementScan(key, cutoff, start, end, is_cleared_elsewhere))
             return
         swept = self._sweep_row(entry, sweep_cutoff_ms)
         if swept is not entry:
@@ -198,7 +198,7 @@ class GcScanner:
             self._rewrite_row(key, swept, summary)
             self._effects.count("values_expired")
 
-    def _step_elements(self, scan: _ElementScan, now: Now) -> None:
+    def _step_elements(self, scan: _ExpiredElementScan, now: Now) -> None:
         """Sweep the next elements of an expired collection. After the last, try to remove its expiry row."""
         rows = self._store.scan(scan.start, scan.end, rows_max=STEP_ROWS, bytes_max=STEP_BYTES)
         group_commit = self._group_commit

@@ -13,7 +13,7 @@ ORIGIN_SHIFT = 32
 
 
 @dataclass(slots=True)
-class Batch:
+class RumorBatch:
     """Its entries travel unchanged, even those that lose a conflict, so every node learns their dots."""
 
     id: int

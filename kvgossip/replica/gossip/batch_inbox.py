@@ -29,7 +29,7 @@ REMEMBERED_MAX = 8_192
 
 
 @dataclass(slots=True)
-class _Request:
+class _BatchRequest:
     peer: Address
     sent_ms: int
     patience_ms: int
@@ -60,7 +60,7 @@ class BatchInbox:
         self._committing_until_ms: dict[int, int] = {}
         """For each batch that has arrived, when to assume that its commit has failed, if it has ended."""
         self._deferred_until_ms: dict[int, int] = {}
-        self._requests: dict[int, _Request] = {}
+        self._requests: dict[int, _BatchRequest] = {}
         self._delivered_ms: dict[Address, int] = {}
         """When each peer last delivered a requested batch."""
         self._latest_by_origin: dict[int, _LatestPush] = {}
@@ -124,7 +124,7 @@ class BatchInbox:
             patience_ms = 2 * earlier.patience_ms
         # The first peer gets at most one timeout, or the others' rumors would end before they are asked.
         limit_ms = self._tuning.rumor_timeout_ms if earlier is None else STALL_MS_MAX
-        _put(self._requests, rumor.id, _Request(sender, now_ms, min(patience_ms, limit_ms)))
+        _put(self._requests, rumor.id, _BatchRequest(sender, now_ms, min(patience_ms, limit_ms)))
         if now_ms >= self._fetching_since_ms + 2 * self._fetch_ms_max:
             self._fetching_since_ms = now_ms
         return True
@@ -135,7 +135,7 @@ class BatchInbox:
             _put(self._deferred_until_ms, batch_id, now_ms + self._tuning.rumor_timeout_ms // 2)
         return now_ms < self._deferred_until_ms[batch_id]
 
-    def _overdue_ms(self, request: _Request) -> int:
+    def _overdue_ms(self, request: _BatchRequest) -> int:
         return max(request.sent_ms, self._delivered_ms.get(request.peer, 0)) + request.patience_ms
 
     def _is_on_its_way(self, batch_id: int, now_ms: int) -> bool:

@@ -30,7 +30,7 @@ from kvgossip.replica.flow_control.allowance import Allowance, bytes_measured
 from kvgossip.replica.flow_control.fair_queue import IN_ORDER_MS, FairQueue, Flow, flow_of
 from kvgossip.replica.flow_control.retransmission import PushTimer
 from kvgossip.replica.gossip.backpressure import PeerBacklog
-from kvgossip.replica.gossip.batch import Batch
+from kvgossip.replica.gossip.batch import RumorBatch
 from kvgossip.replica.gossip.pushes import (
     BACKLOG_BYTES_MAX,
     PROBE_INTERVAL_MS,
@@ -53,8 +53,8 @@ class BatchLinkState(Enum):
 
 
 @dataclass(slots=True)
-class Delivery:
-    batch: Batch
+class BatchDelivery:
+    batch: RumorBatch
     arc_end: int
     announcement: int = 0
     """The number of the link's latest announcement, when the batch was last offered or pushed."""
@@ -138,11 +138,11 @@ class BatchLink:
 
     # -- sending
 
-    def push(self, batch: Batch, arc_end: int, now_ms: int) -> None:
+    def push(self, batch: RumorBatch, arc_end: int, now_ms: int) -> None:
         """Send a batch in its first round, or offer it if it is delayed or has to wait."""
         if self.is_unresponsive or batch.id in self.deliveries:
             return
-        delivery = Delivery(batch, arc_end)
+        delivery = BatchDelivery(batch, arc_end)
         if not self.can_store:  # it may still take the deletes, but is not waited for
             self._send(delivery)
             return
@@ -157,7 +157,7 @@ class BatchLink:
             self.deliveries.offer(delivery)
             self.announce([batch], now_ms)
 
-    def announce(self, batches: Iterable[Batch], now_ms: int) -> None:
+    def announce(self, batches: Iterable[RumorBatch], now_ms: int) -> None:
         ids = []
         is_stalled = self.state(now_ms) is BatchLinkState.STALLED
         self._announcement += 1
@@ -190,7 +190,7 @@ class BatchLink:
             self._end_transit(batch_id, now_ms, is_ack=True)
         self._send_requested(now_ms)
 
-    def handle_request(self, batch_id: int, hot: Batch | None, announcement: int, now_ms: int) -> None:
+    def handle_request(self, batch_id: int, hot: RumorBatch | None, announcement: int, now_ms: int) -> None:
         """Send a batch that the peer lacked when ``announcement`` arrived. ``hot`` is that batch, if kept."""
         if (delivery := self.deliveries.in_flight.get(batch_id)) is not None:
             if delivery.announcement < announcement:
@@ -203,7 +203,7 @@ class BatchLink:
             if not self.deliveries.try_admit(hot):
                 self.leave_to_anti_entropy(now_ms)
                 return
-            delivery = Delivery(hot, NO_ARC)
+            delivery = BatchDelivery(hot, NO_ARC)
         must_follow = bool(self.deliveries.requested) and now_ms < self._in_order_until_ms
         if must_follow or not self._try_send(delivery, now_ms):
             self.deliveries.enqueue(delivery)
@@ -292,7 +292,7 @@ class BatchLink:
     def _has_room(self, now_ms: int) -> bool:
         return self.deliveries.bytes_in_transit < min(self.allowance.size(now_ms), WINDOW_BYTES_MAX)
 
-    def _try_send(self, delivery: Delivery, now_ms: int) -> bool:
+    def _try_send(self, delivery: BatchDelivery, now_ms: int) -> bool:
         if not self.deliveries.in_flight or self._has_room(now_ms):
             self.deliveries.requested.record_room()
         elif not self.deliveries.requested.try_overtake(delivery.flow, delivery.batch.size):
@@ -307,13 +307,13 @@ class BatchLink:
                 self.deliveries.requested.take_next(in_order=now_ms < self._in_order_until_ms), now_ms
             )
 
-    def _start(self, delivery: Delivery, now_ms: int) -> None:
+    def _start(self, delivery: BatchDelivery, now_ms: int) -> None:
         if not self.is_waiting:
             self._timer.restart(now_ms)
         self.deliveries.start(delivery, now_ms)
         self._send(delivery)
 
-    def _send(self, delivery: Delivery) -> None:
+    def _send(self, delivery: BatchDelivery) -> None:
         batch, delivery.announcement = delivery.batch, self._announcement
         self.sent_count += len(batch.entries)
         push = RumorPush(
@@ -365,10 +365,10 @@ class Deliveries:
 
     def __init__(self, entries_max: int) -> None:
         self._entries_max = entries_max
-        self.offered: dict[int, Delivery] = {}
-        self.requested: FairQueue[int, Delivery] = FairQueue()
-        self.in_flight: dict[int, Delivery] = {}
-        self.in_transit: dict[int, Delivery] = {}
+        self.offered: dict[int, BatchDelivery] = {}
+        self.requested: FairQueue[int, BatchDelivery] = FairQueue()
+        self.in_flight: dict[int, BatchDelivery] = {}
+        self.in_transit: dict[int, BatchDelivery] = {}
         self.bytes_waiting = self.bytes_in_flight = self.bytes_in_transit = 0
         self.entry_count = 0
         """The number of entries in all stages."""
@@ -378,10 +378,10 @@ class Deliveries:
     def __contains__(self, batch_id: int) -> bool:
         return batch_id in self.in_flight or batch_id in self.offered or batch_id in self.requested
 
-    def unanswered_batches(self) -> list[Batch]:
+    def unanswered_batches(self) -> list[RumorBatch]:
         return [each.batch for each in chain(self.in_flight.values(), self.offered.values())]
 
-    def try_admit(self, batch: Batch) -> bool:
+    def try_admit(self, batch: RumorBatch) -> bool:
         """Count a batch as waiting, if it fits. The caller must then offer, enqueue or start it."""
         count = self.entry_count + len(batch.entries)
         size = self.bytes_waiting + self.bytes_in_flight + batch.size
@@ -391,17 +391,17 @@ class Deliveries:
         self.bytes_waiting += batch.size
         return True
 
-    def offer(self, delivery: Delivery) -> None:
+    def offer(self, delivery: BatchDelivery) -> None:
         self.offered[delivery.batch.id] = delivery
 
-    def take_offer(self, batch_id: int) -> Delivery | None:
+    def take_offer(self, batch_id: int) -> BatchDelivery | None:
         """Take an offer that the peer has accepted. The caller must then enqueue or start it."""
         return self.offered.pop(batch_id, None)
 
-    def enqueue(self, delivery: Delivery) -> None:
+    def enqueue(self, delivery: BatchDelivery) -> None:
         self.requested.put(delivery.batch.id, delivery, delivery.flow, delivery.batch.size)
 
-    def start(self, delivery: Delivery, now_ms: int) -> None:
+    def start(self, delivery: BatchDelivery, now_ms: int) -> None:
         batch = delivery.batch
         if not self.in_transit:
             self._first_in_line_ms = now_ms
@@ -412,13 +412,13 @@ class Deliveries:
         self.bytes_in_transit += batch.size
         self.in_flight[batch.id] = self.in_transit[batch.id] = delivery
 
-    def end_transit(self, batch_id: int, now_ms: int) -> Delivery | None:
+    def end_transit(self, batch_id: int, now_ms: int) -> BatchDelivery | None:
         if (delivery := self.in_transit.pop(batch_id, None)) is not None:
             self.bytes_in_transit -= delivery.batch.size
             self._first_in_line_ms = now_ms
         return delivery
 
-    def remove_in_flight(self, batch_id: int) -> Delivery | None:
+    def remove_in_flight(self, batch_id: int) -> BatchDelivery | None:
         """Remove a push that the peer has stored. The caller must also end its transit."""
         if (delivery := self.in_flight.pop(batch_id, None)) is not None:
             self.bytes_in_flight -= delivery.batch.size

@@ -17,7 +17,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Key
 from kvgossip.replica.flow_control.fair_queue import QUANTUM_BYTES, Flow, flow_of
 from kvgossip.replica.gossip.backpressure import Recipient, Room, measure_room
-from kvgossip.replica.gossip.batch import Batch
+from kvgossip.replica.gossip.batch import RumorBatch
 from kvgossip.replica.gossip.batch_link import BatchLink
 from kvgossip.replica.gossip.batch_peers import Targets
 from kvgossip.replica.gossip.batch_rumors import BatchRumors
@@ -56,7 +56,7 @@ class BatchOrigin:
         self._targets: Targets = []
         """They stay the same while writes are unsent, because a client may count on their acknowledgments."""
         self._pacing: list[BatchLink] = []
-        self._latest: Batch | None = None
+        self._latest: RumorBatch | None = None
         self.send_at_ms: int | None = None
 
     @property
@@ -113,7 +113,7 @@ class BatchOrigin:
         while repairs.first < repairs.end:
             part, _ = repairs.batch_at(repairs.first)
             repairs.drop_before(repairs.first + len(part))
-            batch = Batch(repairs.first, part, (), now_ms, is_delayed=True, known_by={source})
+            batch = RumorBatch(repairs.first, part, (), now_ms, is_delayed=True, known_by={source})
             targets = [target for target in self._peers.own_targets(now_ms) if target[0].address != source]
             self._rumors.spread(batch, targets, now_ms)
 
@@ -154,7 +154,9 @@ class BatchOrigin:
             while self._sent < end:
                 entries, superseded = self._writes.batch_at(self._sent, end=end, bytes_max=bytes_max)
                 self._sent += len(entries)
-                self._latest = Batch(self._sent, entries, encode_superseded(superseded), now_ms, is_own=True)
+                self._latest = RumorBatch(
+                    self._sent, entries, encode_superseded(superseded), now_ms, is_own=True
+                )
                 self._rumors.spread(self._latest, self._targets, now_ms)
         self._drop_delivered()
 

@@ -25,7 +25,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.replica.flow_control.allowance import BACKLOG_MS
 from kvgossip.replica.flow_control.retransmission import LARGE_BYTES
-from kvgossip.replica.gossip.batch import Batch
+from kvgossip.replica.gossip.batch import RumorBatch
 from kvgossip.replica.gossip.batch_inbox import REMEMBERED_MAX, BatchInbox
 from kvgossip.replica.gossip.batch_link import BatchLink, BatchLinkState
 from kvgossip.replica.gossip.batch_peers import BatchPeers, Targets
@@ -58,7 +58,7 @@ class BatchRumors:
         self.inbox = inbox
         self.peers = BatchPeers(tuning, rng, outbox)
         self._members = 0
-        self._hot: dict[int, Batch] = {}
+        self._hot: dict[int, RumorBatch] = {}
         """By ID, oldest first."""
         self._hot_bytes = 0
         self._round_at_ms: int | None = None
@@ -75,7 +75,7 @@ class BatchRumors:
 
     # -- the first round
 
-    def spread(self, batch: Batch, targets: Targets, now_ms: int) -> None:
+    def spread(self, batch: RumorBatch, targets: Targets, now_ms: int) -> None:
         """Make a durable batch hot, and run its first round."""
         self.inbox.record_stored(batch.id)
         self._hot[batch.id] = batch
@@ -104,7 +104,7 @@ class BatchRumors:
         if self.peers.links.keys() <= {sender}:
             return
         wait_ms = min(push.wait_ms, self._tuning.rumor_timeout_ms)
-        batch = Batch(push.sequence, push.entries, push.superseded, now_ms, wait_ms, known_by={sender})
+        batch = RumorBatch(push.sequence, push.entries, push.superseded, now_ms, wait_ms, known_by={sender})
         # On slow links, a large batch can take so long that the next nodes have requested it elsewhere.
         batch.is_delayed = was_requested or (wait_ms >= BACKLOG_MS and batch.size > LARGE_BYTES)
         if push.arc_end == NO_ARC:
@@ -126,7 +126,7 @@ class BatchRumors:
             link.handle_delivered(ack.sequence, now_ms, is_ack=True)
             self._record_contact(sender, ack.sequence, now_ms, is_useless=not new_count)
 
-    def _first_round_ms(self, batch: Batch) -> int:
+    def _first_round_ms(self, batch: RumorBatch) -> int:
         return max(self._tuning.rumor_interval_ms, batch.wait_ms)
 
     # -- later rounds
@@ -163,7 +163,7 @@ class BatchRumors:
                 link.finish_feedback(feedback.number, now_ms)
 
     def _run_round(self, now_ms: int) -> None:
-        announced: defaultdict[BatchLink, dict[int, Batch]] = defaultdict(dict)
+        announced: defaultdict[BatchLink, dict[int, RumorBatch]] = defaultdict(dict)
         waiting = [link for link in self.peers.links.values() if link.is_waiting]
         for link in waiting:
             if link.state(now_ms) in (BatchLinkState.LATE, BatchLinkState.STALLED):
@@ -185,7 +185,7 @@ class BatchRumors:
         self._round_at_ms = now_ms + self._tuning.rumor_interval_ms if self._hot or waiting else None
 
     def _advance(
-        self, batch: Batch, successors: Sequence[BatchLink], others: Sequence[BatchLink], now_ms: int
+        self, batch: RumorBatch, successors: Sequence[BatchLink], others: Sequence[BatchLink], now_ms: int
     ) -> list[BatchLink]:
         """Return the peers of a batch's next round, or end its rumor."""
         tuning = self._tuning
@@ -245,7 +245,7 @@ class BatchRumors:
         ):
             self._retire(batch)
 
-    def _schedule_shortcuts(self, batch: Batch, percent: int, now_ms: int) -> None:
+    def _schedule_shortcuts(self, batch: RumorBatch, percent: int, now_ms: int) -> None:
         at_ms = batch.since_ms + self._first_round_ms(batch) * percent // 100
         at_ms = max(at_ms, now_ms + LATE_CONFIRMATION_MS)
         if self._shortcuts_at_ms is None or at_ms < self._shortcuts_at_ms:
@@ -261,13 +261,13 @@ class BatchRumors:
             self._outbox.send(address, RumorFeedback(0, had=tuple(ids[:RUMOR_IDS_MAX]), wanted=()))
         self._confirmed_ids, self._early_feedback, self._shortcuts_at_ms = [], {}, None
 
-    def _abandon(self, batch: Batch, now_ms: int) -> None:
+    def _abandon(self, batch: RumorBatch, now_ms: int) -> None:
         for link in _lacking(batch, self.peers.successors(now_ms)):
             if batch.id not in link.deliveries:
                 link.leave_to_anti_entropy(now_ms)
         self._retire(batch)
 
-    def _retire(self, batch: Batch) -> None:
+    def _retire(self, batch: RumorBatch) -> None:
         del self._hot[batch.id]
         self._hot_bytes -= batch.size
         self.hot_count -= len(batch.entries)
@@ -338,7 +338,7 @@ class BatchRumors:
             link.check_invariants()
 
 
-def _lacking(batch: Batch, links: Sequence[BatchLink]) -> list[BatchLink]:
+def _lacking(batch: RumorBatch, links: Sequence[BatchLink]) -> list[BatchLink]:
     """Return the peers that are neither known to have a batch, nor get it by anti-entropy."""
     return [
         link

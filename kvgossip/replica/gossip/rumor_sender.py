@@ -51,7 +51,7 @@ class RumorSender:
         self._load = load
         self._hot = hot
         self._policy = policy
-        self._peers: dict[Address, _PeerState] = {}
+        self._peers: dict[Address, _RumorPeer] = {}
         self._pushes: OrderedDict[int, _Push] = OrderedDict()
         """The unacknowledged pushes by sequence number, in the order of their deadlines.
 
@@ -89,7 +89,7 @@ class RumorSender:
     def enqueue(self, rumor: Rumor, address: Address) -> None:
         peer = self._peers.get(address)
         if peer is None:
-            peer = self._peers[address] = _PeerState(address)
+            peer = self._peers[address] = _RumorPeer(address)
         rumor.pending_peers.add(address)  # keeps later rounds from choosing this peer again
         peer.unsized[rumor.key] = None
         # At this length at least half of the keys are no longer hot, which amortizes the cost of the scan.
@@ -117,12 +117,12 @@ class RumorSender:
             if not self._send_next(peer, now_ms, is_bulky=True):
                 break
 
-    def _has_capacity(self, peer: _PeerState, *, is_bulky: bool) -> bool:
+    def _has_capacity(self, peer: _RumorPeer, *, is_bulky: bool) -> bool:
         if is_bulky:
             return peer.bulky_push_count < self._bulky_pushes_max
         return peer.push_count < PUSHES_MAX
 
-    def _send_next(self, peer: _PeerState, now_ms: int, *, is_bulky: bool) -> bool:
+    def _send_next(self, peer: _RumorPeer, now_ms: int, *, is_bulky: bool) -> bool:
         """Send a batch from one queue. Return False if every key in it has to wait.
 
         A key waits while an offer of it is unacknowledged. Otherwise the versions of a hot key would fill the
@@ -140,7 +140,7 @@ class RumorSender:
         return True
 
     def _take_batch(
-        self, peer: _PeerState, held_keys: Container[Key], now_ms: int, *, is_bulky: bool
+        self, peer: _RumorPeer, held_keys: Container[Key], now_ms: int, *, is_bulky: bool
     ) -> tuple[_Entries, _Offers]:
         """Dequeue keys from one queue and read their entries, up to the batch limits.
 
@@ -177,18 +177,18 @@ class RumorSender:
                 entries.append((rumor, item))
         return entries, offers
 
-    def _cancel(self, peer: _PeerState, key: Key, now_ms: int) -> None:
+    def _cancel(self, peer: _RumorPeer, key: Key, now_ms: int) -> None:
         peer.dequeue(key)
         rumor = self._hot.by_key.get(key)
         if rumor is not None:
             self._hot.cancel_delivery(rumor, peer.address, now_ms)
 
-    def _cancel_queued(self, peer: _PeerState, now_ms: int) -> None:
+    def _cancel_queued(self, peer: _RumorPeer, now_ms: int) -> None:
         for key in [*peer.unsized, *peer.bulky]:
             self._cancel(peer, key, now_ms)
 
     def _send(
-        self, peer: _PeerState, entries: _Entries, offers: _Offers, now_ms: int, *, is_bulky: bool
+        self, peer: _RumorPeer, entries: _Entries, offers: _Offers, now_ms: int, *, is_bulky: bool
     ) -> None:
         if is_bulky:
             peer.bulky_push_count += 1
@@ -361,7 +361,7 @@ class RumorSender:
 
 
 @dataclass(slots=True)
-class _PeerState:
+class _RumorPeer:
     """The keys that wait to be sent to one peer, and the outcome of its pushes.
 
     A key keeps its place when it is rewritten, and its current version is sent. Otherwise a key that is

@@ -80,7 +80,7 @@ class SizeClass(Enum):
     LARGE = auto()
 
 
-class Route(Enum):
+class RowDestination(Enum):
     """Where a newly committed row goes."""
 
     BATCH = auto()
@@ -95,15 +95,17 @@ class Route(Enum):
     """``BATCH`` if it succeeds in overtaking the backlog, and otherwise ``HOLD``."""
 
 
-def choose_route(size_class: SizeClass, *, is_hot: bool, has_room: bool, may_overtake: bool) -> Route:
+def choose_route(
+    size_class: SizeClass, *, is_hot: bool, has_room: bool, may_overtake: bool
+) -> RowDestination:
     """Apply the module's table. The attempt to overtake is left to the caller, because it charges a flow."""
     if size_class is SizeClass.LARGE or (size_class is SizeClass.MEDIUM and is_hot):
-        return Route.RUMOR
+        return RowDestination.RUMOR
     if has_room:
-        return Route.BATCH
+        return RowDestination.BATCH
     if size_class is SizeClass.SMALL and may_overtake:
-        return Route.OVERTAKE_OR_RUMOR if is_hot else Route.OVERTAKE_OR_HOLD
-    return Route.RUMOR if is_hot else Route.HOLD
+        return RowDestination.OVERTAKE_OR_RUMOR if is_hot else RowDestination.OVERTAKE_OR_HOLD
+    return RowDestination.RUMOR if is_hot else RowDestination.HOLD
 
 
 class UnstoredEntry(NamedTuple):
@@ -205,25 +207,33 @@ class WriteQueue:
                 may_overtake=not (has_held and self._is_in_order),
             )
             if (
-                route is not Route.BATCH and route is not Route.RUMOR and not flows
+                route is not RowDestination.BATCH and route is not RowDestination.RUMOR and not flows
             ):  # only the other routes need them
                 flows = flows_of_commit(rows)
-            if route is Route.OVERTAKE_OR_RUMOR:
-                route = Route.BATCH if self._try_overtake(row, room, used_bytes, flows[key]) else Route.RUMOR
-            elif route is Route.OVERTAKE_OR_HOLD:
-                route = Route.BATCH if self._try_overtake(row, room, used_bytes, flows[key]) else Route.HOLD
+            if route is RowDestination.OVERTAKE_OR_RUMOR:
+                route = (
+                    RowDestination.BATCH
+                    if self._try_overtake(row, room, used_bytes, flows[key])
+                    else RowDestination.RUMOR
+                )
+            elif route is RowDestination.OVERTAKE_OR_HOLD:
+                route = (
+                    RowDestination.BATCH
+                    if self._try_overtake(row, room, used_bytes, flows[key])
+                    else RowDestination.HOLD
+                )
 
-            if route is Route.BATCH:
+            if route is RowDestination.BATCH:
                 if key in hot_keys:
                     row = replace(row, superseded=self._rumors.end_rumor(key, row.lineage).superseded)
                 admitted.append(row)
                 used_bytes += size
-            elif route is Route.RUMOR:
+            elif route is RowDestination.RUMOR:
                 self._gossip(row, now_ms)
             else:
                 self._hold(row, earlier, flows[key] if size_class is SizeClass.SMALL else None, now_ms)
                 has_held = True
-            if earlier is not None and route is not Route.HOLD:
+            if earlier is not None and route is not RowDestination.HOLD:
                 self._remove(key)
         self._send(admitted, now_ms)
         self.release_held(now_ms)

@@ -64,7 +64,7 @@ ARRIVAL_LOOKUPS_COST = 4
 PAGE_LOOKUPS_COST = 8
 
 
-class _Arrival(NamedTuple):
+class _ArrivedRecord(NamedTuple):
     check_at_ms: int
     row_key: Key
 
@@ -96,7 +96,7 @@ class HistoryCleaner(Component):
         """The keys to clean, each with ``is_thorough``: whether to revisit already trimmed records."""
         self._committed: list[Key] = []
         """Newly committed records from peers, which ``react`` moves to ``_arrived``."""
-        self._arrived: deque[_Arrival] = deque()
+        self._arrived: deque[_ArrivedRecord] = deque()
         self._cursor: KeyCursor | None = None
         self._scan_position: Key | None = None
         """The row key at which the periodic scan continues, or None between scans."""
@@ -144,7 +144,9 @@ class HistoryCleaner(Component):
         self._has_work = False
         committed, self._committed = self._committed, []
         capacity = QUEUE_MAX - len(self._arrived)
-        self._arrived += [_Arrival(now.monotonic_ms + self._delay_ms, key) for key in committed[:capacity]]
+        self._arrived += [
+            _ArrivedRecord(now.monotonic_ms + self._delay_ms, key) for key in committed[:capacity]
+        ]
         if len(committed) > capacity or len(self._requested) == QUEUE_MAX:
             self._next_scan_ms = min(self._next_scan_ms, now.monotonic_ms + FIRST_SCAN_MS)
 
@@ -207,8 +209,8 @@ class HistoryCleaner(Component):
 
     def _check_arrival(self, row_key: Key, now: Now) -> None:
         follow_up = self._key_cleaner.check_arrival(row_key, now)
-        if follow_up is not FollowUp.NONE:
-            self.request(key_of(row_key), is_thorough=follow_up is FollowUp.PURGE)
+        if follow_up is not DueCleanup.NONE:
+            self.request(key_of(row_key), is_thorough=follow_up is DueCleanup.PURGE)
 
     def _advance_scan(self, position: Key) -> None:
         """Start cleaning the next key that has records, and move the periodic scan past all of them."""
@@ -246,7 +248,7 @@ class KeyCursor:
         return self.limit.seen_count >= self.limit.versions_max
 
 
-class FollowUp(Enum):
+class DueCleanup(Enum):
     """The cleaning that a key needs after one of its records has arrived from a peer."""
 
     NONE = auto()
@@ -303,23 +305,23 @@ class KeyCleaner:
                 self._expire_or_purge(self._rows.find(row_key, page), cursor, current, purged_before, now)
         return True
 
-    def check_arrival(self, row_key: Key, now: Now) -> FollowUp:
+    def check_arrival(self, row_key: Key, now: Now) -> DueCleanup:
         """Check a record from a peer, and start its retention period if its version is no longer current."""
         row, key = self._rows.find(row_key), key_of(row_key)
         self.cost += ARRIVAL_LOOKUPS_COST + len(row.data) // BYTES_PER_COST
         if row.value is None:
-            return FollowUp.NONE
+            return DueCleanup.NONE
         record = decode_record(row_key, row.value.body)
         if _needs_purge(record, self._rows.purged_before(key)):
-            return FollowUp.PURGE
+            return DueCleanup.PURGE
         if _has_retention_begun(row, record):
-            return FollowUp.NONE  # another node has already set the TTL
+            return DueCleanup.NONE  # another node has already set the TTL
         current = self._current_entry(key)
         expires_ms = self._expiry_if_retention_starts(row.value, record, current, now)
         if self._is_removable(row_key, current) and expires_ms != row.value.expires_ms:
             self._rows.expire_at(row, expires_ms, now)
-            return FollowUp.TRIM
-        return FollowUp.NONE
+            return DueCleanup.TRIM
+        return DueCleanup.NONE
 
     def _read_page(self, cursor: KeyCursor) -> dict[Key, bytes]:
         rows = self._store.scan(

@@ -10,7 +10,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.model.member import Member, MemberClaim
 from kvgossip.replica.interface.results import Result, Ticket
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.wire.handling import Lane
 from kvgossip.wire.messages import InlineEntry, LedgerAsk, LedgerTold, SentinelReferral
 
@@ -45,7 +45,7 @@ class Commit:
     The replica emits no other ``Commit`` before that call.
     """
 
-    batch: Batch
+    batch: CommitBatch
 
 
 @dataclass(frozen=True, slots=True)

@@ -183,7 +183,7 @@ class AbsentMembers:
         if all(record.claim.is_present for record in message.records):
             return message
 
-        def with_downtime(record: messages.Record) -> messages.Record:
+        def with_downtime(record: messages.MemberRecord) -> messages.MemberRecord:
             since_ms = self.gone_since_ms.get(record.member.replica, now.wall_ms)
             is_timed = not record.claim.is_present and record.member.replica not in self._unwitnessed
             gone_ms = max(now.wall_ms - since_ms, 0) if is_timed else 0
@@ -191,7 +191,7 @@ class AbsentMembers:
 
         return structs.replace(message, records=tuple(map(with_downtime, message.records)))
 
-    def record_downtimes(self, records: Sequence[messages.Record], now: Now) -> None:
+    def record_downtimes(self, records: Sequence[messages.MemberRecord], now: Now) -> None:
         """Accept the downtimes that a peer reports for members that this node does not know yet."""
         table = self._membership.table
         for record in records:

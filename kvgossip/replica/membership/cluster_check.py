@@ -52,7 +52,7 @@ def standalone_remedy(seed: Address) -> str:
     )
 
 
-class Verdict(Enum):
+class ClusterVerdict(Enum):
     REJECT = auto()
     """The two clusters stay apart."""
     KEEP = auto()
@@ -243,8 +243,8 @@ class ClusterCheck(Component):
         self.seed_discovery.seeds.record_sender(sender)
         self.outdated_peers.remove(sender)
         verdict = self._decide(sender, hello, local_start)
-        is_barred = is_quarantined and verdict is Verdict.ADOPT and self._is_outsider(hello)
-        if verdict is Verdict.REJECT or is_barred:
+        is_barred = is_quarantined and verdict is ClusterVerdict.ADOPT and self._is_outsider(hello)
+        if verdict is ClusterVerdict.REJECT or is_barred:
             self.foreign_nodes.record(
                 sender,
                 hello.cluster,
@@ -261,7 +261,7 @@ class ClusterCheck(Component):
         if hello.cluster == self.local_cluster.identity.id:
             process = hello.sender.start_number
             self.join_targets.update(dict.fromkeys(self._joins_with(sender, process), process))
-        if verdict is Verdict.ADOPT:
+        if verdict is ClusterVerdict.ADOPT:
             identity = ClusterIdentity(hello.cluster, hello.digest_seed)
             introducer = Introducer(sender, hello.sender.replica)
             self.local_cluster.plan_adoption(identity, introducer, has_data=hello.has_data)
@@ -287,38 +287,38 @@ class ClusterCheck(Component):
 
     # -- the verdict on a Hello
 
-    def _decide(self, sender: Address, hello: Hello, local_start: StartNumber) -> Verdict:
+    def _decide(self, sender: Address, hello: Hello, local_start: StartNumber) -> ClusterVerdict:
         """Return the verdict on a Hello. Rule 3 may settle this node."""
         local = self.local_cluster.as_contender()
         remote = Contender(ClusterIdentity(hello.cluster, hello.digest_seed), hello.discovery, hello.has_data)
         if remote.identity.id == local.identity.id:
             # The hash keys may still differ, as after a restore.
-            return Verdict.ADOPT if remote.beats(local) else Verdict.KEEP
+            return ClusterVerdict.ADOPT if remote.beats(local) else ClusterVerdict.KEEP
         if self._is_only_link_to_cluster(hello.sender.replica):
-            return Verdict.ADOPT  # rule 1
+            return ClusterVerdict.ADOPT  # rule 1
         reason = find_merge_reason(self._describe_encounter(sender, hello, local_start, local, remote))
         if reason is None:
-            return Verdict.REJECT  # rule 2
+            return ClusterVerdict.REJECT  # rule 2
         if reason is MergeReason.SHARED_SEED:
             self._young_process = hello.sender.start_number
         return self._resolve_merge(sender, hello, local=local, remote=remote)
 
     def _resolve_merge(
         self, sender: Address, hello: Hello, *, local: Contender, remote: Contender
-    ) -> Verdict:
+    ) -> ClusterVerdict:
         """Choose the identity that survives a merge that is allowed."""
         is_separate_cluster = remote.has_data and hello.sender.replica not in self._table.peers
         if is_separate_cluster:
             self._log_cluster_merge(sender, remote.identity)
         if not remote.beats(local):  # rule 4 goes first, because rule 3 is needed only if this node loses
-            return Verdict.KEEP
+            return ClusterVerdict.KEEP
         if is_separate_cluster and self._is_older_and_much_larger(local, remote, hello.entry_count):
             self._settle_to_keep_identity(hello.sender.start_number)
-            return Verdict.KEEP
+            return ClusterVerdict.KEEP
         if is_separate_cluster and self._table.peers and self.seed_discovery.has_ever_had_data:
             # A settled member with an older ID may take this node back before the peer knows it as a member.
             self._merging_process = hello.sender.start_number
-        return Verdict.ADOPT
+        return ClusterVerdict.ADOPT
 
     def _is_only_link_to_cluster(self, replica: ReplicaId) -> bool:
         """Return True if this node took its identity from ``replica`` and knows no members yet.

@@ -56,7 +56,7 @@ class _Read(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Round:
+class _PollRound:
     poll: ClockPoll
     reads: list[_Read]
     eligible: dict[ReplicaId, Member]
@@ -112,7 +112,7 @@ class _Round:
 class _Queue:
     """The reads with one goal."""
 
-    rounds: list[_Round] = field(default_factory=list)
+    rounds: list[_PollRound] = field(default_factory=list)
     """Oldest first."""
     waiting: list[_Read] = field(default_factory=list)
     """The reads for the next round."""
@@ -211,11 +211,11 @@ class ReadQuorum(Component):
             assert queue.rounds, "reads are waiting although no round is open"
             assert all(round_.reads and not round_.is_reached for round_ in queue.rounds)
 
-    def _open_round(self, goal: AckGoal, reads: list[_Read], now_ms: int) -> _Round:
+    def _open_round(self, goal: AckGoal, reads: list[_Read], now_ms: int) -> _PollRound:
         peers = (peer.member for peer in self._table.counted_members())
         eligible = {member.replica: member for member in peers if goal.zone in (None, member.zone)}
         local_count = int(goal.zone in (None, self._table.local_member.zone))
-        return _Round(
+        return _PollRound(
             self._polls.open(now_ms),
             reads,
             eligible,
@@ -227,7 +227,7 @@ class ReadQuorum(Component):
             ask_rows_at_ms=now_ms + 1 if now_ms < self._backlog_until_ms and not goal.is_probe else None,
         )
 
-    def _continue(self, round_: _Round, now_ms: int) -> bool:
+    def _continue(self, round_: _PollRound, now_ms: int) -> bool:
         """Finish the reads that are due, and ask or sync if that is. Return False if the round is over."""
         if round_.is_probe:
             return self._continue_probe(round_, now_ms)
@@ -254,7 +254,7 @@ class ReadQuorum(Component):
         self._sync_if_due(round_, now_ms)
         return True
 
-    def _continue_probe(self, round_: _Round, now_ms: int) -> bool:
+    def _continue_probe(self, round_: _PollRound, now_ms: int) -> bool:
         peers = (self._table.peers.get(replica) for replica in round_.responders())
         round_.synced = {peer.member.replica for peer in peers if peer is not None and peer.member.can_store}
         if round_.is_reached or not round_.is_enough(round_.eligible):
@@ -267,7 +267,7 @@ class ReadQuorum(Component):
             self._ask(round_, now_ms)
         return bool(round_.reads)
 
-    def _cancel_snapshots(self, round_: _Round, now_ms: int) -> None:
+    def _cancel_snapshots(self, round_: _PollRound, now_ms: int) -> None:
         """A member that is receiving a snapshot normally counts by its empty clock, so wait for that."""
         undecided = round_.poll.reports.keys() - round_.poll.targets.keys() - round_.synced
         if undecided:
@@ -290,7 +290,7 @@ class ReadQuorum(Component):
             return False
         return self._polls.has_writes_of(poll, replica)
 
-    def _poll_rows(self, round_: _Round, now_ms: int) -> Collection[tuple[Key, ...]]:
+    def _poll_rows(self, round_: _PollRound, now_ms: int) -> Collection[tuple[Key, ...]]:
         """Ask for rows if that is due. Return the keys of the reads that may be over now."""
         poll, responders = round_.poll, round_.responders()
         if round_.is_enough(responders) and now_ms - poll.started_ms >= SLOW_POLL_MS:
@@ -320,10 +320,10 @@ class ReadQuorum(Component):
             round_.row_polls[keys].has_changed = False
         return changed
 
-    def _is_over(self, round_: _Round, read: _Read, now_ms: int) -> bool:
+    def _is_over(self, round_: _PollRound, read: _Read, now_ms: int) -> bool:
         return round_.is_enough(round_.counted_for(read)) or read.deadline_ms <= now_ms
 
-    def _finish(self, round_: _Round, reads: list[_Read], now_ms: int) -> None:
+    def _finish(self, round_: _PollRound, reads: list[_Read], now_ms: int) -> None:
         if not reads:
             return
         shared = self._report(round_, round_.synced)
@@ -338,7 +338,7 @@ class ReadQuorum(Component):
         for keys in round_.row_polls.keys() - {read.keys for read in round_.reads}:
             self._row_polls.close(round_.row_polls.pop(keys))
 
-    def _report(self, round_: _Round, synced: set[ReplicaId]) -> ReadQuorumReport:
+    def _report(self, round_: _PollRound, synced: set[ReplicaId]) -> ReadQuorumReport:
         responders, local_count = set(round_.responders()), round_.local_count
         silent = [member for replica, member in round_.eligible.items() if replica not in responders]
         tracked = self._table.counted_members()
@@ -354,7 +354,7 @@ class ReadQuorum(Component):
             stopped=tuple(sorted(member.name for member in silent if member.replica in stopped)),
         )
 
-    def _ask(self, round_: _Round, now_ms: int) -> None:
+    def _ask(self, round_: _PollRound, now_ms: int) -> None:
         """Ask the live members that have not responded, at first only a few and preferably nearby ones."""
         table, poll, responders = self._table, round_.poll, set(round_.responders())
         peers = [peer for peer in table.live() if peer.member.replica in round_.eligible.keys() - responders]
@@ -366,7 +366,7 @@ class ReadQuorum(Component):
             self._polls.ask(poll, peer.member, now_ms)
         round_.retry_at_ms = now_ms + RETRY_MS
 
-    def _sync_if_due(self, round_: _Round, now_ms: int) -> None:
+    def _sync_if_due(self, round_: _PollRound, now_ms: int) -> None:
         """Request anti-entropy with as many responders as the goal still needs."""
         if round_.sync_at_ms is not None and now_ms < round_.sync_at_ms:
             return
@@ -386,7 +386,7 @@ class ReadQuorum(Component):
         for address in self._addresses_to_sync(round_, responders)[:missing_count]:
             self._polls.request_sync(poll, address, now_ms)
 
-    def _addresses_to_sync(self, round_: _Round, responders: list[ReplicaId]) -> list[Address]:
+    def _addresses_to_sync(self, round_: _PollRound, responders: list[ReplicaId]) -> list[Address]:
         """Return the live responders that are not synced. Another goes first after each ``RETRY_MS``."""
         peers = (self._table.peers.get(replica) for replica in responders if replica not in round_.synced)
         addresses = [peer.address for peer in peers if peer is not None and peer.is_live]

@@ -89,7 +89,7 @@ class AckGoal:
                 return count
 
 
-class _Waiter(NamedTuple):
+class _AckWaiter(NamedTuple):
     ticket: Ticket
     dot: Dot
     deadline_ms: int
@@ -97,7 +97,7 @@ class _Waiter(NamedTuple):
 
 @dataclass(slots=True)
 class _AckQuery:
-    waiters: list[_Waiter]
+    waiters: list[_AckWaiter]
     """There are several only while the query is shared."""
     dot: Dot
     first_counter: int
@@ -168,7 +168,7 @@ class _AckQuery:
     def writers_of(self, peers: Iterable[ReplicaId]) -> frozenset[ReplicaId]:
         return frozenset(self.writers.get(replica, replica) for replica in peers)
 
-    def narrowed_to(self, waiter: _Waiter) -> _AckQuery:
+    def narrowed_to(self, waiter: _AckWaiter) -> _AckQuery:
         """Return a shared query as it stands for one of its writes."""
         dot = waiter.dot
         holders = [replica for replica, part in self.parts.items() if contains(part, dot.counter)]
@@ -242,7 +242,7 @@ class WriteAckTracker(Component):
             return False
         if goal.first_counter not in (0, dot.counter) or goal.writers:
             return False
-        waiter = _Waiter(ticket, dot, now_ms + min(wait_ms, WRITE_WAIT_MS_MAX))
+        waiter = _AckWaiter(ticket, dot, now_ms + min(wait_ms, WRITE_WAIT_MS_MAX))
         query.waiters.append(waiter)
         query.deadline_ms = min(query.deadline_ms, waiter.deadline_ms)
         self._wake_by(query.deadline_ms)
@@ -409,7 +409,7 @@ class WriteAckTracker(Component):
         # A range (Redis ``WAIT``) consists of local writes, which commit in order, so the last one decides.
         counts_itself = local_member.replica in eligible and self._group_commit.committed_clock.covers(dot)
         return _AckQuery(
-            waiters=[_Waiter(ticket, dot, now_ms + timeout_ms)],
+            waiters=[_AckWaiter(ticket, dot, now_ms + timeout_ms)],
             dot=dot,
             first_counter=first_counter,
             peers=peers,

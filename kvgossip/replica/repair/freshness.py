@@ -41,7 +41,7 @@ SUSPEND_MS_MIN = 100
 
 
 @dataclass(slots=True)
-class _Probe:
+class _ClockProbe:
     poll: ClockPoll
     is_answered: bool = False
     target: NodeClock | None = None
@@ -72,7 +72,7 @@ class Freshness(Component):
         self._resumed_ms = now.monotonic_ms - 1
         self._trusts_peers_since_ms: int | None = now.monotonic_ms
         """Since when the exchanges that peers open count. None from a pause until the next proof."""
-        self._probes: dict[Address, _Probe] = {}
+        self._probes: dict[Address, _ClockProbe] = {}
         self._round_count = 0
         self._last_round_ms = now.monotonic_ms
         self._next_round_ms: int | None = None
@@ -215,7 +215,7 @@ class Freshness(Component):
                 continue  # the repair that delays the exchanges already uses the link's whole bandwidth limit
             if peer.address not in self._probes:
                 poll = self._polls.open(now_ms, self._handle_report)
-                self._probes[peer.address] = _Probe(poll)
+                self._probes[peer.address] = _ClockProbe(poll)
             probe = self._probes[peer.address]
             if not probe.is_answered:  # a repeated request keeps its time, since either may get the response
                 self._polls.ask(probe.poll, peer.member, now_ms)

@@ -60,7 +60,7 @@ def is_worth_comparing(*, differing_children: int, row_count: int, rows_min: int
     return differing_children > rows_min // 256 and row_count > (2 if is_lan else 8) * rows_min
 
 
-class _Attempt(Enum):
+class _JournalAttempt(Enum):
     FIRST = auto()
     SAMPLE = auto()
     SECOND = auto()
@@ -75,7 +75,7 @@ class JournalDiff:
         self._session = session
         self._store = store
         self._repair_queue = repair_queue
-        self._attempt = _Attempt.FIRST
+        self._attempt = _JournalAttempt.FIRST
         self._depth = FIRST_DEPTH
         self._waiting = [child.prefix for child in children]
         """The children that this attempt has yet to request."""
@@ -109,7 +109,7 @@ class JournalDiff:
             raise RemoteError("the response to a journal comparison does not fit its request")
         self._queue_repairs(response.changes)
         self._waiting += deferred
-        if self._attempt is _Attempt.FIRST:
+        if self._attempt is _JournalAttempt.FIRST:
             self._unmatched += filter(self._has_older_sums, sorted({*requested} - {*matched, *deferred}))
         self._unanswered_count -= 1
         if not self._unanswered_count and not self._waiting:
@@ -138,11 +138,11 @@ class JournalDiff:
         return len(self._store.tree.recent_sums(child, FIRST_DEPTH + 1)) > FIRST_DEPTH + 1
 
     def _begin_next_attempt(self) -> None:
-        if self._attempt is _Attempt.FIRST:
-            self._attempt, self._depth, self._depth_needed = _Attempt.SAMPLE, JOURNAL_DEPTH, 0
+        if self._attempt is _JournalAttempt.FIRST:
+            self._attempt, self._depth, self._depth_needed = _JournalAttempt.SAMPLE, JOURNAL_DEPTH, 0
             self._waiting, self._unmatched = self._unmatched[:SAMPLE_SIZE], self._unmatched[SAMPLE_SIZE:]
         elif self._depth_needed:
-            self._attempt = _Attempt.SECOND
+            self._attempt = _JournalAttempt.SECOND
             self._depth = min(2 * max(self._depth_needed, FIRST_DEPTH), JOURNAL_DEPTH)
             self._waiting, self._unmatched = self._unmatched, []
 

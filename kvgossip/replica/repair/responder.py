@@ -71,7 +71,7 @@ ReadClock = Callable[[], tuple[NodeClock, int]]
 
 
 @dataclass(slots=True)
-class Session:
+class ResponderSession:
     opened: ExchangeOpened
     view: RangeView
     clock: NodeClock
@@ -170,7 +170,7 @@ class ExchangeResponder:
             self._outbox.send(sender, rejection)
             return
 
-        session = Session(
+        session = ResponderSession(
             opened=opened,
             view=view,
             clock=clock,
@@ -253,7 +253,9 @@ class ExchangeResponder:
         session.tally.has_changed_rows = session.repaired_count > 0
         return session.repaired_count
 
-    def _send_entries(self, initiator: Address, session: Session, response: Compared | Fetched) -> None:
+    def _send_entries(
+        self, initiator: Address, session: ResponderSession, response: Compared | Fetched
+    ) -> None:
         session.tally.record_sent(response)
         self._outbox.send(initiator, response)
 
@@ -270,7 +272,7 @@ class ExchangeResponder:
             message.session, root.sum, root.row_count, clock_hash, fingerprints, encoded_clock
         )
 
-    def _open_delta(self, session: Session, request: DeltaOpen) -> DeltaOpened:
+    def _open_delta(self, session: ResponderSession, request: DeltaOpen) -> DeltaOpened:
         scan = session.delta_scan = self.delta_state.plan_scan(
             self._store,
             session.clock,
@@ -282,7 +284,7 @@ class ExchangeResponder:
         entry_count = 0 if scan is None else scan.remaining_count
         return DeltaOpened(request.session, request.sequence, clock, after, entry_count)
 
-    def _scan(self, session: Session, request: Fetch) -> Fetched:
+    def _scan(self, session: ResponderSession, request: Fetch) -> Fetched:
         bytes_max = min(request.bytes_max or self._tuning.batch_bytes_max, self._tuning.batch_bytes_max)
         step = FINAL_STEP if session.delta_scan is None else session.delta_scan.take(bytes_max)
         return Fetched(
@@ -307,7 +309,7 @@ class ExchangeResponder:
         return None
 
     def _handle_clock_share(
-        self, sender: Address, session: Session, request: ClockShare, now_ms: int
+        self, sender: Address, session: ResponderSession, request: ClockShare, now_ms: int
     ) -> NodeClock | None:
         """Send one part of the session's clock, and return the initiator's clock once it is complete."""
         is_push_missing = session.peer_row_count > 0 and not request.clock  # see ``clock_swap.py``
@@ -327,7 +329,7 @@ class ExchangeResponder:
         self._outbox.send(sender, shared)
         return clock
 
-    def _share_clock(self, session: Session, request: ClockShare) -> ClockShared:
+    def _share_clock(self, session: ResponderSession, request: ClockShare) -> ClockShared:
         parts = session.clock.split(CLOCK_PART_REPLICAS)
         clock = encode_clock(parts[request.index]) if request.index < len(parts) else b""
         return ClockShared(request.session, request.sequence, len(parts), clock, self._store.tree.root.sum)
@@ -349,7 +351,7 @@ class SessionTable:
     def __init__(self, tuning: Tuning, on_ended: OnRepairEnded) -> None:
         self._tuning = tuning
         self._on_ended = on_ended
-        self._sessions: dict[tuple[Address, int], Session] = {}
+        self._sessions: dict[tuple[Address, int], ResponderSession] = {}
         self._evicted: dict[tuple[Address, int], int] = {}
         """Sessions that were evicted to admit another one, and until when each may not be reopened."""
         self._refused: dict[Address, tuple[int, int]] = {}
@@ -373,15 +375,15 @@ class SessionTable:
                 return peer
         return None
 
-    def find(self, sender: Address, session_id: int) -> Session | None:
+    def find(self, sender: Address, session_id: int) -> ResponderSession | None:
         return self._sessions.get((sender, session_id))
 
-    def add(self, sender: Address, session_id: int, session: Session) -> None:
+    def add(self, sender: Address, session_id: int, session: ResponderSession) -> None:
         """Store a new session, after ``make_room`` has returned True."""
         self._sessions[sender, session_id] = session
         self.leave_line(sender)
 
-    def report(self, session: Session, outcome: Outcome | None = None) -> None:
+    def report(self, session: ResponderSession, outcome: Outcome | None = None) -> None:
         """Report the end of a repair, unless that has been done. It ended with the latest request."""
         if session.outcome is not None:
             self._on_ended(session.tally, outcome or session.outcome, session.expires_at_ms - SESSION_IDLE_MS)

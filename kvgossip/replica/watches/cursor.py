@@ -22,7 +22,7 @@ from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.watches.changes import PENDING_KEYS_MAX, ChangeReason
-from kvgossip.replica.watches.delivery import ClientPosition, Delivery, WatchStep
+from kvgossip.replica.watches.delivery import ClientPosition, WatchDelivery, WatchStep
 from kvgossip.replica.watches.queues import ChangeLog, Segment, WatchQueue
 from kvgossip.replica.watches.resume import (
     RESET_EXPIRY_UNDONE,
@@ -97,7 +97,7 @@ class Watch:
         self._catch_up_deadline_ms = now.monotonic_ms + CATCH_UP_MS_MAX
         self._position = ClientPosition(source, target, log)
         self.queue = WatchQueue(log)
-        self._delivery = Delivery(source, target, self._position, self.queue)
+        self._delivery = WatchDelivery(source, target, self._position, self.queue)
         if token is None:
             self._restart(reset_reason)
 

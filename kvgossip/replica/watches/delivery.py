@@ -34,7 +34,7 @@ from kvgossip.model.tokens.watch_token import Checkpoints, WatchToken, encode_to
 from kvgossip.replica.reads.scan import stored_bytes
 from kvgossip.replica.watches.changes import ChangeReason
 from kvgossip.replica.watches.expiry import expiries
-from kvgossip.replica.watches.queues import ChangeLog, Round, Segment, WatchQueue
+from kvgossip.replica.watches.queues import ChangeLog, DeliveryRound, Segment, WatchQueue
 from kvgossip.replica.watches.resume import ResumePoint, find_missed_keys
 from kvgossip.replica.watches.shared_reads import KeyUpdate, QueueRead
 from kvgossip.replica.watches.source import WatchSource
@@ -220,7 +220,7 @@ class ClientPosition:
         return replace(self.last_token, required=clock)
 
 
-class _Phase(Enum):
+class _DeliveryPhase(Enum):
     """Where the next keys come from. If several phases have keys left, the one listed first runs."""
 
     ROUND = auto()
@@ -237,7 +237,7 @@ class _Phase(Enum):
     """The goal is reached, although newer changes may be waiting for the next round."""
 
 
-class Delivery:
+class WatchDelivery:
     """Produces the steps of one watch, once ``restart`` or ``resume_from`` was called."""
 
     def __init__(
@@ -327,7 +327,7 @@ class Delivery:
         A long scan with a deadline waits at its end, so that the wait does not add to its transfer.
         It cannot pass the elements of a set or map, because a renewal does not change their rows.
         """
-        if self._phase() is not _Phase.SCAN:
+        if self._phase() is not _DeliveryPhase.SCAN:
             return False
         rows = self._read_page(self._scan.prefix_end)
         is_full = len(rows) >= self._step_rows or sum(stored_bytes(row[1]) for row in rows) >= STEP_BYTES // 2
@@ -343,10 +343,10 @@ class Delivery:
         """Read the next keys, or return None if there is nothing to send."""
         phase, read = self._phase(), None
         # Taking keys removes them from the round or advances the scan, which may end this phase.
-        if phase is _Phase.ROUND:
+        if phase is _DeliveryPhase.ROUND:
             read = self._take_queued(wall_ms)
             changes = read.changes
-        elif phase in (_Phase.RESCAN, _Phase.SCAN):
+        elif phase in (_DeliveryPhase.RESCAN, _DeliveryPhase.SCAN):
             changes = self._take_page(wall_ms)
         elif self._owes_final_step:
             changes = []
@@ -389,21 +389,21 @@ class Delivery:
         self._try_advance_position()
         return self._position.token()
 
-    def _phase(self) -> _Phase:
+    def _phase(self) -> _DeliveryPhase:
         """Derive the phase from the keys that are left in the round and the scan."""
         if self._queue.round is not None:
-            return _Phase.ROUND
+            return _DeliveryPhase.ROUND
         if not self._scan.is_running:
-            return _Phase.CAUGHT_UP
+            return _DeliveryPhase.CAUGHT_UP
         is_rescan = self._resume_point is not None and self._resume_point.was_delivered(self._scan.next_key)
-        return _Phase.RESCAN if is_rescan else _Phase.SCAN
+        return _DeliveryPhase.RESCAN if is_rescan else _DeliveryPhase.SCAN
 
     def _may_set_goal(self) -> bool:
         # The keys of a large commit are queued in several parts. A goal set in between would cover them all.
-        return self._phase() is _Phase.CAUGHT_UP and not self._source.has_unnotified_rows
+        return self._phase() is _DeliveryPhase.CAUGHT_UP and not self._source.has_unnotified_rows
 
     def _finish_step(
-        self, changes: list[KeyUpdate], read: QueueRead | None, wall_ms: int, *, read_in: _Phase
+        self, changes: list[KeyUpdate], read: QueueRead | None, wall_ms: int, *, read_in: _DeliveryPhase
     ) -> WatchStep:
         """Attach the tokens to ``changes``. ``read_in`` is the phase before this step, ``_phase()`` after.
 
@@ -415,7 +415,7 @@ class Delivery:
         token = self._position.token()
         # This is False after the last page, when the token is for all keys, or if a corrupt row held it back.
         is_token_at_scan_position = token is not None and token.after == self._scan.next_key
-        is_caught_up = self._phase() is _Phase.CAUGHT_UP
+        is_caught_up = self._phase() is _DeliveryPhase.CAUGHT_UP
         if is_caught_up:
             self._owes_final_step = False
         return WatchStep(
@@ -424,7 +424,7 @@ class Delivery:
             token=token,
             is_caught_up=is_caught_up,
             previous_token=previous_token,
-            can_resume_mid_step=read_in is _Phase.SCAN and is_token_at_scan_position,
+            can_resume_mid_step=read_in is _DeliveryPhase.SCAN and is_token_at_scan_position,
             read=read,
             wall_ms=wall_ms,
         )
@@ -433,9 +433,9 @@ class Delivery:
         if self._corrupt_keys:
             return  # the goal covers changes that could not be sent
         match self._phase():
-            case _Phase.SCAN:
+            case _DeliveryPhase.SCAN:
                 self._position.reach_goal(for_keys_below=self._scan.next_key)
-            case _Phase.CAUGHT_UP:
+            case _DeliveryPhase.CAUGHT_UP:
                 self._position.reach_goal(for_keys_below=None)
 
     # -- reading the rows of a step, without those that a resumed client already has
@@ -460,7 +460,7 @@ class Delivery:
         self._batch_rows = min(len(read.changes), READ_BATCH_ROWS) if is_full else READ_BATCH_ROWS
         return read
 
-    def _read_queued(self, round_: Round, offset: int, wall_ms: int) -> QueueRead:
+    def _read_queued(self, round_: DeliveryRound, offset: int, wall_ms: int) -> QueueRead:
         read = QueueRead()
         while offset < len(round_.keys) and len(read.changes) < self._step_rows and read.size < STEP_BYTES:
             keys = round_.keys[offset : offset + self._batch_rows]
@@ -487,7 +487,7 @@ class Delivery:
 
     def _take_page(self, wall_ms: int) -> list[KeyUpdate]:
         """Advance the scan by one page of its current prefix, and return the updates to send."""
-        scan, is_rescan = self._scan, self._phase() is _Phase.RESCAN
+        scan, is_rescan = self._scan, self._phase() is _DeliveryPhase.RESCAN
         interrupted_at = None if self._resume_point is None else self._resume_point.interrupted_at
         end = scan.prefix_end
         if is_rescan and interrupted_at is not None:

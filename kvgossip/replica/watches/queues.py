@@ -8,8 +8,8 @@ the segment with the first of them, and its queue is that segment and all later 
     their queue   a, b, c, d    b, c, d            d
 
 A segment that nobody holds is merged into its predecessor, so a hot key appears at most once per watch. To
-deliver its queue, a watch takes a ``Round``: an immutable copy, which it shares with the watches that take
-the same queue before the next change.
+deliver its queue, a watch takes a ``DeliveryRound``: an immutable copy, which it shares with the watches that
+take the same queue before the next change.
 
 Logs and rounds may each use half of the ``QueueBudget``. A watch that finds no room drops its queue and
 resumes from its token, if necessary by a scan of the store, which needs no memory.
@@ -54,22 +54,22 @@ class QueueBudget:
     def are_logs_half_full(self) -> bool:
         return self.log_bytes > self.bytes_max // 4
 
-    def has_room_for(self, round_: Round) -> bool:
+    def has_room_for(self, round_: DeliveryRound) -> bool:
         is_free = round_.holder_count > 0 or round_.size <= SMALL_ROUND_BYTES
         return is_free or self.round_bytes + round_.size <= self.bytes_max // 2
 
-    def hold(self, round_: Round) -> None:
+    def hold(self, round_: DeliveryRound) -> None:
         if not round_.holder_count:
             self.round_bytes += round_.size
         round_.holder_count += 1
 
-    def release(self, round_: Round) -> None:
+    def release(self, round_: DeliveryRound) -> None:
         round_.holder_count -= 1
         if not round_.holder_count:
             self.round_bytes -= round_.size
 
 
-class Round:
+class DeliveryRound:
     """The keys of one round in the order of delivery, and why each was queued."""
 
     __slots__ = ("holder_count", "identity", "keys", "reasons", "size")
@@ -108,7 +108,7 @@ class ChangeLog:
         self.size = 0
         self._received_bytes = 0
         self._last: Segment | None = None
-        self._rounds: dict[Segment, Round] = {}
+        self._rounds: dict[Segment, DeliveryRound] = {}
         """The rounds that were built since the last change, by their first segment."""
         self.renewed_until_ms = 0
         """The latest expiry time among the renewals that were not queued. Tokens must still cover it."""
@@ -143,14 +143,14 @@ class ChangeLog:
             following.previous = previous
         self._grow(-segment.size)
 
-    def round_from(self, first: Segment, keys_max: int) -> Round | None:
+    def round_from(self, first: Segment, keys_max: int) -> DeliveryRound | None:
         """Return the changes from ``first`` on, or None if they exceed ``keys_max`` or the budget."""
         round_ = self._rounds.get(first)
         if round_ is None:
             changes = self.changes_from(first, keys_max)
             if len(changes) > keys_max:
                 return None
-            round_ = Round(changes)
+            round_ = DeliveryRound(changes)
             if not self.budget.has_room_for(round_):
                 return None
             self.budget.hold(round_)
@@ -200,7 +200,7 @@ class WatchQueue:
 
     def __init__(self, log: ChangeLog) -> None:
         self._log = log
-        self.round: Round | None = None
+        self.round: DeliveryRound | None = None
         self.offset = 0
         """The number of keys of ``round`` that were taken. The round is dropped with its last key."""
         self._first: Segment | None = None
@@ -241,7 +241,7 @@ class WatchQueue:
         self._log.budget.log_bytes += added_bytes
         return len(self._private)
 
-    def peek_waiting(self, keys_max: int) -> Round | None:
+    def peek_waiting(self, keys_max: int) -> DeliveryRound | None:
         """Return the next round if it is one that other watches can share."""
         if self._first is None or self._private:
             return None
@@ -257,7 +257,7 @@ class WatchQueue:
             changes = dict(self._private)
             if self._first is not None:
                 _merge(changes, self._log.changes_from(self._first, keys_max))
-            if len(changes) > keys_max or not self._log.budget.has_room_for(round_ := Round(changes)):
+            if len(changes) > keys_max or not self._log.budget.has_room_for(round_ := DeliveryRound(changes)):
                 return False
         self._set_round(round_)
         self.drop_waiting()
@@ -275,7 +275,7 @@ class WatchQueue:
 
     def try_start_round(self, changes: Changes) -> bool:
         """Start a round that does not come from the log. Return False if there is no room for it."""
-        round_ = Round(changes)
+        round_ = DeliveryRound(changes)
         has_room = self._log.budget.has_room_for(round_)
         if has_room:
             self._set_round(round_ if changes else None)
@@ -283,7 +283,7 @@ class WatchQueue:
 
     def add_to_round(self, key: Key, reason: ChangeReason) -> None:
         remaining = {} if self.round is None else dict(self.round.items(self.offset))
-        self._set_round(Round(remaining | {key: reason}))
+        self._set_round(DeliveryRound(remaining | {key: reason}))
 
     def advance(self, count: int) -> None:
         assert self.round is not None
@@ -304,7 +304,7 @@ class WatchQueue:
             yield from segment.changes
             segment = segment.next
 
-    def _set_round(self, round_: Round | None) -> None:
+    def _set_round(self, round_: DeliveryRound | None) -> None:
         if round_ is not None:
             self._log.budget.hold(round_)
         if self.round is not None:

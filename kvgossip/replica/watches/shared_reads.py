@@ -15,7 +15,7 @@ from kvgossip.model.crdt.expiry import NO_TTL, Expiry
 from kvgossip.model.ids import Key
 from kvgossip.replica.reads.view import read_collection_expiry
 from kvgossip.replica.watches.changes import ChangeReason
-from kvgossip.replica.watches.queues import Round
+from kvgossip.replica.watches.queues import DeliveryRound
 from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.committed_rows import RowReader
 
@@ -63,14 +63,14 @@ class SharedReads:
         """At most one for each watch since the last poll."""
         self._size = 0
 
-    def find(self, target: WatchTarget, round_: Round, offset: int) -> QueueRead | None:
+    def find(self, target: WatchTarget, round_: DeliveryRound, offset: int) -> QueueRead | None:
         """Return a read of the keys of ``round_`` from ``offset`` on, or of the first of them."""
         read = self._reads.get((target, round_.keys[offset], len(round_.keys) - offset))
         if read is None or read.round_identity is round_.identity:
             return read
         return read if read.taken == round_.items(offset, offset + len(read.taken)) else None
 
-    def add(self, target: WatchTarget, round_: Round, offset: int, read: QueueRead) -> None:
+    def add(self, target: WatchTarget, round_: DeliveryRound, offset: int, read: QueueRead) -> None:
         """Offer ``read`` to other watches."""
         if any(reason is ChangeReason.MAYBE_CHANGED for _, reason in read.taken):
             return  # the result depends on the client's token

@@ -35,7 +35,7 @@ from kvgossip.replica.writes.pending_batch import MergeJob, PendingBatch, digest
 from kvgossip.replica.writes.savepoints import Savepoints
 from kvgossip.replica.writes.staging_area import StagingArea
 from kvgossip.replica.writes.writer_id import META_WRITER, DotIssuer, HlcSource
-from kvgossip.store.interface import Batch, RowChange, Store
+from kvgossip.store.interface import CommitBatch, RowChange, Store
 from kvgossip.store.merkle_tree import LeafCorrection
 
 META_AHEAD = "ahead"
@@ -120,7 +120,7 @@ class GroupCommit(StagingArea):
         pending = self._open_batch
         return not (self.is_writing or self.is_locked or pending.has_waiters or self._has_changes(pending))
 
-    def begin_commit(self) -> Batch | None:
+    def begin_commit(self) -> CommitBatch | None:
         """Close the open batch and return it, unless it is empty or locked, or another is in flight."""
         pending = self._open_batch
         if self._requested_seed is not None:
@@ -131,7 +131,7 @@ class GroupCommit(StagingArea):
         changes: list[RowChange] = [  # skip rows that were created and removed in the same batch
             row for row in pending.rows.values() if row.data is not None or row.old_digest is not None
         ]
-        batch = Batch(changes, pending.meta, pending.leaf_corrections)
+        batch = CommitBatch(changes, pending.meta, pending.leaf_corrections)
         # Node clocks are immutable, so the same object means that no dot was added.
         if clock is not self.committed_clock or self._is_clock_reset:
             # Normally, only the counters of the writers that have gained dots need to be stored.
@@ -158,7 +158,7 @@ class GroupCommit(StagingArea):
         self.open_batch_number += 1
         return batch
 
-    def finish_commit(self, batch: Batch) -> PendingBatch:
+    def finish_commit(self, batch: CommitBatch) -> PendingBatch:
         """Publish the in-flight batch to readers now that it is durable, and return its contents."""
         pending = self._in_flight
         assert pending is not None
@@ -341,10 +341,10 @@ class GroupCommit(StagingArea):
         assert self._in_flight is None
         self._requested_seed, self.is_rehashing = digest_seed, True
 
-    def _begin_rehash(self) -> Batch | None:
+    def _begin_rehash(self) -> CommitBatch | None:
         if self.is_locked:
             return None
-        batch, self._requested_seed = Batch(digest_seed=self._requested_seed), None
+        batch, self._requested_seed = CommitBatch(digest_seed=self._requested_seed), None
         self._in_flight = PendingBatch(self.committed_clock, self._omissions)
         return batch
 

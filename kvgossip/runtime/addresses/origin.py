@@ -60,7 +60,7 @@ class Host(NamedTuple):
         return name == "localhost" or name.endswith(_PRIVATE_DOMAINS) or Endpoint(name, 0).is_numeric
 
 
-class Origin(NamedTuple):
+class WebOrigin(NamedTuple):
     """A web origin. ``port`` is None only if the scheme has no default, as for browser extensions."""
 
     scheme: str
@@ -68,7 +68,7 @@ class Origin(NamedTuple):
     port: int | None
 
     @staticmethod
-    def parse(text: str) -> Origin:
+    def parse(text: str) -> WebOrigin:
         """Parse an origin. Raises ``OriginError``, whose message says what to write instead."""
         if text == "*":
             raise OriginError(
@@ -88,7 +88,7 @@ class Origin(NamedTuple):
                 " https://app.example"
             )
         scheme = match[1].lower()
-        origin = Origin(scheme, host.name, _DEFAULT_PORTS.get(scheme) if host.port is None else host.port)
+        origin = WebOrigin(scheme, host.name, _DEFAULT_PORTS.get(scheme) if host.port is None else host.port)
         if match[3]:
             raise OriginError(f"{hide_query(text)!r} contains more than an origin: write {origin}")
         return origin

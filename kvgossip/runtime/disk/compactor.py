@@ -28,7 +28,7 @@ FAILURES_TOLERATED = 2
 
 
 @dataclass(frozen=True, slots=True)
-class CompactionResult:
+class CompactionReport:
     number: int
     duration_s: float
     freed_bytes: int = 0
@@ -55,7 +55,7 @@ class Compactor:
         self._retry_at_s = 0.0
         """The earliest time for the next automatic compaction."""
         self.is_running = False
-        self.last: CompactionResult | None = None
+        self.last: CompactionReport | None = None
 
     @property
     def garbage_bytes(self) -> int:
@@ -105,7 +105,7 @@ class Compactor:
         finally:
             self.is_running = False
         duration_s = time.monotonic() - started_s
-        self.last = CompactionResult(self._started_count, duration_s, freed_bytes, disk_bytes)
+        self.last = CompactionReport(self._started_count, duration_s, freed_bytes, disk_bytes)
         self._completed_count += 1
         self._last_completed_number = self._started_count
         self._freed_bytes += freed_bytes
@@ -120,7 +120,7 @@ class Compactor:
 
     def _handle_failed(self, started_s: float, reason: str) -> None:
         now_s = time.monotonic()
-        self.last = CompactionResult(self._started_count, now_s - started_s, error=reason)
+        self.last = CompactionReport(self._started_count, now_s - started_s, error=reason)
         self._retry_at_s = now_s + self._retry_s
         self._retry_s = min(2 * self._retry_s, RETRY_S_MAX)
         self._log(Event("compaction-failed", {"reason": reason}))

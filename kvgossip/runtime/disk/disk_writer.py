@@ -17,7 +17,7 @@ from time import monotonic
 
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError
 from kvgossip.runtime.telemetry.metrics import Histogram
-from kvgossip.store.interface import Batch, Store
+from kvgossip.store.interface import CommitBatch, Store
 from kvgossip.store.sqlite.store import SqliteStore
 
 PAUSE_S = 1.0
@@ -30,7 +30,7 @@ class StoreWriter:
     def __init__(
         self,
         store: Store,
-        on_done: Callable[[Batch, StoreError | None], None],
+        on_done: Callable[[CommitBatch, StoreError | None], None],
         durations_s: Histogram,
         *,
         timeout_s: float,
@@ -51,12 +51,12 @@ class StoreWriter:
         self._submitted_s: float | None = None
         """When the batch in flight was submitted. The thread resets it as soon as the write has ended."""
         self._loop = asyncio.get_running_loop()
-        self._mailbox: SimpleQueue[Batch | None] = SimpleQueue()
+        self._mailbox: SimpleQueue[CommitBatch | None] = SimpleQueue()
         """The batches to write. None tells the thread to exit."""
         self._thread = Thread(target=self._run, name="store-writer", daemon=True)
         self._thread.start()
 
-    def submit(self, batch: Batch) -> None:
+    def submit(self, batch: CommitBatch) -> None:
         self._submitted_s = monotonic()
         self._mailbox.put(batch)
         if self._timer is None and self._timeout_s:
@@ -107,7 +107,7 @@ class StoreWriter:
                 self._loop.call_soon_threadsafe(self._on_done, batch, error)
             del batch, error  # or the values would stay in memory until the next commit
 
-    def _write(self, batch: Batch) -> StoreError | None:
+    def _write(self, batch: CommitBatch) -> StoreError | None:
         if batch.needs_prepare:
             try:
                 self._store.prepare(batch)

@@ -43,7 +43,7 @@ from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
-from kvgossip.runtime.transport.handlers import Route
+from kvgossip.runtime.transport.handlers import DialedEnds
 from kvgossip.runtime.transport.rejection_messages import loopback_remedy
 from kvgossip.runtime.transport.transport import Transport
 
@@ -200,7 +200,7 @@ class Advertiser:
             with suppress(OSError):
                 self._start_verification(endpoint, source_address_for(*endpoint))
 
-    async def handle_route(self, route: Route) -> None:
+    async def handle_route(self, route: DialedEnds) -> None:
         """Take a NAT name if the route crosses NAT, or if this node is joining a neighbor that has one."""
         if self.has_nat_name or self._settings.advertise_peer is not None:
             return
@@ -288,7 +288,7 @@ class Advertiser:
     def _is_joining(self) -> bool:
         return len(self._replica.members(read_now())) == 1
 
-    async def _is_balanced(self, route: Route) -> bool:
+    async def _is_balanced(self, route: DialedEnds) -> bool:
         """Return True if the same peer sees the same source address untranslated on a direct dial."""
         ips = (route.remote_ip, route.seen_ip)
         if ips not in self._balancers:

@@ -36,7 +36,7 @@ class TransportConfig:
     """Tells whether no link to an address is expected. It is dialed once, and a failure is not logged."""
 
 
-class Route(NamedTuple):
+class DialedEnds(NamedTuple):
     """The two ends of a connection that this node has dialed."""
 
     peer: PeerHello
@@ -56,7 +56,7 @@ class TransportHandlers:
     handle_event: Callable[[Event], None]
     handle_rejected: Callable[[Address], None] = lambda to: None
     """Called with the dialed address when either side rejects an outbound handshake."""
-    handle_route: Callable[[Route], Awaitable[None]] = lambda route: asyncio.sleep(0)
+    handle_route: Callable[[DialedEnds], Awaitable[None]] = lambda route: asyncio.sleep(0)
     """Awaited before a dial opens a link. If this node's address changes meanwhile, the dial starts over."""
     handle_address_conflict: Callable[[], None] = lambda: None
     """Called when a dial is rejected because another node advertises this node's address."""

@@ -34,13 +34,13 @@ from kvgossip.runtime.addresses.address_discovery import (
     normalize_ip,
 )
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
-from kvgossip.runtime.transport.handlers import Route, TransportConfig
+from kvgossip.runtime.transport.handlers import DialedEnds, TransportConfig
 from kvgossip.runtime.transport.handshake import (
     NONCE_BYTES,
     AddressConflictError,
     DuplicateLinkError,
-    Handshake,
     HandshakeError,
+    LinkHandshake,
     PeerHello,
     TlsMode,
     decode_hello,
@@ -94,7 +94,7 @@ class LinkOpener:
         link_to: Callable[[Address], Link | None],
         register_link: Callable[[PeerSocket, PeerHello, Address], Link],
         may_replace: Callable[[Link], bool],
-        handle_route: Callable[[Route], Awaitable[None]],
+        handle_route: Callable[[DialedEnds], Awaitable[None]],
     ) -> None:
         self._hello = hello
         self._pacer = pacer
@@ -142,7 +142,7 @@ class LinkOpener:
     async def probe(self, address: Address) -> float | None:
         return await self._dialer.probe(address)
 
-    async def find_route(self, address: Address) -> Route | None:
+    async def find_route(self, address: Address) -> DialedEnds | None:
         """Dial ``address`` without opening a link. Return None unless the node that advertises it answers."""
         with suppress(HandshakeError, EndpointError, ClientError, OSError, ValueError):
             async with asyncio.timeout(ROUTE_TIMEOUT_S):
@@ -252,7 +252,7 @@ class LinkOpener:
                 del self._connecting[address]
 
     async def _check_outbound(
-        self, sock: PeerSocket, handshake: Handshake, dial_done: asyncio.Event, expected: Address | None
+        self, sock: PeerSocket, handshake: LinkHandshake, dial_done: asyncio.Event, expected: Address | None
     ) -> None:
         """Decide whether to continue, after the peer's ANSWER and again after its WELCOME."""
         assert handshake.peer is not None
@@ -279,7 +279,7 @@ class LinkOpener:
 
     # -- inbound
 
-    async def _check_inbound(self, sock: PeerSocket, handshake: Handshake, started_s: float) -> None:
+    async def _check_inbound(self, sock: PeerSocket, handshake: LinkHandshake, started_s: float) -> None:
         """Decide whether to respond, after the peer's HELLO and again after its PROOF."""
         assert handshake.peer is not None
         if self._tls is not None and self._tls.is_required and not sock.certificate_hash:
@@ -320,12 +320,12 @@ class LinkOpener:
     # -- both directions
 
     async def _open(
-        self, sock: PeerSocket, check: Callable[[Handshake], Awaitable[None]], *, is_dialer: bool
+        self, sock: PeerSocket, check: Callable[[LinkHandshake], Awaitable[None]], *, is_dialer: bool
     ) -> Link:
         """Run the handshake, time its last round trip, and register the link."""
         sent_s, round_trip_s = self._loop.time(), 0.0
 
-        async def time_and_check(handshake: Handshake) -> None:
+        async def time_and_check(handshake: LinkHandshake) -> None:
             nonlocal sent_s, round_trip_s
             round_trip_s = self._loop.time() - sent_s
             await check(handshake)
@@ -352,11 +352,11 @@ class LinkOpener:
         prefix = self._tls_mode.nonce_prefix
         return replace(self._hello, nonce=prefix + urandom(NONCE_BYTES - len(prefix)))
 
-    def _new_handshake(self, sock: PeerSocket, *, is_dialer: bool) -> Handshake:
+    def _new_handshake(self, sock: PeerSocket, *, is_dialer: bool) -> LinkHandshake:
         # If the HELLO already went out in the WebSocket upgrade request, the proofs must cover its nonce.
         has_sent_hello = is_dialer and sock.early_hello
         secret = self._secret
-        return Handshake(
+        return LinkHandshake(
             decode_hello(sock.early_hello) if has_sent_hello else self._fresh_hello(),
             secret.handshake_key,
             is_dialer=is_dialer,
@@ -372,7 +372,7 @@ class LinkOpener:
 
 
 async def run_handshake(
-    sock: PeerSocket, handshake: Handshake, check: Callable[[Handshake], Awaitable[None]]
+    sock: PeerSocket, handshake: LinkHandshake, check: Callable[[LinkHandshake], Awaitable[None]]
 ) -> PeerHello:
     """Complete a handshake, and return the hello of the authenticated peer.
 
@@ -426,6 +426,10 @@ async def receive_frame(sock: PeerSocket) -> bytes:
     raise ConnectionResetError("the peer closed the connection")
 
 
-def _read_route(sock: PeerSocket, peer: PeerHello) -> Route | None:
+def _read_route(sock: PeerSocket, peer: PeerHello) -> DialedEnds | None:
     local, remote = sock.get_extra_info("sockname"), sock.get_extra_info("peername")
-    return Route(peer, *map(normalize_ip, (local[0], remote[0], sock.seen_ip))) if local and remote else None
+    return (
+        DialedEnds(peer, *map(normalize_ip, (local[0], remote[0], sock.seen_ip)))
+        if local and remote
+        else None
+    )

@@ -61,7 +61,7 @@ def side_dial_interval_s(round_trip_s: float) -> float:
 
 
 @dataclass(slots=True)
-class _Stall:
+class _LinkStall:
     """One period in which a link is stuck."""
 
     bytes_acked: int | None
@@ -86,10 +86,10 @@ class SideDialer:
         self._faults = config.faults
         self._must_keep_link = config.must_keep_link
         self._start_dial = start_dial
-        self._stalls: dict[Link, _Stall] = {}
+        self._stalls: dict[Link, _LinkStall] = {}
         self._progress: WeakKeyDictionary[Link, tuple[int, float]] = WeakKeyDictionary()
         """The acknowledged bytes of each link when it last had data in flight, and since when."""
-        self._awaiting_probe: list[_Stall] = []
+        self._awaiting_probe: list[_LinkStall] = []
         """The stalls that began before the latest probe, until that succeeds or counts as failed."""
         self._false_alarms_s: WeakKeyDictionary[Link, deque[float]] = WeakKeyDictionary()
         self._next_dial_s = -inf
@@ -153,7 +153,7 @@ class SideDialer:
     def _required_failures(self, link: Link, now_s: float) -> int:
         return FAILURES_MIN + sum(now_s < at_s + FALSE_ALARM_S for at_s in self._false_alarms_s.get(link, ()))
 
-    def _dial(self, link: Link, stall: _Stall, now_s: float) -> bool:
+    def _dial(self, link: Link, stall: _LinkStall, now_s: float) -> bool:
         return now_s >= stall.paused_until_s and not self._is_blocked(link) and self._start_dial(link)
 
     def _update_stalls(self, links: Sequence[Link], now_s: float) -> None:
@@ -172,13 +172,13 @@ class SideDialer:
                     stalls[link] = stall
         self._stalls = stalls
 
-    def _find_stall(self, link: Link, now_s: float) -> _Stall | None:
+    def _find_stall(self, link: Link, now_s: float) -> _LinkStall | None:
         stall = self._stalls.get(link)
         if link.injected_drop_s is not None:
             if self._is_blocked(link):
                 link.injected_drop_s = now_s
             if now_s < link.injected_drop_s + SILENCE_TIMEOUT_S:
-                return stall or _Stall(None, INTERVAL_S_MIN)
+                return stall or _LinkStall(None, INTERVAL_S_MIN)
             link.injected_drop_s = None  # the peer cannot be dialed, but the link itself works again
         if stall is not None and (continued := self._continue_stall(link, stall, now_s)) is not None:
             return continued
@@ -192,9 +192,11 @@ class SideDialer:
             self._progress[link] = report.bytes_acked, now_s
         # The kernel does not report a tail loss probe, so the time without progress stands in for it.
         silent_s = report.silent_s if report.timeout_count else min(report.silent_s, now_s - since_s)
-        return _Stall(report.bytes_acked, interval_s) if silent_s >= max(SILENT_S_MIN, interval_s) else None
+        return (
+            _LinkStall(report.bytes_acked, interval_s) if silent_s >= max(SILENT_S_MIN, interval_s) else None
+        )
 
-    def _continue_stall(self, link: Link, stall: _Stall, now_s: float) -> _Stall | None:
+    def _continue_stall(self, link: Link, stall: _LinkStall, now_s: float) -> _LinkStall | None:
         if link.is_lost:
             return stall
         report = link.read_retransmission()
@@ -207,13 +209,15 @@ class SideDialer:
         if not stall.is_outage:
             return None
         due_s = now_s + stall.interval_s - report.silent_s
-        return _Stall(report.bytes_acked, stall.interval_s, paused_until_s=due_s, replaceable_from_s=due_s)
+        return _LinkStall(
+            report.bytes_acked, stall.interval_s, paused_until_s=due_s, replaceable_from_s=due_s
+        )
 
     def _is_blocked(self, link: Link) -> bool:
         return self._faults is not None and self._faults.is_partitioned_from(link.peer.address)
 
 
-def _read_if_still_stuck(link: Link, stall: _Stall) -> tcp.Retransmission | None:
+def _read_if_still_stuck(link: Link, stall: _LinkStall) -> tcp.Retransmission | None:
     """Return the kernel's current report, unless any data was acknowledged since the stall began."""
     report = link.read_retransmission()
     return report if report is not None and report.bytes_acked == stall.bytes_acked else None

@@ -3,7 +3,7 @@
 Such a client has probably repeated its write at another node, and may have written a newer value since. The
 old write would get a fresh timestamp here, and overwrite that value everywhere.
 
-Each write carries its ``Origin`` to the write batcher, which applies one rule just before it stages the
+Each write carries its ``WriteOrigin`` to the write batcher, which applies one rule just before it stages the
 write: **a write that has waited is abandoned if its client has gone.** A reset, the end of a TLS connection
 and a canceled coroutine prove that. A FIN does not, because the client may only have shut down its sending
 side. It counts once the origin is *overdue*, which means that it has waited for more than ``GRACE_S``.
@@ -80,7 +80,7 @@ class Hold(NamedTuple):
 
 
 class WriteSource(Protocol):
-    """The client of a queued write: an ``Origin``, or a ``CoroutineOrigin`` in this process."""
+    """The client of a queued write: an ``WriteOrigin``, or a ``CoroutineOrigin`` in this process."""
 
     is_delayed: bool
     """False if its writes need no check, unless the queue holds them."""
@@ -122,7 +122,7 @@ class CoroutineOrigin:
         pass
 
 
-class Origin:
+class WriteOrigin:
     """A client connection as a source of writes. ``has_input`` says whether any input is unanswered."""
 
     __slots__ = (
@@ -267,13 +267,13 @@ class Origin:
         return sock
 
 
-def waiting(origin: Origin | None) -> AbstractContextManager[None]:
-    """``Origin.waiting`` for a client that may have no connection."""
+def waiting(origin: WriteOrigin | None) -> AbstractContextManager[None]:
+    """``WriteOrigin.waiting`` for a client that may have no connection."""
     return nullcontext() if origin is None else origin.waiting()
 
 
 @contextmanager
-def holding(origin: Origin | None) -> Iterator[None]:
+def holding(origin: WriteOrigin | None) -> Iterator[None]:
     """Count the time in this block as a hold, if the client has a connection."""
     if origin is None:
         yield
@@ -284,7 +284,7 @@ def holding(origin: Origin | None) -> Iterator[None]:
 
 
 @contextmanager
-def waiting_for_commit(origin: Origin | None) -> Iterator[None]:
+def waiting_for_commit(origin: WriteOrigin | None) -> Iterator[None]:
     """Count the time in this block as a commit wait, although the origin has submitted no write yet."""
     if origin is None:
         yield
@@ -318,15 +318,15 @@ class AbandonedWrites:
         self._logged_count = 0
         self._last_client = ""
         self._log_timer: asyncio.TimerHandle | None = None
-        self._origins: set[Origin] = set()
-        self._settling: list[Origin] = []
+        self._origins: set[WriteOrigin] = set()
+        self._settling: list[WriteOrigin] = []
         self._pause_ended_s = -inf
         pauses.on_pause(self._handle_pause)
 
-    def open(self, transport: asyncio.Transport, has_input: Callable[[], bool]) -> Origin:
+    def open(self, transport: asyncio.Transport, has_input: Callable[[], bool]) -> WriteOrigin:
         """Register a new connection. Call ``close`` when it is lost."""
         self.pauses.observe()
-        origin = Origin(transport, has_input, self.write_lock)
+        origin = WriteOrigin(transport, has_input, self.write_lock)
         self._origins.add(origin)
         since_pause_s = monotonic() - self._pause_ended_s
         if since_pause_s < ACCEPT_S_MAX:
@@ -337,7 +337,7 @@ class AbandonedWrites:
                 self._delay(origin)
         return origin
 
-    def close(self, origin: Origin) -> None:
+    def close(self, origin: WriteOrigin) -> None:
         origin.handle_lost()
         self._origins.discard(origin)
 
@@ -372,7 +372,7 @@ class AbandonedWrites:
             elif pause.was_suspended:
                 origin.delay()  # what its client sent to the sleeping host is yet to be retransmitted
 
-    def _delay(self, origin: Origin) -> None:
+    def _delay(self, origin: WriteOrigin) -> None:
         origin.delay()
         if not origin.is_abandoned:
             origin.receive_backlog()

@@ -40,7 +40,7 @@ ReportEvent = Callable[[str, dict[str, str | int]], None]
 
 
 @dataclass(frozen=True, slots=True)
-class _Attempt:
+class _LoginAttempt:
     """Identifies a login attempt without retaining its password or token."""
 
     source: str
@@ -70,13 +70,13 @@ class PasswordVerifier:
         self._clock = clock
         self._sleep = sleep
         self._throttle = LoginThrottle()
-        self._failed_attempts: OrderedDict[_Attempt, None] = OrderedDict()
+        self._failed_attempts: OrderedDict[_LoginAttempt, None] = OrderedDict()
         """Recent failures, oldest first."""
         self._queue: dict[bytes, _QueueEntry] = {}
         """The requests that hold or await the lock, by the hash of their credentials."""
         self._queued_sources: list[str] = []
         """The source of each of those requests."""
-        self._delayed: dict[str, _Attempt] = {}
+        self._delayed: dict[str, _LoginAttempt] = {}
         """The single attempt per source that is waiting for the throttle."""
         self._lock = asyncio.Lock()
         self._executor = ThreadPoolExecutor(1, thread_name_prefix="password")
@@ -84,7 +84,7 @@ class PasswordVerifier:
     async def verify(self, credentials: Credentials, client_ip: str) -> Account:
         """Return the account that ``credentials`` belong to. Raises ``AuthenticationError``."""
         source = source_of(client_ip)
-        attempt = _Attempt(source, self._cache.keyed_hash(*credentials))
+        attempt = _LoginAttempt(source, self._cache.keyed_hash(*credentials))
         while True:
             if attempt in self._failed_attempts:
                 raise _invalid_credentials(credentials)
@@ -113,7 +113,7 @@ class PasswordVerifier:
         for entry in self._queue.values():
             entry.has_failed = False
 
-    async def _check(self, credentials: Credentials, attempt: _Attempt, entry: _QueueEntry) -> Account:
+    async def _check(self, credentials: Credentials, attempt: _LoginAttempt, entry: _QueueEntry) -> Account:
         """Verify one attempt under the lock, and record its outcome. Raises ``AuthenticationError``."""
         source, accounts_before = attempt.source, self._cache.accounts
         if not entry.has_failed and (account := await self._verify_password(credentials)):
@@ -156,7 +156,7 @@ class PasswordVerifier:
             return None
         return await asyncio.get_running_loop().run_in_executor(self._executor, compare)
 
-    async def _delay(self, attempt: _Attempt, wait_s: float) -> None:
+    async def _delay(self, attempt: _LoginAttempt, wait_s: float) -> None:
         """Wait out a short delay, for one attempt per source. Otherwise raise ``AuthenticationError``."""
         if wait_s > THROTTLE_WAIT_S_MAX or self._delayed.get(attempt.source, attempt) != attempt:
             raise AuthenticationError(
@@ -171,7 +171,7 @@ class PasswordVerifier:
             self._delayed.pop(attempt.source, None)
 
     @contextmanager
-    def _queued(self, attempt: _Attempt) -> Iterator[_QueueEntry]:
+    def _queued(self, attempt: _LoginAttempt) -> Iterator[_QueueEntry]:
         """Count a request as queued. Raises ``AuthenticationError`` if the queue is full."""
         credentials_hash = attempt.credentials_hash
         if len(self._queue) >= QUEUED_MAX and credentials_hash not in self._queue:

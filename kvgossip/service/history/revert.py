@@ -261,7 +261,7 @@ class Rows(Enum):
     """The rows that say when a key without a history last changed, after GC has removed its tombstones."""
 
 
-class Phase(NamedTuple):
+class RevertPhase(NamedTuple):
     rows: Rows
     key_prefix: Key
     """The client's keys that the rows describe: a byte for the data type, and the prefix of their names."""
@@ -274,20 +274,20 @@ class Phase(NamedTuple):
         return marker_key(self.key_prefix) if self.rows is Rows.CHANGE_MARKERS else self.key_prefix
 
 
-def _remaining_phases(prefix: Key, position: Key | None) -> list[Phase]:
+def _remaining_phases(prefix: Key, position: Key | None) -> list[RevertPhase]:
     """Return the phases from the one that contains ``position`` on. Raises ``OperationError``."""
     other_kind = Kind.MV if prefix[0] == Kind.KV else Kind.KV
     other, sets, maps = (Key(bytes([kind]) + name_of(prefix)) for kind in (other_kind, Kind.SET, Kind.MAP))
     phases = [
-        Phase(Rows.HISTORY_RECORDS, prefix),  # only this phase writes
-        Phase(Rows.CURRENT_VALUES, prefix),
-        Phase(Rows.HISTORY_RECORDS, other),
-        Phase(Rows.CURRENT_VALUES, other),
-        Phase(Rows.COLLECTIONS, sets),
-        Phase(Rows.COLLECTIONS, maps),
-        Phase(Rows.CHANGE_MARKERS, other),
-        Phase(Rows.CHANGE_MARKERS, sets),
-        Phase(Rows.CHANGE_MARKERS, maps),
+        RevertPhase(Rows.HISTORY_RECORDS, prefix),  # only this phase writes
+        RevertPhase(Rows.CURRENT_VALUES, prefix),
+        RevertPhase(Rows.HISTORY_RECORDS, other),
+        RevertPhase(Rows.CURRENT_VALUES, other),
+        RevertPhase(Rows.COLLECTIONS, sets),
+        RevertPhase(Rows.COLLECTIONS, maps),
+        RevertPhase(Rows.CHANGE_MARKERS, other),
+        RevertPhase(Rows.CHANGE_MARKERS, sets),
+        RevertPhase(Rows.CHANGE_MARKERS, maps),
     ]
     for index, phase in enumerate(phases):
         if not position or position.startswith(phase.row_prefix):
@@ -322,7 +322,7 @@ class RevertPage:
         )
         return position
 
-    async def _run_phase(self, phase: Phase, position: Key | None) -> Key | None:
+    async def _run_phase(self, phase: RevertPhase, position: Key | None) -> Key | None:
         if phase.key_prefix == self._prefix:
             result, is_dry_run = self._result, self._is_dry_run
         else:

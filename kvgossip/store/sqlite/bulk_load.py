@@ -5,7 +5,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from kvgossip.model.ids import Key
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.sqlite.store import SqliteStore
 
 DigestSeed = int | Callable[[SqliteStore], int]
@@ -40,7 +40,7 @@ class BulkLoader:
 def loading(path: Path, records: Mapping[str, bytes], digest_seed: DigestSeed) -> Iterator[BulkLoader]:
     """Create a store with the metadata ``records``. It is durable after the block. Raises ``StoreError``."""
     with closing(SqliteStore(path, 0)) as store:
-        batch = Batch(meta=dict(records))
+        batch = CommitBatch(meta=dict(records))
         store.prepare(batch)
         store.write(batch)
         store.publish(batch)

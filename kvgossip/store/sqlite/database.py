@@ -35,7 +35,7 @@ from kvgossip.store.sqlite import forks, tables
 from kvgossip.store.sqlite.checksums import SUMS, WAL, PageChecksums
 from kvgossip.store.sqlite.images import WAL_BYTES_FREE, Image
 from kvgossip.store.sqlite.journal import FILES, SYNCED
-from kvgossip.store.sqlite.view import View
+from kvgossip.store.sqlite.view import SqliteView
 
 NEW = f"{DATABASE}-new"
 STEP_BYTES = 4 << 20
@@ -84,7 +84,7 @@ class Database:
             _create(path)
         self._checksums = _verify(path)
         with forks.no_fork:
-            self.view = View(self._connect())
+            self.view = SqliteView(self._connect())
             forks.databases.add(self)
 
     # -- reads
@@ -372,7 +372,7 @@ class Database:
             reader = readers.enter_context(
                 closing(tables.connect(file, self._cache_bytes, is_read_only=True))
             )
-            View(reader).renew()
+            SqliteView(reader).renew()
             self._spare = tables.connect(file, _SNAPSHOT_CACHE_BYTES, is_read_only=True)
             self._connections = stack.pop_all()
         return reader

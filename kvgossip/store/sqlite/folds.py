@@ -28,7 +28,7 @@ from kvgossip.store.merkle_tree import MerkleTree
 from kvgossip.store.sqlite import tables
 from kvgossip.store.sqlite.database import Database
 from kvgossip.store.sqlite.tables import PAGE_BYTES, STATEMENT_ROWS, Row
-from kvgossip.store.sqlite.view import Layer, View
+from kvgossip.store.sqlite.view import Layer, SqliteView
 
 PART_BYTES = 1 << 20
 """A statement writes and erases entries of at most this size in total, or else a single one."""
@@ -186,7 +186,7 @@ def rebuild_indexes(database: Database, seed: int, report: ReportStep) -> tuple[
     Everything must have been folded. Raises ``StoreError``.
     """
     with database.transaction() as connection:
-        view, tombstone_count = View(connection), 0
+        view, tombstone_count = SqliteView(connection), 0
         tree = MerkleTree(seed, view.read_fingerprints)
         connection.execute("DELETE FROM hashes")
         connection.execute("DELETE FROM tree")

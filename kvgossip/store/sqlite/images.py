@@ -14,7 +14,7 @@ from pathlib import Path
 from threading import Lock
 
 from kvgossip.store.sqlite.tables import PAGE_BYTES
-from kvgossip.store.sqlite.view import View
+from kvgossip.store.sqlite.view import SqliteView
 
 WAL_BYTES_FREE = 16 << 20
 _COPY_RATIO = 4
@@ -25,7 +25,7 @@ class Image:
     """The database's ``lock`` guards it. Its methods raise ``OSError`` or ``sqlite3.Error``."""
 
     def __init__(self, connection: sqlite3.Connection, sequence: int | None) -> None:
-        self.view = View(connection)
+        self.view = SqliteView(connection)
         self.sequence = sequence
         """The commit that a complete fold must have reached first, or None if any moment will do."""
         self.sums = b""

@@ -40,7 +40,7 @@ from kvgossip.client.http.session import NEW_SESSION
 from kvgossip.client.http.urls import query_of
 from kvgossip.model.database_names import with_binary_prefix
 from kvgossip.model.ids import Key, name_of
-from kvgossip.service.mirror_markers import Link, Marker, overlaps
+from kvgossip.service.mirror_markers import AcceptedMirror, Marker, overlaps
 from kvgossip.terminal.exit_code import CommandError, ExitCode
 from kvgossip.tools.data.reconcile import Action
 from kvgossip.tools.mirror.comparison import KeyRange, batched, compare_ranges, find_ranges
@@ -83,7 +83,7 @@ class Acceptance:
         self._prefixes = prefixes
         self.destination_id, self._at_destination = read_markers(self.destination, self._prefixes)
         self._at_source = source.markers
-        self._replaced_without_marker: list[Link] = []
+        self._replaced_without_marker: list[AcceptedMirror] = []
         self._session: str | None = None
         """A session at the destination that covers the markers, once this process has claimed them."""
 
@@ -187,7 +187,7 @@ class Acceptance:
                 " that source, stop its mirror and run with --once --accept-source"
             )
 
-    def _loop_links(self, prefix: str) -> list[Link]:
+    def _loop_links(self, prefix: str) -> list[AcceptedMirror]:
         """Return the mirrors that carry keys under ``prefix`` from the destination toward the source."""
         upstream = self._upstream(prefix, self._replaced(prefix))
         return [link for link in upstream if link.source == self.destination_id]
@@ -198,7 +198,7 @@ class Acceptance:
         at_source = _overlapping(self._at_source, prefix)
         return any(link.id in own_ids for marker in at_source for link in marker.replaced)
 
-    def _upstream(self, prefix: str, replaced: Iterable[Link]) -> tuple[Link, ...]:
+    def _upstream(self, prefix: str, replaced: Iterable[AcceptedMirror]) -> tuple[AcceptedMirror, ...]:
         """Return the mirrors that feed the source, each narrowed to its overlap with ``prefix``."""
         replaced_ids = {link.id for link in replaced}
         links = {
@@ -210,7 +210,7 @@ class Acceptance:
         }
         return tuple(sorted(links))
 
-    def _replaced(self, prefix: str) -> list[Link]:
+    def _replaced(self, prefix: str) -> list[AcceptedMirror]:
         covering = [marker for marker in self._own_markers(prefix) if prefix.startswith(marker.link.prefix)]
         recorded = [link for link in self._replaced_without_marker if prefix.startswith(link.prefix)]
         return recorded + [link for marker in covering for link in marker.replaced]
@@ -252,7 +252,7 @@ class Acceptance:
         overridden = [*(rival.link for rival in rivals), *self._loop_links(prefix)]
         if marker is None or overridden or self._was_reversed(prefix):
             inherited = [*(link for rival in rivals for link in rival.replaced), *self._replaced(prefix)]
-            link = Link(prefix, self._source.cluster_id, token_hex(8))
+            link = AcceptedMirror(prefix, self._source.cluster_id, token_hex(8))
             replaced = tuple(dict.fromkeys([*inherited[-REPLACED_MAX:], *overridden]))
             marker = Marker(link, self._source.client.url, replaced=replaced)
         return replace(marker, upstream=self._upstream(prefix, [*marker.replaced, *self._replaced(prefix)]))
@@ -261,7 +261,7 @@ class Acceptance:
         if marker != self._own_marker(marker.link.prefix):
             self._send("PUT", marker.link, msgspec.json.encode(marker)).check(204)
 
-    def _send(self, method: str, link: Link, body: bytes | None = None) -> Reply:
+    def _send(self, method: str, link: AcceptedMirror, body: bytes | None = None) -> Reply:
         query = query_of({"prefix": raw(link.prefix), "source": link.source})
         return self.destination.request(method, f"/v1/mirrors?{query}", body=body)
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgpack
 import msgspec
 
-from kvgossip.service.mirror_markers import Link
+from kvgossip.service.mirror_markers import AcceptedMirror
 from kvgossip.terminal.exit_code import CommandError
 from kvgossip.tools.files.atomic_output import atomic_output
 
@@ -34,7 +34,7 @@ class SourceRecord(msgspec.Struct, omit_defaults=True):
     destination_addresses: list[str] = []
     has_markers: bool = False
     """The destination has stored markers, so it decides from then on what is accepted."""
-    replaced: list[Link] = []
+    replaced: list[AcceptedMirror] = []
     """The mirrors in the other direction that this one has replaced, if no marker could say so."""
 
     @property

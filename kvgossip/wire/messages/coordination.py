@@ -30,16 +30,16 @@ from kvgossip.wire.fields import (
     Zone,
 )
 from kvgossip.wire.handling import (
-    Aggregate,
-    AntiEntropy,
-    Forwarding,
-    GcAgreement,
-    Gossip,
+    AggregateHandling,
+    AntiEntropyHandling,
+    ForwardingHandling,
+    GcAgreementHandling,
+    GossipHandling,
     Lane,
     Locking,
-    Membership,
-    PubSub,
-    Query,
+    MembershipHandling,
+    PubSubHandling,
+    QueryHandling,
 )
 from kvgossip.wire.messages.membership import PerMember
 from kvgossip.wire.messages.replication import InlineEntry, Offer
@@ -50,13 +50,13 @@ from kvgossip.wire.messages.replication import InlineEntry, Offer
 STALLED_PEERS_MAX = 16
 
 
-class RootAsk(Query, tag=60):
+class RootAsk(QueryHandling, tag=60):
     """Requests the Merkle root, to check whether all members have converged."""
 
     sequence: U64
 
 
-class RootAnswer(Query, tag=61):
+class RootAnswer(QueryHandling, tag=61):
     """The response to ``RootAsk``: the Merkle root, the row count and the hash of the node clock."""
 
     sequence: U64
@@ -77,7 +77,7 @@ WRITE_WAIT_MS_MAX = 60_000
 _WaitMs = Annotated[int, Meta(ge=0, le=WRITE_WAIT_MS_MAX)]
 
 
-class WriteAsk(Query, tag=80):
+class WriteAsk(QueryHandling, tag=80):
     """Requests an acknowledgment once the write ``dot`` is durable on the receiver.
 
     The receiver responds negatively after ``wait_ms``. ``number`` identifies the request.
@@ -88,7 +88,7 @@ class WriteAsk(Query, tag=80):
     wait_ms: _WaitMs
 
 
-class RangeAsk(Query, tag=86):
+class RangeAsk(QueryHandling, tag=86):
     """``WriteAsk`` for all writes of one writer, from the counter ``first`` up to ``dot``.
 
     With ``wants_parts``, the receiver also responds whenever it has stored more of them, but not all.
@@ -101,7 +101,7 @@ class RangeAsk(Query, tag=86):
     wants_parts: bool = False
 
 
-class WriteTold(Query, tag=81):
+class WriteTold(QueryHandling, tag=81):
     """The response to ``WriteAsk`` and ``RangeAsk``.
 
     ``part`` is empty, or a node clock with those writes of a range that the sender has.
@@ -128,14 +128,14 @@ class RowVersion(Positional):
     """0 if the sender has no such row."""
 
 
-class RowAsk(Query, tag=100):
+class RowAsk(QueryHandling, tag=100):
     """Requests the receiver's committed versions of some rows, unless they equal the sender's."""
 
     number: U64
     rows: Annotated[tuple[RowVersion, ...], Meta(max_length=POLLED_ROWS_MAX)]
 
 
-class RowTold(Query, tag=101):
+class RowTold(QueryHandling, tag=101):
     """The response to ``RowAsk``, with the latest GC horizon that the responder knows."""
 
     locking = Locking.WAITS
@@ -149,7 +149,7 @@ class RowTold(Query, tag=101):
 # -- writer ID check after a restart ---------------------------------------------------------------------
 
 
-class WriterAsk(Query, tag=62):
+class WriterAsk(QueryHandling, tag=62):
     """Sent by a restarted node to check whether it can safely reuse its stored writer ID.
 
     Reuse is unsafe if a copy of the data directory has also written under it
@@ -160,7 +160,7 @@ class WriterAsk(Query, tag=62):
     writer: ReplicaId
 
 
-class WriterAnswer(Query, tag=63):
+class WriterAnswer(QueryHandling, tag=63):
     """The response to ``WriterAsk``: the highest counter that the responder has seen from that writer.
 
     ``members`` is the fingerprint of the set of members that the responder knows.
@@ -175,7 +175,7 @@ class WriterAnswer(Query, tag=63):
 # -- agreement on the GC horizon (called the frontier in message names) ----------------------------------
 
 
-class ClockAsk(GcAgreement, tag=64):
+class ClockAsk(GcAgreementHandling, tag=64):
     """Requests a member's committed node clock, unless its hash equals ``clock_hash``.
 
     This is the first step in agreeing on a GC horizon. The requester proposes the union of all members'
@@ -192,7 +192,7 @@ class ClockAsk(GcAgreement, tag=64):
     group: Items[AddressText] = ()
 
 
-class ClockTold(GcAgreement, tag=65):
+class ClockTold(GcAgreementHandling, tag=65):
     """The response to ``ClockAsk``. ``clock`` is empty if its hash matched the request.
 
     The responder will issue no further write with a timestamp up to ``until``. ``members`` is the fingerprint
@@ -211,7 +211,7 @@ class ClockTold(GcAgreement, tag=65):
     missing: Items[AddressText] = ()
 
 
-class FrontierDraft(GcAgreement, tag=66):
+class FrontierDraft(GcAgreementHandling, tag=66):
     """Proposes a GC horizon. The receiver responds once its committed node clock covers ``clock``."""
 
     number: U32
@@ -219,7 +219,7 @@ class FrontierDraft(GcAgreement, tag=66):
     group: Items[AddressText] = ()
 
 
-class FrontierCovered(GcAgreement, tag=67):
+class FrontierCovered(GcAgreementHandling, tag=67):
     """The response to ``FrontierDraft``."""
 
     number: U32
@@ -227,7 +227,7 @@ class FrontierCovered(GcAgreement, tag=67):
     missing: Items[AddressText] = ()
 
 
-class FrontierShare(GcAgreement, tag=68):
+class FrontierShare(GcAgreementHandling, tag=68):
     """Announces the sender's current GC horizon, in encoded form."""
 
     gc_horizon: bytes
@@ -238,7 +238,7 @@ class FrontierShare(GcAgreement, tag=68):
 # -- leaving ---------------------------------------------------------------------------------------------
 
 
-class HandoverAsk(Query, tag=82):
+class HandoverAsk(QueryHandling, tag=82):
     """Asks whether the receiver is staying, and which writes it has."""
 
     number: U32 = 0
@@ -246,7 +246,7 @@ class HandoverAsk(Query, tag=82):
     lists_absent: bool = False
 
 
-class HandoverTold(Query, tag=83):
+class HandoverTold(QueryHandling, tag=83):
     """The response to ``HandoverAsk``, with the responder's ``generation``.
 
     ``clock`` is its committed node clock. It is empty if the responder is also leaving, or if it does not fit
@@ -272,7 +272,7 @@ GATEWAY_WAIT_MS_MAX = (1 << 32) - 1
 """The largest value that ``GatewayAsk.waited_ms`` can carry."""
 
 
-class GatewayAsk(AntiEntropy, tag=84):
+class GatewayAsk(AntiEntropyHandling, tag=84):
     """Asks the sender's own gateway to sync with ``zone``, unless it did so in the last ``waited_ms``."""
 
     locking = Locking.NONE
@@ -289,7 +289,7 @@ class GatewayOutcome(IntEnum):
     """The gateway cannot reach the other zone's gateway, so the node that asked should try for itself."""
 
 
-class GatewayAnswer(AntiEntropy, tag=85):
+class GatewayAnswer(AntiEntropyHandling, tag=85):
     """The response to ``GatewayAsk``: the status of the gateway's sync with ``zone``."""
 
     locking = Locking.NONE
@@ -301,7 +301,7 @@ class GatewayAnswer(AntiEntropy, tag=85):
 VIA_PATH_MAX = 8
 
 
-class Via(Forwarding, tag=103):
+class Via(ForwardingHandling, tag=103):
     """A frame for a member of another zone, to which its origin has no link.
 
     ``path`` begins with the origin, and each node that forwards the frame appends itself. Only with
@@ -315,13 +315,13 @@ class Via(Forwarding, tag=103):
     may_transit: bool
 
 
-class RouteAsk(Gossip, tag=87):
+class RouteAsk(GossipHandling, tag=87):
     """Asks whether the receiver can relay writes to ``zone``. It responds once it has reached that zone."""
 
     zone: Zone
 
 
-class RouteAnswer(Gossip, tag=88):
+class RouteAnswer(GossipHandling, tag=88):
     """Confirms a ``RouteAsk``, or reports that the sender could not relay a push to ``zone``."""
 
     zone: Zone
@@ -350,7 +350,7 @@ _Extremes = Annotated[tuple[Metric, ...], _PER_METRIC]
 _Mass = Annotated[Mass, array_of(Mass, _Float, _Float, _Sums, _Extremes, _Extremes, check=Mass.check)]
 
 
-class AggregatePush(Aggregate, tag=70):
+class AggregatePush(AggregateHandling, tag=70):
     """A share of the sender's push-sum mass.
 
     An epoch is identified by its number and its ``starter`` node. ``sequence`` identifies this share, which
@@ -364,7 +364,7 @@ class AggregatePush(Aggregate, tag=70):
     mass: _Mass
 
 
-class AggregateAnswer(Aggregate, tag=71):
+class AggregateAnswer(AggregateHandling, tag=71):
     """The response to ``AggregatePush``, with the responder's current epoch.
 
     The share was accepted if it belongs to that epoch.
@@ -408,7 +408,7 @@ class MessagePart(Positional):
     after: Annotated[WriteRange | None, or_empty(array_of(WriteRange, ReplicaId, U64, U64))]
 
 
-class ChannelPush(PubSub, tag=90):
+class ChannelPush(PubSubHandling, tag=90):
     """The origin's changed subscriber counts, and messages that its clients have published.
 
     ``ends_snapshot`` means that the counts of all of the origin's topics have now been sent. If the origin
@@ -424,7 +424,7 @@ class ChannelPush(PubSub, tag=90):
     via: _Relays = ()
 
 
-class ChannelProbe(PubSub, tag=91):
+class ChannelProbe(PubSubHandling, tag=91):
     """Asks whether all pushes before ``next_sequence`` have arrived. ``via`` is as in ``ChannelPush``.
 
     ``attempt`` starts at 1 and rises with each retransmission, so that outdated reports of a loss are
@@ -437,7 +437,7 @@ class ChannelProbe(PubSub, tag=91):
     via: _Relays = ()
 
 
-class ChannelAck(PubSub, tag=92):
+class ChannelAck(PubSubHandling, tag=92):
     """Confirms all pushes before ``next_sequence``.
 
     ``failed_attempt`` echoes the ``attempt`` of a loss probe that found a push missing, and is otherwise 0.
@@ -451,7 +451,7 @@ class ChannelAck(PubSub, tag=92):
     via: _Relays = ()
 
 
-class SentinelReferral(Membership, tag=95):
+class SentinelReferral(MembershipHandling, tag=95):
     """Reports that a Sentinel client at ``host`` has asked the sender for the master of ``service``.
 
     ``is_named`` is True if it was sent to the receiver. Only members that gossip a Redis port get this.
@@ -465,7 +465,7 @@ class SentinelReferral(Membership, tag=95):
 # -- snapshot transfer (``replica/bootstrap/snapshots/receiver.py``) -----------------------------------------
 
 
-class SnapshotAsk(AntiEntropy, tag=93):
+class SnapshotAsk(AntiEntropyHandling, tag=93):
     """Asks for the blocks of a snapshot before ``allowed_count``, or ends the transfer if that is 0.
 
     A ``received_count`` of 0 begins the transfer. ``zone`` is that of the sender.
@@ -479,7 +479,7 @@ class SnapshotAsk(AntiEntropy, tag=93):
     allowed_count: U32
 
 
-class SnapshotBlock(AntiEntropy, tag=94):
+class SnapshotBlock(AntiEntropyHandling, tag=94):
     """A part of a snapshot, or a refusal if ``data`` is empty. ``checksum`` covers all blocks so far."""
 
     lane, locking = Lane.BULK, Locking.NONE
@@ -490,7 +490,7 @@ class SnapshotBlock(AntiEntropy, tag=94):
     data: bytes
 
 
-class SnapshotCancel(AntiEntropy, tag=102):
+class SnapshotCancel(AntiEntropyHandling, tag=102):
     """Tells a joining node to copy by anti-entropy, because the link is slow or else a request needs it."""
 
     locking = Locking.NONE
@@ -506,7 +506,7 @@ LEDGER_IDS_MAX = 16_384
 _ChangeIds = Annotated[tuple[U64, ...], Meta(max_length=LEDGER_IDS_MAX)]
 
 
-class LedgerAsk(Query, tag=96):
+class LedgerAsk(QueryHandling, tag=96):
     """Lists the sender's changes to ``account``, or all its revocations if that is empty.
 
     ``changes`` has the bodies of some that the receiver may lack.
@@ -518,7 +518,7 @@ class LedgerAsk(Query, tag=96):
     changes: Items[bytes]
 
 
-class LedgerTold(Query, tag=97):
+class LedgerTold(QueryHandling, tag=97):
     """The response to ``LedgerAsk``. ``changes`` is empty only if the request listed all of them."""
 
     number: U64

@@ -44,9 +44,9 @@ from kvgossip.wire.fields import (
     packed,
 )
 from kvgossip.wire.handling import (
-    Handshake,
-    Membership,
-    Probe,
+    HandshakeHandling,
+    MembershipHandling,
+    ProbeHandling,
 )
 
 # -- handshake -------------------------------------------------------------------------------------------
@@ -100,7 +100,7 @@ class Standalone(IntEnum):
     """No node may join it, because it was probably meant for the cluster of its seeds."""
 
 
-class Hello(Handshake, tag=1):
+class Hello(HandshakeHandling, tag=1):
     """The handshake message. Peers exchange it until each has learned what the other knows about it.
 
     The handshake builds only the first group of fields. The node fills in the others as it sends the message.
@@ -198,7 +198,7 @@ class ZoneSummary(Positional):
     unknown: PerMember[ReplicaId] = ()
 
 
-class Ping(Probe, tag=2):
+class Ping(ProbeHandling, tag=2):
     """A liveness probe of ``target``.
 
     ``wall_ms``, here and in ``Ack``, lets nodes estimate their clock skew. It is the sender's system time
@@ -210,7 +210,7 @@ class Ping(Probe, tag=2):
     wall_ms: WallMs
 
 
-class Ack(Probe, tag=3):
+class Ack(ProbeHandling, tag=3):
     """The response to a ``Ping``, or to a ``PingReq`` whose target has responded.
 
     ``table`` is a hash of the sender's membership table. If the receiver's table has a different hash, the
@@ -223,14 +223,14 @@ class Ack(Probe, tag=3):
     zones: PerMember[ZoneSummary] = ()
 
 
-class PingReq(Probe, tag=4):
+class PingReq(ProbeHandling, tag=4):
     """Requests an indirect probe of ``target``."""
 
     sequence: U64
     target: ReplicaId
 
 
-class Nack(Probe, tag=5):
+class Nack(ProbeHandling, tag=5):
     """The negative response to a ``PingReq``: the intermediary is alive, but the target did not respond."""
 
     sequence: U64
@@ -256,7 +256,7 @@ class Claim(Positional):
     suspected_by: ReplicaId
 
 
-class Record(Positional):
+class MemberRecord(Positional):
     """A member's metadata, with its state as the sender knows it."""
 
     member: Member
@@ -288,7 +288,7 @@ _REDIS_OFFER = array_of(
 
 
 class _FlatRecord(Positional):
-    """A ``Record`` as it is sent: the fields of ``Member``, with the claim and ``gone_ms`` among them."""
+    """A ``MemberRecord`` as it is sent: the fields of ``Member``, with the claim and ``gone_ms`` among them."""
 
     replica: ReplicaId
     generation: Generation
@@ -313,18 +313,18 @@ class _FlatRecord(Positional):
     redis: Annotated[RedisOffer | None, or_empty(_REDIS_OFFER)] = None
 
 
-def _unflatten(flat: _FlatRecord) -> Record:
+def _unflatten(flat: _FlatRecord) -> MemberRecord:
     member = Member(*[getattr(flat, name) for name in Member.__match_args__])
     member.check()
-    return Record(member, MemberClaim(flat.generation, flat.incarnation, flat.state), flat.gone_ms)
+    return MemberRecord(member, MemberClaim(flat.generation, flat.incarnation, flat.state), flat.gone_ms)
 
 
-def _flatten(record: Record) -> _FlatRecord:
+def _flatten(record: MemberRecord) -> _FlatRecord:
     claim, fields = record.claim, {name: getattr(record.member, name) for name in Member.__match_args__}
     return _FlatRecord(**fields, incarnation=claim.incarnation, state=claim.state, gone_ms=record.gone_ms)
 
 
-_Record = Annotated[Record, sent_as(_FlatRecord, _unflatten, _flatten)]
+_Record = Annotated[MemberRecord, sent_as(_FlatRecord, _unflatten, _flatten)]
 
 
 class MemberDigest(Positional):
@@ -338,7 +338,7 @@ class MemberDigest(Positional):
 BUCKET_BYTES = 4
 
 
-class MemberSyn(Membership, tag=10):
+class MemberSyn(MembershipHandling, tag=10):
     """Digests of the sender's membership table, for the receiver to compare with its own.
 
     ``is_complete`` means that they list every member that the sender knows. ``buckets`` are hashes of
@@ -350,7 +350,7 @@ class MemberSyn(Membership, tag=10):
     buckets: Annotated[bytes, packed(BUCKET_BYTES)] = b""
 
 
-class MemberAck(Membership, tag=11):
+class MemberAck(MembershipHandling, tag=11):
     """The response to ``MemberSyn``: the responder's newer state, and the records that it requests.
 
     ``digests`` summarize part of the responder's table, and are empty if the SYN was complete. ``has_more``
@@ -364,14 +364,14 @@ class MemberAck(Membership, tag=11):
     has_more: bool
 
 
-class MemberAck2(Membership, tag=12):
+class MemberAck2(MembershipHandling, tag=12):
     """The response to ``MemberAck``: the requested records, and any state newer than its digests."""
 
     records: PerMember[_Record]
     claims: PerMember[Claim]
 
 
-class MemberNews(Membership, tag=13):
+class MemberNews(MembershipHandling, tag=13):
     """Membership updates, sent alone or piggybacked on another message."""
 
     records: PerMember[_Record]

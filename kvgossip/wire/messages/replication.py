@@ -8,7 +8,7 @@ from kvgossip.config import MERGED_ENTRY_BYTES_MAX
 from kvgossip.model.ids import ROW_KEY_BYTES_MAX
 from kvgossip.wire.adapters import Positional, array_of, or_empty
 from kvgossip.wire.fields import U32, U64, U128, Dot, Items, Key, Zone, packed
-from kvgossip.wire.handling import AntiEntropy, Gossip, Lane, Locking, Transfer
+from kvgossip.wire.handling import AntiEntropyHandling, GossipHandling, Lane, Locking, TransferHandling
 
 _Size = Annotated[int, Meta(ge=0, le=MERGED_ENTRY_BYTES_MAX)]
 """The size of an encoded entry, or an offset into it."""
@@ -51,7 +51,7 @@ _Batches = Annotated[tuple[_Item, ...], Meta(max_length=RUMOR_IDS_MAX)]
 ANNOUNCED_DOTS_BYTES_MAX = 256
 
 
-class RumorPush(Gossip, tag=20):
+class RumorPush(GossipHandling, tag=20):
     """Gossiped updates, which the receiver acknowledges with ``RumorAnswer`` once they are durable.
 
     Batches, single-key rumors and cross-zone replication share this message. ``sequence`` tells them apart
@@ -85,7 +85,7 @@ class RumorId(Positional):
     """For a delayed batch, its dots as an encoded node clock. It may be empty."""
 
 
-class RumorIds(Gossip, tag=24):
+class RumorIds(GossipHandling, tag=24):
     """Announces hot batches. The receiver responds with ``RumorFeedback``, even if there are none."""
 
     lane, locking = Lane.WRITES, Locking.WAITS  # it must not overtake pushes
@@ -94,7 +94,7 @@ class RumorIds(Gossip, tag=24):
     rumors: _Batches[RumorId]
 
 
-class RumorFeedback(Gossip, tag=25):
+class RumorFeedback(GossipHandling, tag=25):
     """Says which batches the sender has, and which it requests. One that is on its way is in neither list.
 
     ``number`` is that of the announcement, or 0 if the feedback precedes it.
@@ -105,14 +105,14 @@ class RumorFeedback(Gossip, tag=25):
     wanted: _Batches[U64]
 
 
-class RumorConfirmation(Gossip, tag=26):
+class RumorConfirmation(GossipHandling, tag=26):
     """Says that all live members of the zone have the sender's batches. ``members`` is a hash of them."""
 
     members: U64
     ids: _Batches[U64]
 
 
-class RumorAnswer(Gossip, tag=21):
+class RumorAnswer(GossipHandling, tag=21):
     """Acknowledges a push with one byte per item, entries first: 1 if it was new, 0 if already known."""
 
     sequence: U64
@@ -126,7 +126,7 @@ class RumorAnswer(Gossip, tag=21):
 NO_SESSION = 0
 
 
-class EarlyAck(Gossip, tag=27):
+class EarlyAck(GossipHandling, tag=27):
     """Says that pushes have arrived, but are not durable yet. It serves flow control only.
 
     With ``NO_SESSION``, the numbers are those of ``RumorPush`` messages, and otherwise of ``Give`` messages.
@@ -138,14 +138,14 @@ class EarlyAck(Gossip, tag=27):
     sequences: _Batches[U64]
 
 
-class RumorPull(Gossip, tag=22):
+class RumorPull(GossipHandling, tag=22):
     """Requests the updates that the peer is still gossiping. It sends a ``RumorPush`` only if it has any."""
 
 
 # -- transfer of large entries ---------------------------------------------------------------------------
 
 
-class ChunkAsk(Transfer, tag=30):
+class ChunkAsk(TransferHandling, tag=30):
     """Asks for the bytes of an offered entry from ``offset`` on."""
 
     key: Key
@@ -153,7 +153,7 @@ class ChunkAsk(Transfer, tag=30):
     offset: _Size
 
 
-class Chunk(Transfer, tag=31):
+class Chunk(TransferHandling, tag=31):
     """Bytes of an entry from ``offset``; empty if the sender no longer holds this version of it."""
 
     lane, locking = Lane.BULK, Locking.WAITS
@@ -175,7 +175,7 @@ _Position = Annotated[bytes, Meta(max_length=ROW_KEY_BYTES_MAX)]
 """The key after which a transfer resumes. It may be empty."""
 
 
-class ExchangeOpen(AntiEntropy, tag=40):
+class ExchangeOpen(AntiEntropyHandling, tag=40):
     """Starts an anti-entropy exchange with a comparison of Merkle roots.
 
     ``session`` identifies the exchange. Fingerprints below the root are truncated to 32 bits. They are mixed
@@ -196,7 +196,7 @@ class ExchangeOpen(AntiEntropy, tag=40):
     latest_horizon_id: U64 = 0
 
 
-class ExchangeOpened(AntiEntropy, tag=41):
+class ExchangeOpened(AntiEntropyHandling, tag=41):
     """The response to ``ExchangeOpen``. If the roots differ, it has the fingerprints of the next level.
 
     ``clock`` is the responder's node clock if the initiator is behind the GC horizon, and otherwise empty.
@@ -212,7 +212,7 @@ class ExchangeOpened(AntiEntropy, tag=41):
     clock: bytes = b""
 
 
-class DeltaOpen(AntiEntropy, tag=98):
+class DeltaOpen(AntiEntropyHandling, tag=98):
     """Asks for a delta transfer of the rows above the key ``after`` whose dots ``clock`` lacks.
 
     The clock may overstate, and must never be adopted. If it is empty, the sender asks for nothing.
@@ -224,7 +224,7 @@ class DeltaOpen(AntiEntropy, tag=98):
     after: _Position
 
 
-class DeltaOpened(AntiEntropy, tag=99):
+class DeltaOpened(AntiEntropyHandling, tag=99):
     """The response to ``DeltaOpen``, with the same request for the other direction.
 
     ``entry_count`` is about how many entries the responder will send, or 0 if it declines.
@@ -277,7 +277,7 @@ class RangeChanges(Positional):
     added: Annotated[bytes, packed(12)]
 
 
-class Compare(AntiEntropy, tag=42):
+class Compare(AntiEntropyHandling, tag=42):
     """Requests the differences within these ranges. ``bytes_max`` is as in ``Fetch``.
 
     A request with ``sums`` is a journal comparison, and has neither ``children`` nor ``rows``.
@@ -291,7 +291,7 @@ class Compare(AntiEntropy, tag=42):
     sums: Items[RangeSums] = ()
 
 
-class Compared(AntiEntropy, tag=43):
+class Compared(AntiEntropyHandling, tag=43):
     """The response to ``Compare``. Anything that it does not mention is equal on both sides.
 
     For a range sent as child fingerprints, it describes each differing child by its rows or by its own
@@ -318,7 +318,7 @@ class Compared(AntiEntropy, tag=43):
     changes: Items[RangeChanges] = ()
 
 
-class Fetch(AntiEntropy, tag=44):
+class Fetch(AntiEntropyHandling, tag=44):
     """Requests all entries in the given hash ranges (16 bytes each, with inclusive bounds).
 
     ``after`` is the key after which to resume at the first hash of the first range, and is initially empty.
@@ -339,7 +339,7 @@ DELTA_END = b"\xff"
 """The position at the end of a delta transfer. It sorts after every key."""
 
 
-class Fetched(AntiEntropy, tag=45):
+class Fetched(AntiEntropyHandling, tag=45):
     """The response to ``Fetch``: all entries in the first ``done_count`` ranges.
 
     If more ranges were requested, the next one is included up to the position (``next_hash``,
@@ -362,7 +362,7 @@ class Fetched(AntiEntropy, tag=45):
     delta_remaining: U64 = 0
 
 
-class Give(AntiEntropy, tag=46):
+class Give(AntiEntropyHandling, tag=46):
     """Pushes entries for the peer to merge.
 
     The first ``newer_count`` items, counting entries before offers, are newer than the peer's rows at the
@@ -391,7 +391,7 @@ class Give(AntiEntropy, tag=46):
         return keys[: self.newer_count]
 
 
-class Given(AntiEntropy, tag=47):
+class Given(AntiEntropyHandling, tag=47):
     """The response to ``Give``, sent once the entries are durable. ``rejected_count`` could not be merged.
 
     ``collisions`` lists the key hashes (8 bytes each) among the first ``newer_count`` items at which the
@@ -407,7 +407,7 @@ class Given(AntiEntropy, tag=47):
     stale_decisions: bytes = b""
 
 
-class ClockShare(AntiEntropy, tag=48):
+class ClockShare(AntiEntropyHandling, tag=48):
     """One part of the initiator's node clock as of the start of the exchange.
 
     If the exchange repaired every difference, the responder has all the writes in that clock, and may add
@@ -422,7 +422,7 @@ class ClockShare(AntiEntropy, tag=48):
     root: U128
 
 
-class ClockShared(AntiEntropy, tag=49):
+class ClockShared(AntiEntropyHandling, tag=49):
     """The response to ``ClockShare``: the same part of the responder's clock, out of ``part_count``."""
 
     session: U64
@@ -432,7 +432,7 @@ class ClockShared(AntiEntropy, tag=49):
     root: U128
 
 
-class ExchangeOver(AntiEntropy, tag=50):
+class ExchangeOver(AntiEntropyHandling, tag=50):
     """Ends or rejects an exchange. Either side can send it.
 
     With ``is_busy``, the sender is in another exchange, and the peer should retry soon. Otherwise the sender

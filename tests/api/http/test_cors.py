@@ -12,13 +12,13 @@ from kvgossip.api.http.cors import check_origin, cors_headers, is_valid_host
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.api.routes.openapi import HEADERS
 from kvgossip.api.routes.table import METHODS
-from kvgossip.runtime.addresses.origin import Origin
+from kvgossip.runtime.addresses.origin import WebOrigin
 from tests.api.server import RunningServer, memory_node, serving
 from tests.waiting import DEADLINE_S
 
 EVIL = "http://evil.example"
 APP = "https://app.example"
-ALLOWED = frozenset({Origin.parse(APP)})
+ALLOWED = frozenset({WebOrigin.parse(APP)})
 SAFELISTED_HEADERS = {"Cache-Control"}
 """Response headers that the Fetch Standard exposes to every origin."""
 
@@ -157,7 +157,7 @@ def test_cors_lists_cover_all_api_methods_and_headers() -> None:
 
 
 def test_no_cors_headers_without_allowed_origins() -> None:
-    assert cors_headers(CIMultiDict(Origin=APP), frozenset()) == {}
+    assert cors_headers(CIMultiDict(WebOrigin=APP), frozenset()) == {}
 
 
 # -- against a running node
@@ -205,7 +205,7 @@ def test_cross_origin_request_has_no_side_effects(strict: RunningServer, headers
 
 
 def test_dns_rebinding_write_stores_nothing(strict: RunningServer) -> None:
-    response = strict.put("/v1/kv/rebound", b"x", Host="evil.example", Origin=EVIL)
+    response = strict.put("/v1/kv/rebound", b"x", Host="evil.example", WebOrigin=EVIL)
     assert (response.status, response.problem) == (403, "foreign-page")
     assert strict.get("/v1/kv/rebound").status == 404
 
@@ -292,8 +292,8 @@ def test_responses_vary_by_origin(open_to_app: RunningServer) -> None:
 
 def test_allowed_origin_can_write_through_proxy(open_to_app: RunningServer) -> None:
     for host in ("app.example", "127.0.0.1", "kvgossip:7700"):
-        assert open_to_app.put("/v1/kv/proxied", b"x", Host=host, Origin=APP).status in (201, 204)
-    response = open_to_app.put("/v1/kv/proxied", b"x", Origin=EVIL)
+        assert open_to_app.put("/v1/kv/proxied", b"x", Host=host, WebOrigin=APP).status in (201, 204)
+    response = open_to_app.put("/v1/kv/proxied", b"x", WebOrigin=EVIL)
     assert (response.status, response.problem) == (403, "foreign-page")
     assert json.loads(response.body)["detail"].endswith(f"--allow-origin {EVIL}")
 

@@ -12,7 +12,7 @@ from kvgossip.replica.membership import cluster_check, merge_rule
 from kvgossip.runtime import health
 from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.remote.seed_warning import unreached_seeds_warning
-from kvgossip.wire.messages import Record
+from kvgossip.wire.messages import MemberRecord
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.cluster.test_fault_rules import output
 from tests.runtime.nodes import FAST_TUNING
@@ -30,7 +30,7 @@ def add_absent(server: RunningServer, name: str, *, is_stopped: bool = True) -> 
     member = replace(table.local_member, replica=ReplicaId(1), name=name, peer=Address(*free_addresses(1)))
     alive = MemberClaim(member.generation)
     claim = alive.departed(will_return=True) if is_stopped else alive.with_state(MemberState.DOWN)
-    server.loop.call_soon_threadsafe(table.merge_record, Record(member, claim), 0)
+    server.loop.call_soon_threadsafe(table.merge_record, MemberRecord(member, claim), 0)
     until(lambda: table.peers)
 
 

@@ -18,7 +18,7 @@ from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberClaim, MemberState
 from kvgossip.runtime.streams.member_feed import EndReason
 from kvgossip.terminal.exit_code import ExitCode
-from kvgossip.wire.messages import Record
+from kvgossip.wire.messages import MemberRecord
 from tests.api.admin.second_node import QUICK, joined, members_of
 from tests.api.server import RunningServer, memory_node, serving, url_of
 from tests.cli.processes import command, read_until, signal_and_wait
@@ -139,7 +139,7 @@ def inject_members(server: RunningServer, *members: tuple[str, MemberState]) -> 
     ):
         peer = table.local_member.peer if name == table.local_member.name else Address(address)
         member = replace(table.local_member, replica=ReplicaId(number), name=name, peer=peer)
-        record = Record(member, MemberClaim(member.generation, 0, state))
+        record = MemberRecord(member, MemberClaim(member.generation, 0, state))
         server.loop.call_soon_threadsafe(table.merge_record, record, 0)
     until(lambda: len(table.peers) == len(members))
 

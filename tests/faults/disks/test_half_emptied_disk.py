@@ -10,7 +10,7 @@ import pytest
 
 from kvgossip.errors import StoreFullError
 from kvgossip.store.directory.limits import RESERVE_BYTES, VALUES_BYTES_MIN, free_bytes
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.sqlite.space import LOW_SPACE_DIVISOR
 from kvgossip.store.sqlite.store import SqliteStore
 from tests.faults.disks.test_full_disk import fill, small_disk
@@ -104,14 +104,15 @@ def test_half_of_a_full_disk_can_be_deleted_and_its_space_returns(
             while store.full_reason is None:
                 rows = dict(make_row(rng, len(sizes) + n) for n in range(16))
                 commit(
-                    store, Batch([change(store, name, rng.randbytes(size)) for name, size in rows.items()])
+                    store,
+                    CommitBatch([change(store, name, rng.randbytes(size)) for name, size in rows.items()]),
                 )
                 sizes |= rows
             full_free = free_bytes(disk)
             deleted = list(sizes)[::2]
             for start in range(0, len(deleted), 64):
                 names = deleted[start : start + 64]
-                commit(store, Batch([change(store, name, TOMBSTONE) for name in names]))
+                commit(store, CommitBatch([change(store, name, TOMBSTONE) for name in names]))
             compactor.wait_for_space(full_free + 0.8 * sum(sizes[name] for name in deleted))
         assert compactor.min_free >= RESERVE_BYTES
         assert all(store.get(key(name)) == TOMBSTONE for name in deleted)
@@ -128,17 +129,17 @@ def test_compaction_resumes_after_other_programs_release_the_reserve(
         compactor = BackgroundCompactor(store, disk)
         with compactor.running():
             while store.full_reason is None:
-                commit(store, Batch([change(store, f"{count}", rng.randbytes(100_000))]))
+                commit(store, CommitBatch([change(store, f"{count}", rng.randbytes(100_000))]))
                 count += 1
             store.fold()  # or it would take its share of the space that is left below
             filler = disk / "filler"
             fill(filler, free_bytes(disk) - RESERVE_BYTES - (2 << 20))
-            commit(store, Batch([change(store, "0", TOMBSTONE)]))
+            commit(store, CommitBatch([change(store, "0", TOMBSTONE)]))
             fill(disk / "more", free_bytes(disk) - RESERVE_BYTES + (2 << 20))
             with pytest.raises(StoreFullError):
-                commit(store, Batch([change(store, "1", TOMBSTONE)]))
+                commit(store, CommitBatch([change(store, "1", TOMBSTONE)]))
             filler.unlink()
             for number in range(1, count):
-                commit(store, Batch([change(store, f"{number}", TOMBSTONE)]))
+                commit(store, CommitBatch([change(store, f"{number}", TOMBSTONE)]))
             compactor.wait_for_space(VALUES_BYTES_MIN + 0.8 * count * 100_000)
         store.close()

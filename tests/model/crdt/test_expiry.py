@@ -9,7 +9,7 @@ from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_at
 from kvgossip.model.crdt.counter import CounterEntry, merge_put_ttl
-from kvgossip.model.crdt.counter_shards import EXPIRED_SNAPSHOTS_MAX, CounterShard, Snapshot
+from kvgossip.model.crdt.counter_shards import EXPIRED_SNAPSHOTS_MAX, CounterShard, ShardAtExpiry
 from kvgossip.model.crdt.entry import merge_entries, sweep_entry, visible_value
 from kvgossip.model.crdt.expiry import NO_TTL, Expiry, TtlPeriod, maximal_periods, next_expiry
 from kvgossip.model.crdt.increment import increment_counter
@@ -30,7 +30,7 @@ def arbitrary_counter(rng):
     history_start = rng.choice(periods).last_stamp if periods else 0
     kept = maximal_periods(periods, history_start=history_start)
     expiry = Expiry(Dot(1, 1), rng.randint(4, 5), rng.randrange(2), rng.randrange(3), kept, history_start)
-    expired = tuple(Snapshot(last, rng.randrange(2), 0) for last in (3, 2, 1) if rng.randrange(2))
+    expired = tuple(ShardAtExpiry(last, rng.randrange(2), 0) for last in (3, 2, 1) if rng.randrange(2))
     shard = CounterShard(1, rng.randint(4, 5), rng.randrange(2), 1, 0, 0, expired)
     return CounterEntry(None, (shard.with_baseline(rng.randrange(5), rng.randrange(2)),), expiry)
 

@@ -8,7 +8,7 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.counter import CounterEntry
-from kvgossip.model.crdt.counter_shards import CounterShard, Snapshot
+from kvgossip.model.crdt.counter_shards import CounterShard, ShardAtExpiry
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry, TtlPeriod
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -185,7 +185,7 @@ def test_collection_expiry_and_gc_horizon_encodings_are_stable() -> None:
 def test_ttl_history_and_expired_totals_have_stable_encodings() -> None:
     period = TtlPeriod(Stamp(7), Stamp(8), Dot(ReplicaId(2), 9), 10, Stamp(6))
     expiry = Expiry(period.dot, Stamp(8), 10, Stamp(1), (period,), Stamp(3))
-    shard = CounterShard(ReplicaId(2), 5, 7, Stamp(8), 1, 2, (Snapshot(4, -1, Stamp(3)),))
+    shard = CounterShard(ReplicaId(2), 5, 7, Stamp(8), 1, 2, (ShardAtExpiry(4, -1, Stamp(3)),))
     expiry_hex = (
         "0000000000000008 0000000000000002 0000000000000009 000000000000000a 0000000000000001"
         "0000000000000003 00000001"

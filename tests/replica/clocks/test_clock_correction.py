@@ -14,7 +14,7 @@ from kvgossip.replica.clocks.wall_clock import META_CORRECTION
 from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.interface.results import Written
 from kvgossip.replica.writes.operations import Condition, Write
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, run
 
 TEN_YEARS_MS = 10 * 365 * 86_400_000
@@ -210,7 +210,7 @@ def test_correction_is_persisted_only_when_it_changes() -> None:
     records: list[int] = []
     write = skewed.store.write
 
-    def recording_write(batch: Batch) -> None:
+    def recording_write(batch: CommitBatch) -> None:
         if META_CORRECTION in batch.meta:
             data = batch.meta[META_CORRECTION]
             records.append(0 if data is None else int.from_bytes(data, "big", signed=True))
@@ -232,7 +232,7 @@ def test_correction_is_restaged_after_a_failed_commit() -> None:
     ]
     skewed = nodes[0]
     commit = skewed.commit
-    failed: list[Batch] = []
+    failed: list[CommitBatch] = []
 
     def fail_once() -> None:
         if not failed and skewed.commits and META_CORRECTION in skewed.commits[0].meta:

@@ -7,8 +7,8 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.replica.gossip import batch_link
-from kvgossip.replica.gossip.batch import Batch
-from kvgossip.replica.gossip.batch_link import BatchLink, BatchLinkState, Deliveries, Delivery
+from kvgossip.replica.gossip.batch import RumorBatch
+from kvgossip.replica.gossip.batch_link import BatchDelivery, BatchLink, BatchLinkState, Deliveries
 from kvgossip.replica.gossip.pushes import BACKLOG_BYTES_MAX, TIMEOUTS_MAX
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.wire.messages import NO_ARC, InlineEntry
@@ -18,7 +18,7 @@ ROUND_MS = TUNING.rumor_interval_ms
 
 
 def batch(batch_id):
-    return Batch(batch_id, (InlineEntry(b"key", b"value"),), (), since_ms=0)
+    return RumorBatch(batch_id, (InlineEntry(b"key", b"value"),), (), since_ms=0)
 
 
 def link_with_push():
@@ -30,9 +30,9 @@ def link_with_push():
 def one_in_each_stage(entries_max=3):
     deliveries = Deliveries(entries_max)
     assert all(deliveries.try_admit(batch(batch_id)) for batch_id in (1, 2, 3))
-    deliveries.start(Delivery(batch(1), NO_ARC), 0)
-    deliveries.enqueue(Delivery(batch(2), NO_ARC))
-    deliveries.offer(Delivery(batch(3), NO_ARC, announcement=5))
+    deliveries.start(BatchDelivery(batch(1), NO_ARC), 0)
+    deliveries.enqueue(BatchDelivery(batch(2), NO_ARC))
+    deliveries.offer(BatchDelivery(batch(3), NO_ARC, announcement=5))
     return deliveries
 
 

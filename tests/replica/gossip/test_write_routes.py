@@ -6,7 +6,7 @@ from itertools import product
 import pytest
 
 from kvgossip.replica.gossip import write_queue
-from kvgossip.replica.gossip.write_queue import Route, SizeClass, choose_route
+from kvgossip.replica.gossip.write_queue import RowDestination, SizeClass, choose_route
 
 HEADER, _, *ROWS = [
     [cell.strip() for cell in line.strip("|").split("|")]
@@ -25,7 +25,7 @@ def inputs_of(row):
 def test_an_entry_takes_the_documented_route(row):
     for size_class, is_hot, has_room, may_overtake in inputs_of(row):
         route = choose_route(size_class, is_hot=is_hot, has_room=has_room, may_overtake=may_overtake)
-        assert route is Route[row[-1]]
+        assert route is RowDestination[row[-1]]
 
 
 def test_the_table_has_exactly_one_row_for_every_input():

@@ -8,7 +8,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.ids import Key
 from kvgossip.replica.health.scrubber import STEP_ROWS
-from kvgossip.store.interface import Batch, RowChange
+from kvgossip.store.interface import CommitBatch, RowChange
 from kvgossip.store.memory import MemoryStore
 from tests.replica.manual_replica import SECRET, ManualReplica, kv, mv, roots, run
 
@@ -22,7 +22,7 @@ def corrupt_tree(store: MemoryStore, key: Key, *, is_new: bool) -> None:
     assert data is not None
     digest = entry_digest(SEED, key, data)
     wrong = None if is_new else digest ^ 5
-    batch = Batch([RowChange(key, key_hash(SEED, key), digest, data, wrong)])
+    batch = CommitBatch([RowChange(key, key_hash(SEED, key), digest, data, wrong)])
     store.prepare(batch)
     store.write(batch)
     store.publish(batch)
@@ -112,7 +112,7 @@ def test_scan_counts_keys_tombstones_and_siblings() -> None:
 def test_an_undecodable_row_is_logged_and_ends_the_count() -> None:
     node = ManualReplica()
     key, data = kv("damaged"), b"\xff"
-    batch = Batch([RowChange(key, key_hash(SEED, key), entry_digest(SEED, key, data), data, None)])
+    batch = CommitBatch([RowChange(key, key_hash(SEED, key), entry_digest(SEED, key, data), data, None)])
     node.store.prepare(batch)
     node.store.write(batch)
     node.store.publish(batch)

@@ -4,7 +4,7 @@ import pytest
 
 from kvgossip.model.ids import Address
 from kvgossip.replica.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from tests.replica.bootstrap.test_bootstrap import restore_backup
 from tests.replica.manual_replica import ManualReplica, kv, run, with_tuning
 from tests.replica.membership.test_members import table_of
@@ -109,7 +109,7 @@ def test_a_restored_node_waits_until_an_operator_declares_the_others_lost() -> N
 def test_a_node_whose_only_member_record_is_corrupt_waits() -> None:
     _, n2 = pair()
     [(name, _)] = n2.store.scan_meta("member/")
-    batch = Batch(meta={name: b"garbage"})
+    batch = CommitBatch(meta={name: b"garbage"})
     n2.store.prepare(batch)
     n2.store.write(batch)
     assert not acts_alone(n2.crash_and_restart(start=3, seeds=["n1"]))

@@ -1,6 +1,6 @@
 """A corrupt member record on disk is logged, and gossip restores it."""
 
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from tests.replica.manual_replica import ManualReplica, run
 
 
@@ -8,7 +8,7 @@ def test_corrupt_member_record_is_logged_and_relearned() -> None:
     n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
     run([n1, n2], 100)
     [(name, _)] = n1.store.scan_meta("member/")
-    batch = Batch(meta={name: b"garbage"})
+    batch = CommitBatch(meta={name: b"garbage"})
     n1.store.prepare(batch)
     n1.store.write(batch)
     restarted = n1.crash_and_restart(start=2)

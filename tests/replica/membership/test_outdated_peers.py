@@ -8,7 +8,7 @@ from msgspec import structs
 from kvgossip.config import FEATURES_MIN
 from kvgossip.replica.bootstrap.bootstrap_peers import SOURCE_TIMEOUT_MS
 from kvgossip.replica.membership.outdated_peers import SILENT_MS_MAX
-from kvgossip.wire.messages import Hello, MemberNews, Record
+from kvgossip.wire.messages import Hello, MemberNews, MemberRecord
 from tests.replica.manual_replica import ManualReplica, kv, run, with_tuning
 
 
@@ -128,7 +128,7 @@ def test_downgraded_member_is_ignored_but_counted_until_it_is_forgotten(pair):
 def test_member_known_from_gossip_is_expected_but_not_live(old, pair):
     node, peer = pair
     member = replace(table(old).local_member, features=FEATURES_MIN - 1)
-    node.receive(peer, MemberNews(records=(Record(member, table(old).claim),), claims=()))
+    node.receive(peer, MemberNews(records=(MemberRecord(member, table(old).claim),), claims=()))
     assert (named(node), log_count(node)) == ([old.address], 1)
     assert [each.address for each in table(node).live()] == [peer.address]
     assert len(table(node).expected_members()) == len(table(node).counted_members()) == 2
@@ -167,7 +167,7 @@ def test_tombstone_gc_waits_for_an_outdated_member(old):
     node, peer = nodes = [ManualReplica(name, seeds=["n1"], tuning=tuning) for name in ("n1", "n2")]
     run(nodes, 5_000)
     member = replace(table(old).local_member, features=FEATURES_MIN - 1)
-    node.receive(peer, MemberNews(records=(Record(member, table(old).claim),), claims=()))
+    node.receive(peer, MemberNews(records=(MemberRecord(member, table(old).claim),), claims=()))
     node.write(kv("a"), None)
     run(nodes, 30_000)
     assert all(each.replica.rows.get(kv("a")) is not None for each in nodes)

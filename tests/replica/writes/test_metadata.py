@@ -9,13 +9,13 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import ReplicaId
 from kvgossip.replica.writes.metadata import META_CLOCK, ClockRecord
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.memory import MemoryStore
 
 
 def store_with(records: dict[str, bytes], store: MemoryStore | None = None) -> MemoryStore:
     store = store or MemoryStore(1)
-    batch = Batch(meta=dict(records))
+    batch = CommitBatch(meta=dict(records))
     store.prepare(batch)
     store.write(batch)
     store.publish(batch)

@@ -294,7 +294,7 @@ def test_a_node_on_an_emptied_directory_does_not_talk_to_itself() -> None:
     wiped.commit()
     wiped.meet(n3)
     old_self = n2.replica.local_member.record()
-    record = messages.Record(old_self, MemberClaim(old_self.generation))
+    record = messages.MemberRecord(old_self, MemberClaim(old_self.generation))
     wiped.receive(n3, messages.MemberAck2((record,), ()))
     assert all(send.to != wiped.address for send in wiped.sends)
     run([n1, wiped, n3], 15_000)

@@ -24,7 +24,7 @@ from kvgossip.runtime.disk.disk_writer import PAUSE_S, StoreWriter
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
 from kvgossip.runtime.writes.write_batcher import STAGED_WRITES_MAX
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.sqlite import commits, database
 from tests.client.conftest import connect, loop  # noqa: F401
@@ -326,7 +326,7 @@ def test_the_time_of_a_stall(monkeypatch, timeout_s, submitted_s, checked_s, sta
     )
     for now_s in submitted_s:
         manual.advance_to(now_s)
-        writer.submit(Batch([], {}, []))
+        writer.submit(CommitBatch([], {}, []))
     assert len(manual.timers) <= 1, "commits share a timer"
     for now_s in checked_s:
         manual.advance_to(now_s)
@@ -342,7 +342,7 @@ def test_a_commit_that_waits_for_a_fold_stalls_only_when_the_fold_does(
     manual.now_s = 1.0
 
     def wait(*_):
-        writer.submit(Batch([], {}, []))
+        writer.submit(CommitBatch([], {}, []))
         for now_s in range(2, 40):
             if now_s <= 25:
                 store._database.renew_view()

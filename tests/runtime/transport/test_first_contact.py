@@ -19,7 +19,7 @@ from kvgossip.runtime.transport import (
     websocket,
 )
 from kvgossip.runtime.transport.dial_scheduler import CONCURRENT_DIALS_MAX, OVERLAP_SPACING_S
-from kvgossip.runtime.transport.handshake import Handshake, PeerHello, TlsMode
+from kvgossip.runtime.transport.handshake import LinkHandshake, PeerHello, TlsMode
 from kvgossip.runtime.transport.websocket import HELLO_HEADER, PEER_PATH, DialedSocket, PeerSocket
 from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, run_with_two, wait_ticks
 from tests.waiting import until_async
@@ -64,7 +64,7 @@ def test_the_hello_travels_in_the_upgrade_unless_the_acceptor_ignores_it(
 
 def test_replayed_upgrade_and_proof_are_rejected() -> None:
     local = PeerHello("test", Address("127.0.0.1:9"), bytes(16), TlsMode.PLAIN.nonce_prefix.ljust(32))
-    handshake = Handshake(
+    handshake = LinkHandshake(
         local, ClusterSecret.derive("test", b"a secret for this test").handshake_key, is_dialer=True
     )
     headers = {HELLO_HEADER: b64encode(handshake.start() or b"").decode()}

@@ -22,7 +22,7 @@ from kvgossip.replica.interface.status import MemberAckStatus, MemberStatus, Wri
 from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.operations import Condition
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.wire.codec import encode
 from kvgossip.wire.messages import RumorId, RumorIds
 from tests.replica.membership.swim.tables import member
@@ -503,7 +503,7 @@ def test_clock_must_not_drop_a_dot_or_omit_a_stored_one() -> None:
     script = ScriptedHistory(NodeClockIsHonest)
     script.persist(1, {KV: kv(A1, 10, b"a")}, A1)
     script.oracle.disks["n1"].clock = clock(A1, A2)
-    regressed = Batch(meta={CLOCK_RECORD: encode_clock(clock(A1))})
+    regressed = CommitBatch(meta={CLOCK_RECORD: encode_clock(clock(A1))})
     durable = script.oracle.apply("n1", regressed)
     with expect_violation("NodeClockIsHonest"):
         script.checker.on_durable(durable)
@@ -618,10 +618,10 @@ def test_previously_corrected_node_may_be_corrected_by_a_single_peer() -> None:
     script = ScriptedHistory(WrongClocksAreCorrected)
     script.checker.on_event("n1", clock_wrong(heard=2))
     script.checker.on_event("n1", clock_wrong(heard=1))
-    script.oracle.apply("n1", Batch(meta={CORRECTION_RECORD: b"-9000000"}))
+    script.oracle.apply("n1", CommitBatch(meta={CORRECTION_RECORD: b"-9000000"}))
     script.restart(1)
     script.checker.on_event("n1", clock_wrong(heard=1))
-    script.oracle.apply("n1", Batch(meta={CORRECTION_RECORD: None}))
+    script.oracle.apply("n1", CommitBatch(meta={CORRECTION_RECORD: None}))
     script.restart(1)
     with expect_violation("WrongClocksAreCorrected"):
         script.checker.on_event("n1", clock_wrong(heard=1))

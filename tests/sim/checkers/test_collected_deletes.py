@@ -8,7 +8,7 @@ from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.counter_shards import CounterShard
 from kvgossip.model.crdt.expiry import Expiry
 from kvgossip.model.gc.horizon import GcHorizon
-from kvgossip.store.interface import Batch, RowChange
+from kvgossip.store.interface import CommitBatch, RowChange
 from tests.sim.scripted_history import KV, ScriptedHistory, clock, dot, kv
 from tests.simulation.checkers.collected_deletes import HorizonsCoverDeletes
 from tests.simulation.clients.counter_clients import COUNTER_KEYS
@@ -24,12 +24,12 @@ def horizon(number: int, *dots: Dot) -> GcHorizon:
     return GcHorizon(number, clock(*dots), Stamp(9))
 
 
-def commit(run: ScriptedHistory, node: int, batch: Batch) -> None:
+def commit(run: ScriptedHistory, node: int, batch: CommitBatch) -> None:
     run.checker.on_durable(run.oracle.apply(f"n{node}", batch))
 
 
 def hear(run: ScriptedHistory, node: int, latest: GcHorizon) -> None:
-    commit(run, node, Batch(meta={LATEST_HORIZON_RECORD: latest.encode()}))
+    commit(run, node, CommitBatch(meta={LATEST_HORIZON_RECORD: latest.encode()}))
 
 
 def deleted() -> ScriptedHistory:
@@ -41,7 +41,7 @@ def deleted() -> ScriptedHistory:
 
 def collect(run: ScriptedHistory, *seen: Dot) -> ScriptedHistory:
     removal = RowChange(KV, 0, None, None, 0)
-    commit(run, 1, Batch([removal], meta={GC_HORIZON_RECORD: horizon(2, *seen).encode()}))
+    commit(run, 1, CommitBatch([removal], meta={GC_HORIZON_RECORD: horizon(2, *seen).encode()}))
     return run
 
 
@@ -77,7 +77,7 @@ def test_a_deleted_counter_that_has_expired_is_reported_only_if_its_ttl_is_exten
     run = ScriptedHistory(HorizonsCoverDeletes)
     run.persist(3, {key: CounterEntry(None, (shard,), Expiry(WRITE, Stamp(1), 4, Stamp(0)))}, WRITE)
     run.persist(1, {key: CounterEntry(TOMBSTONE, (shard.after_reset(),), None)}, DELETE)
-    commit(run, 1, Batch([RowChange(key, 0, None, None, 0)], meta={GC_HORIZON_RECORD: latest.encode()}))
+    commit(run, 1, CommitBatch([RowChange(key, 0, None, None, 0)], meta={GC_HORIZON_RECORD: latest.encode()}))
     hear(run, 3, latest)
     run.persist(3, {}, DELETE)
     extended = CounterEntry(None, (shard,), Expiry(dot(3, 2), Stamp(1), 6, Stamp(0)))

@@ -8,7 +8,7 @@ from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import key_hash
 from kvgossip.model.ids import Key
-from kvgossip.store.interface import Batch, RowChange
+from kvgossip.store.interface import CommitBatch, RowChange
 from tests.sim.scripted_history import KV, MV, ScriptedHistory, dot, kv, mv, seen
 from tests.simulation.checkers.deletes import LiveValuesStay
 from tests.simulation.world.checker import Violation
@@ -29,7 +29,7 @@ def history_with_value(key: Key, expires_ms: int) -> ScriptedHistory:
 
 
 def remove(script: ScriptedHistory, node: str, key: Key) -> None:
-    batch = Batch()
+    batch = CommitBatch()
     old_digest = script.oracle.disks[node].row_digests[key]
     batch.changes.append(RowChange(key, key_hash(0, key), None, None, old_digest))
     script.checker.on_durable(script.oracle.apply(node, batch))

@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError, StoreFullError
 from kvgossip.lab.sim.scheduler import SECOND, Scheduler
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.memory import MemoryStore
 from tests.simulation.world.disk import SimDisk
 from tests.simulation.world.fault import Fault, FaultCounts
@@ -18,7 +18,7 @@ class DiskHarness:
     def __init__(self, seed: int = 1) -> None:
         self.scheduler = Scheduler()
         self.injected = FaultCounts()
-        self.durable: list[Batch] = []
+        self.durable: list[CommitBatch] = []
         self.reports: list[StoreError | None] = []
         self.disk = SimDisk(
             MemoryStore(1), self.scheduler, Random(seed), self.injected, on_durable=self.durable.append
@@ -27,7 +27,7 @@ class DiskHarness:
 
     def commit(self, name: str) -> None:
         """Begin a commit; it is cached by 200 µs, durable at 1,020 to 1,200, reported by 1,700."""
-        batch = Batch(meta={name: b"1"})
+        batch = CommitBatch(meta={name: b"1"})
         self.disk.store.prepare(batch)
 
         def report(error: StoreError | None) -> None:

@@ -16,7 +16,7 @@ from kvgossip.replica.reads.range_delete import CollectionDelete, PrefixDelete
 from kvgossip.replica.reads.scan import Scan
 from kvgossip.replica.reads.view import read_view
 from kvgossip.replica.writes.operations import Change
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.memory import MemoryStore
 from tests.simulation.checkers.collected_deletes import HorizonsCoverDeletes
 from tests.simulation.world.history import History
@@ -57,7 +57,7 @@ class ThreeNodeCluster(InstantCluster):
 
     # -- disks
 
-    def commit(self, node: InstantNode, batch: Batch) -> None:
+    def commit(self, node: InstantNode, batch: CommitBatch) -> None:
         super().commit(node, batch)
         name = node.profile.name
         if name not in self._oracle.disks:

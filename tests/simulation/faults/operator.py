@@ -16,7 +16,7 @@ from kvgossip.replica.interface.identity import META_GENERATION, META_REPLICA
 from kvgossip.replica.interface.results import LeaveResult
 from kvgossip.replica.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.replica.writes.writer_id import META_WRITER
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.memory import MemoryStore
 from tests.simulation.world.cluster import Cluster
 from tests.simulation.world.disk import copy_without
@@ -115,7 +115,7 @@ class Operator:
         if backup is not None:
             node.disk.store = backup.store
             # Imitate a restored backup, which has no identity and is flagged as restored.
-            batch = Batch(
+            batch = CommitBatch(
                 meta={**dict.fromkeys(META_NOT_IN_BACKUP), META_DISCOVERY: DiscoveryRecord.RESTORED.value}
             )
             node.disk.store.prepare(batch)

@@ -17,7 +17,7 @@ from kvgossip.model.ids import Address, Key
 from kvgossip.replica.interface.effects import Commit, Done, Event, MemberEvent, Notify, Now, Send, Visible
 from kvgossip.replica.membership.local_cluster import META_CLUSTER
 from kvgossip.replica.replica import Replica
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire.codec import decode
 from kvgossip.wire.handling import Lane
@@ -355,20 +355,22 @@ class Cluster:
         for checker in self.checkers:
             checker.on_read(node.name, key, None if entry is None else as_register(entry))
 
-    def _commit(self, node: SimNode, batch: Batch) -> None:
+    def _commit(self, node: SimNode, batch: CommitBatch) -> None:
         self.log(node, f"commit {len(batch.changes)} rows")
         node.disk.commit(batch, partial(self._finish_commit, node, node.start_count, batch))
         if node.on_next_commit is not None:
             action, node.on_next_commit = node.on_next_commit, None
             action()
 
-    def record_durable(self, node_name: str, batch: Batch) -> None:
+    def record_durable(self, node_name: str, batch: CommitBatch) -> None:
         self.trace.record(self.scheduler.now_us, node_name, f"durable {len(batch.changes)} rows")
         durable = self.oracle.apply(node_name, batch)
         for checker in self.checkers:
             checker.on_durable(durable)
 
-    def _finish_commit(self, node: SimNode, start_count: int, batch: Batch, error: StoreError | None) -> None:
+    def _finish_commit(
+        self, node: SimNode, start_count: int, batch: CommitBatch, error: StoreError | None
+    ) -> None:
         # Ignore the outcome of a commit that began before the node's last restart.
         if node.start_count != start_count:
             return

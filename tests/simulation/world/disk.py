@@ -26,7 +26,7 @@ from kvgossip.lab.sim.scheduler import Scheduler
 from kvgossip.model.digest import key_hash
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT
 from kvgossip.model.ids import Key
-from kvgossip.store.interface import Batch, RowChange
+from kvgossip.store.interface import CommitBatch, RowChange
 from kvgossip.store.memory import MemoryStore
 from tests.simulation.world.fault import Fault, FaultCounts
 
@@ -51,7 +51,7 @@ class _CommitState(Enum):
 
 @dataclass(slots=True)
 class _PendingCommit:
-    batch: Batch
+    batch: CommitBatch
     report: OnCommitted
     state: _CommitState = _CommitState.STAGED
     error: StoreError | None = None
@@ -66,7 +66,7 @@ class SimDisk:
         scheduler: Scheduler,
         rng: Random,
         injected: FaultCounts,
-        on_durable: Callable[[Batch], None],
+        on_durable: Callable[[CommitBatch], None],
     ) -> None:
         self.store = store
         self.sync_us = SYNC_US
@@ -92,7 +92,7 @@ class SimDisk:
         """True if the outcome of a commit is unknown: nothing more can be stored before a restart."""
         return self._pending is not None and self._pending.state is _CommitState.IN_DOUBT
 
-    def commit(self, batch: Batch, report: OnCommitted) -> None:
+    def commit(self, batch: CommitBatch, report: OnCommitted) -> None:
         """Begin to store ``batch``. Unless a crash comes first, ``report`` is called with the outcome."""
         assert self._pending is None, "a second commit before the first was answered"
         pending = self._pending = _PendingCommit(batch, report)
@@ -103,7 +103,7 @@ class SimDisk:
         self._scheduler.after(durable_us, partial(self._sync, pending))
         self._scheduler.after(reported_us, partial(self._report, pending))
 
-    def accept_snapshot(self, batch: Batch) -> None:
+    def accept_snapshot(self, batch: CommitBatch) -> None:
         """Make a snapshot durable at once, or raise ``StoreFullError``. No commit is in flight."""
         assert self._pending is None, "a snapshot is ingested during a commit"
         if self.is_full:

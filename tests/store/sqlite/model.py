@@ -15,7 +15,7 @@ from kvgossip.model.digest import key_hash
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.gc.deadline import TOMBSTONE_BIT
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.store.interface import HASH_MAX, Batch, Store
+from kvgossip.store.interface import HASH_MAX, CommitBatch, Store
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.sqlite.store import SqliteStore
 from tests.store.rows import SEED, change, commit, key, removal
@@ -68,8 +68,8 @@ class Pair:
                 changes[-1].old_gc_deadline = old.gc_deadline if old else 0
                 changes[-1].gc_deadline = rng.choice([0, 1, 2, 3, TOMBSTONE_BIT + 1])
             meta = {f"{rng.randrange(4)}": rng.choice([None, b"a", b"b"])}
-            commit(self.store, Batch(changes, meta))
-            commit(self.model, Batch(changes, meta))
+            commit(self.store, CommitBatch(changes, meta))
+            commit(self.model, CommitBatch(changes, meta))
 
     def image(self) -> Path:
         """Return a copy of the directory, as a kill would leave it."""

@@ -11,7 +11,7 @@ import pytest
 
 from kvgossip.model.ids import Key
 from kvgossip.store.directory.files import used_bytes
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.sqlite import commits, folds, space
 from kvgossip.store.sqlite.space import GARBAGE_BYTES_MIN, URGENT_BYTES, CompactionPolicy
 from tests.store.rows import commit, put, removal
@@ -33,7 +33,7 @@ def test_overwritten_values_are_gone_from_every_file(pair: Pair) -> None:
         if turn < 28:
             store.fold()
     names = rng.sample(sorted(current), 100)
-    commit(store, Batch([removal(store, name) for name in names]))
+    commit(store, CommitBatch([removal(store, name) for name in names]))
 
     def stored() -> set[bytes]:
         return set(re.findall(rb"<\d+\.\d+>", b"".join(read_files(store.path).values())))
@@ -74,7 +74,7 @@ def test_churn_does_not_count_more_garbage_than_the_file_holds(pair: Pair) -> No
     for _ in range(5):
         put(store, **dict.fromkeys(names, bytes(1_000)))
         store.fold()
-        commit(store, Batch([removal(store, name) for name in names]))
+        commit(store, CommitBatch([removal(store, name) for name in names]))
         store.fold()
     assert 200_000 <= store.garbage_bytes <= store._database.file_bytes()
     put(store, **{name * 2: bytes(1_000) for name in names})
@@ -156,7 +156,7 @@ def test_values_that_no_fold_erased_are_gone_from_reused_pages_too(
         if is_key:
             put(store, **{f"{name}".ljust(980, "k"): b"x"})
         else:
-            commit(store, Batch([], {f"{name}": bytes(4_070)}))
+            commit(store, CommitBatch([], {f"{name}": bytes(4_070)}))
         store.fold()
     delete_without_erasing(pair, monkeypatch, 40)
     rows, meta = everything(store)[0], store._view.read_meta()

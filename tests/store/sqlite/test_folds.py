@@ -12,7 +12,7 @@ import pytest
 
 from kvgossip.model.ids import Key
 from kvgossip.store.directory.files import DATABASE
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.sqlite import commits, database, folds, tables
 from kvgossip.store.sqlite.checksums import SUMS, WAL, PageChecksums
 from kvgossip.store.sqlite.journal import FILES
@@ -89,7 +89,7 @@ def test_the_wal_stays_bounded_when_large_values_come_and_go(pair: Pair, wal_siz
     store, sizes = pair.store, wal_sizes
     put(store, **{f"{name}": bytes(250_000) for name in range(100)})
     store.fold()
-    commit(store, Batch([removal(store, f"{name}") for name in range(100)]))
+    commit(store, CommitBatch([removal(store, f"{name}") for name in range(100)]))
     store.compact()
     assert sum(sizes) > 40_000_000
     assert max(sizes) < 2 * database.STEP_BYTES
@@ -117,7 +117,7 @@ def test_a_fold_erases_only_a_bounded_part_of_what_it_frees(
     store.fold()
     wal_sizes.clear()
     put(store, **{f"{name}": b"tombstone" for name in range(20)})
-    commit(store, Batch([removal(store, f"{name}") for name in range(20, 40)]))
+    commit(store, CommitBatch([removal(store, f"{name}") for name in range(20, 40)]))
     store.fold()
     assert sum(wal_sizes) < 800_000
     assert store.garbage_bytes > 3_900_000
@@ -146,7 +146,7 @@ def test_statements_fit_an_old_library(pair: Pair) -> None:
     put(store, **dict.fromkeys(names, b"x"))
     store.fold()
     assert store.get_many([key(name) for name in names]) == [b"x"] * len(names)
-    commit(store, Batch([removal(store, name) for name in names[1:]]))
+    commit(store, CommitBatch([removal(store, name) for name in names[1:]]))
     store.compact()
     store.check_invariants()
 
@@ -161,7 +161,7 @@ def test_only_one_connection_can_write(pair: Pair) -> None:
 def test_an_unpublished_batch_survives_a_compaction_and_a_close(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         put(store, a=b"1")
-        store.prepare(batch := Batch([change(store, "b", b"2")]))
+        store.prepare(batch := CommitBatch([change(store, "b", b"2")]))
         store.write(batch)
         store.compact()
         assert store.get(key("b")) is None

@@ -13,7 +13,7 @@ import pytest
 
 from kvgossip.errors import CommitRefusedError, EncodingError, OutcomeUnknownError, StoreError, StoreFullError
 from kvgossip.store.directory.files import DATABASE, INCOMING
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from kvgossip.store.sqlite import database, space, tables, transfer
 from kvgossip.store.sqlite.store import SqliteStore
 from kvgossip.store.sqlite.tables import PAGE_BYTES
@@ -58,7 +58,7 @@ def stream(pair: Pair) -> bytes:
     pair.commit(20)
     pair.store.fold()
     pair.commit(5)
-    commit(pair.model, Batch(meta=dict.fromkeys("0123") | OWN))
+    commit(pair.model, CommitBatch(meta=dict.fromkeys("0123") | OWN))
     return export(pair.store)
 
 
@@ -67,7 +67,7 @@ def target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[SqliteSt
     monkeypatch.setattr(transfer, "SYNC_BYTES", 30_000)
     monkeypatch.setattr(transfer, "SLOW_SYNC_S", 1e9)
     with opened(tmp_path / "target") as store:
-        commit(store, Batch(meta=dict(OWN)))
+        commit(store, CommitBatch(meta=dict(OWN)))
         yield store
 
 
@@ -97,10 +97,12 @@ def test_neither_local_records_nor_deleted_values_are_copied(pair: Pair, target:
     source = pair.store
     source._database.writer.execute("PRAGMA secure_delete = OFF")
     put(source, large=SECRET * 30_000, **{f"large {n}": SECRET * 40_000 for n in range(6)}, kept=b"value")
-    commit(source, Batch(meta={"replica": b"the source", "members": b"the source" * 1_000}))
+    commit(source, CommitBatch(meta={"replica": b"the source", "members": b"the source" * 1_000}))
     source.fold()
     source._database.writer.execute("PRAGMA secure_delete = OFF")
-    commit(source, Batch([removal(source, name) for name in ("large", *(f"large {n}" for n in range(6)))]))
+    commit(
+        source, CommitBatch([removal(source, name) for name in ("large", *(f"large {n}" for n in range(6)))])
+    )
     source.fold()
     with source._database.step() as connection:  # a new cell is at the start of the page's content
         connection.execute("INSERT INTO tree VALUES (-1, ?)", (SECRET,))
@@ -141,7 +143,7 @@ def test_a_kill_at_any_step_leaves_no_rows_or_all(
             if not outcomes[-1]:
                 assert (store.tree.root.row_count, dict(store.scan_meta(""))) == (0, OWN)
                 ingest(store, stream)
-            commit(store, Batch(meta={"taken": None}))
+            commit(store, CommitBatch(meta={"taken": None}))
             assert everything(store) == everything(pair.model)
     assert outcomes == sorted(outcomes)
     assert min(outcomes.count(False), outcomes.count(True)) >= 2

@@ -28,7 +28,7 @@ from kvgossip.replica.interface.results import Rejected, Result, Ticket, WriteOu
 from kvgossip.replica.replica import NodeProfile, Replica
 from kvgossip.replica.writes.operations import Write
 from kvgossip.runtime.settings import reported_tuning
-from kvgossip.store.interface import Batch, RowChange
+from kvgossip.store.interface import CommitBatch, RowChange
 from kvgossip.store.memory import MemoryStore
 from kvgossip.terminal.exit_code import CommandError
 
@@ -137,7 +137,7 @@ class SimulatedNode(Driver):
                 RowChange(key, key_hash(seed, key), entry_digest(seed, key, data), data, old_digest=None)
             )
         for node in self.cluster:
-            batch = Batch(list(changes))
+            batch = CommitBatch(list(changes))
             node.store.prepare(batch)
             node.store.write(batch)
             node.store.publish(batch)
@@ -187,13 +187,13 @@ class SimulatedNode(Driver):
     def is_dial_optional(self, peer: Address) -> bool:
         return self.replica.is_dial_optional(peer)
 
-    def begin_commit(self, batch: Batch) -> None:
+    def begin_commit(self, batch: CommitBatch) -> None:
         self.is_committing = True
         _, durable_us, reported_us = draw_commit_delays_us(self._rng)
         self._scheduler.after(durable_us, partial(self.store.write, batch))
         self._scheduler.after(reported_us, partial(self._handle_committed, batch))
 
-    def _handle_committed(self, batch: Batch) -> None:
+    def _handle_committed(self, batch: CommitBatch) -> None:
         self.is_committing = False
         self.replica.handle_committed(batch, self._now())
         if not self._has_committed:

@@ -106,7 +106,7 @@ class FullReplicaCluster(InstantCluster):
         """Send each node the member list from its neighbor, as a seed does for a joining node."""
         # So far, each node's member table contains only the node itself.
         members = [node.replica.members(self.now(node))[0].member for node in self.nodes]
-        records = [messages.Record(member, MemberClaim(member.generation)) for member in members]
+        records = [messages.MemberRecord(member, MemberClaim(member.generation)) for member in members]
         frames = [
             codec.encode(messages.MemberNews(tuple(records[start : start + RECORDS_AT_ONCE]), ()))
             for start in range(0, len(records), RECORDS_AT_ONCE)

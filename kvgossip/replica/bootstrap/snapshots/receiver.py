@@ -44,7 +44,7 @@ SLOW_LINK = "the link is slow"
 
 
 @dataclass(slots=True)
-class _Transfer:
+class _IncomingSnapshot:
     source: Address
     hello: Hello
     session: int
@@ -112,7 +112,7 @@ class SnapshotReceiver(Component):
         self._refusers: set[Address] = set()
         self._failure_count = 0
         self._is_closed = not profile.snapshot_rows_min or profile.serves_incomplete
-        self._transfer: _Transfer | None = None
+        self._transfer: _IncomingSnapshot | None = None
 
     # -- queries
 
@@ -255,7 +255,7 @@ class SnapshotReceiver(Component):
     def _is_compatible(self, hello: Hello) -> bool:
         return (hello.cluster, hello.digest_seed) == (self._cluster.identity.id, self._store.digest_seed)
 
-    def _fails_at_ms(self, transfer: _Transfer) -> int:
+    def _fails_at_ms(self, transfer: _IncomingSnapshot) -> int:
         """The source cannot resend a block, so one that was probably lost gets little time."""
         at_ms = transfer.advanced_ms + self._timeout_ms
         if transfer.is_complete or transfer.received_count >= transfer.at_risk_count:
@@ -276,10 +276,10 @@ class SnapshotReceiver(Component):
             self._effects.log("snapshot-canceled", peer=source, reason=str(error))
             self.close()
             return
-        self._transfer = _Transfer(source, hello, self._session, staged, now_ms, now_ms)
+        self._transfer = _IncomingSnapshot(source, hello, self._session, staged, now_ms, now_ms)
         self._ask(self._transfer, now_ms)
 
-    def _ask(self, transfer: _Transfer, now_ms: int) -> None:
+    def _ask(self, transfer: _IncomingSnapshot, now_ms: int) -> None:
         transfer.asked_ms = now_ms
         if not transfer.is_complete:
             count = transfer.received_count
@@ -288,7 +288,7 @@ class SnapshotReceiver(Component):
             request = SnapshotAsk(transfer.session, self._profile.zone, count, allowed_count)
             self._outbox.send(transfer.source, request)
 
-    def _stage(self, transfer: _Transfer, block: SnapshotBlock, now_ms: int) -> None:
+    def _stage(self, transfer: _IncomingSnapshot, block: SnapshotBlock, now_ms: int) -> None:
         transfer.checksum = chain_checksum(transfer.checksum, block.data)
         if transfer.checksum != block.checksum:
             raise EncodingError(f"block {block.index} is corrupt")
@@ -314,7 +314,7 @@ class SnapshotReceiver(Component):
         if transfer.received_count % BLOCKS_PER_REQUEST == 0:
             self._ask(transfer, now_ms)
 
-    def _handle_refusal(self, transfer: _Transfer) -> None:
+    def _handle_refusal(self, transfer: _IncomingSnapshot) -> None:
         self._offers.pop(transfer.source, None)
         self._refusers.add(transfer.source)
         if transfer.received_count:

@@ -61,7 +61,7 @@ def chain_checksum(previous: int, block: bytes) -> int:
 
 
 @dataclass(slots=True)
-class _Transfer:
+class _OutgoingSnapshot:
     session: int
     expires_ms: int = 0
     allowed_count: int = 0
@@ -96,7 +96,7 @@ class SnapshotSource(Component):
         self._is_complete = is_complete
         self._is_limited = is_limited
         self._timeout_ms = profile.tuning.exchange_timeout_ms * profile.tuning.exchange_tries_max
-        self._transfers: dict[Address, _Transfer] = {}
+        self._transfers: dict[Address, _OutgoingSnapshot] = {}
         self._finished: deque[tuple[Address, int]] = deque(maxlen=TRANSFERS_MAX)
         """The latest receivers, each with the time until which its last blocks may be in transit."""
 
@@ -119,7 +119,7 @@ class SnapshotSource(Component):
             if not self._may_begin(sender, request):
                 self._refuse(sender, request.session)
                 return
-            transfer = self._transfers[sender] = _Transfer(request.session)
+            transfer = self._transfers[sender] = _OutgoingSnapshot(request.session)
         elif self.is_link_slow(sender):
             self._cancel(sender, request.session)
             return
@@ -158,11 +158,11 @@ class SnapshotSource(Component):
         is_cheap = request.zone == zone and (zone != "" or not self._is_limited(sender))
         return is_cheap and self._profile.snapshot_rows_min > 0 and len(self._transfers) < TRANSFERS_MAX
 
-    def _can_send(self, transfer: _Transfer) -> bool:
+    def _can_send(self, transfer: _OutgoingSnapshot) -> bool:
         is_waiting_for_commit = transfer.export is None and self._group_commit.is_writing
         return transfer.sent_count < transfer.allowed_count and not is_waiting_for_commit
 
-    def _send_block(self, peer: Address, transfer: _Transfer, now_ms: int) -> None:
+    def _send_block(self, peer: Address, transfer: _OutgoingSnapshot, now_ms: int) -> None:
         store = self._store
         if transfer.export is None:
             if not self._is_complete() or not is_copyable(store.get_meta):

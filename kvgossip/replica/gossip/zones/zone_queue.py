@@ -160,7 +160,7 @@ class ZoneQueue:
         has_held = window is self.small_window and bool(self.held) and self._free_bytes(now_ms) > 0
         return has_held or self._next_unsent(window) is not None
 
-    def take_batch(self, window: SendWindow, now_ms: int) -> Batch:
+    def take_batch(self, window: SendWindow, now_ms: int) -> ZoneBatch:
         """Dequeue updates and read their entries. One that belongs to the other window moves there."""
         tuning = self._tuning
         entries: list[InlineEntry] = []
@@ -216,7 +216,7 @@ class ZoneQueue:
                 update.is_sent_inline = True
                 inline_updates.append(update)
             relay_to = update.relay_to
-        return Batch(inline_updates + offered_updates, tuple(entries), tuple(offers), budget.size)
+        return ZoneBatch(inline_updates + offered_updates, tuple(entries), tuple(offers), budget.size)
 
     def _end_order_if_due(self, now_ms: int) -> bool:
         """Return True if the backlog has just become a standing queue, and some entries now overtake it."""
@@ -375,7 +375,7 @@ class ZoneQueue:
 
 
 @dataclass(slots=True)
-class Batch:
+class ZoneBatch:
     updates: list[Update]
     """Those of ``entries`` and then those of ``offers``, which is the order that acks use."""
     entries: tuple[InlineEntry, ...]

@@ -164,7 +164,7 @@ class LagMeter:
         wall_ms = now_ms + self._wall_offset_ms
         overdue_before_ms = wall_ms - self._overdue_age_ms
         first_key, _ = job.updates[0]
-        if route is not Route.REPAIR and not _is_older(rows.get(first_key), overdue_before_ms):
+        if route is not ArrivalRoute.REPAIR and not _is_older(rows.get(first_key), overdue_before_ms):
             if self._stalls.has_missing_writes:
                 size = sum(len(key) + len(rows[key].data or b"") for key, _ in job.updates if key in rows)
                 self._stalls.record_new_writes(job.sender, size, now_ms)
@@ -184,7 +184,7 @@ class LagMeter:
         )
         if not isinstance(job.origin, RumorOrigin) and job.origin.delta_after:
             self._sources.record_delta(job.sender, job.origin.delta_remaining)
-        elif route is Route.REPAIR:
+        elif route is ArrivalRoute.REPAIR:
             self._sources.record_repair(job.sender, job.updates)
 
     def record_synced(self, peer: Address, at_ms: int) -> None:
@@ -406,7 +406,7 @@ class RowDeficit:
 # -- the route by which entries arrived
 
 
-class Route(Enum):
+class ArrivalRoute(Enum):
     RUMOR = auto()
     """New writes, spread by single-key rumors or between zones."""
     BATCH = auto()
@@ -415,16 +415,16 @@ class Route(Enum):
     """Differences that anti-entropy has found."""
 
 
-def route_of(job: MergeJob) -> Route:
+def route_of(job: MergeJob) -> ArrivalRoute:
     if not isinstance(job.origin, RumorOrigin):
-        return Route.REPAIR
+        return ArrivalRoute.REPAIR
     kind = push_kind(job.origin.sequence)
-    return Route.BATCH if kind is PushKind.BATCH else Route.RUMOR
+    return ArrivalRoute.BATCH if kind is PushKind.BATCH else ArrivalRoute.RUMOR
 
 
-def inline_bytes(route: Route, entry_sizes: list[int], tuning: Tuning) -> int:
+def inline_bytes(route: ArrivalRoute, entry_sizes: list[int], tuning: Tuning) -> int:
     """Return the total size of the entries that came in the message itself. Larger ones came in chunks."""
-    if route is Route.BATCH:
+    if route is ArrivalRoute.BATCH:
         return sum(entry_sizes)  # these have no offers
-    size_max = tuning.inline_bytes_max if route is Route.REPAIR else tuning.rumor_inline_bytes_max
+    size_max = tuning.inline_bytes_max if route is ArrivalRoute.REPAIR else tuning.rumor_inline_bytes_max
     return sum([size for size in entry_sizes if size <= size_max])

@@ -28,7 +28,7 @@ from kvgossip.replica.membership.border.routes import Routes
 from kvgossip.replica.membership.swim.indirect_probe import Probe
 from kvgossip.replica.membership.swim.member_rows import TrackedMember, addresses
 from kvgossip.replica.membership.swim.membership import Membership
-from kvgossip.wire.messages import MemberNews, Record
+from kvgossip.wire.messages import MemberNews, MemberRecord
 
 BORDER_SIZE = 3
 SILENT_TICKS = 2
@@ -198,7 +198,7 @@ class BorderRoles:
             self._send_own_record(sorted(inner, key=lambda peer: _rank(peer.member))[:1], now_ms)
 
     def _send_own_record(self, peers: list[TrackedMember], now_ms: int) -> None:
-        news = MemberNews((Record(self._table.local_member, self._table.claim),), claims=())
+        news = MemberNews((MemberRecord(self._table.local_member, self._table.claim),), claims=())
         for peer in peers:
             self._routes.test_link(peer.address, now_ms)
             self._outbox.send(peer.address, news)

@@ -29,7 +29,7 @@ REHASH_MS = 10_000
 
 
 @dataclass(slots=True)
-class _Route:
+class _FarRoute:
     direct_ms: int | None = None
     """When the last direct frame arrived, unless a send has failed since."""
     tried_ms: int | None = None
@@ -42,8 +42,8 @@ class _Route:
 class Routes:
     def __init__(self, table: MemberTable) -> None:
         self._table = table
-        self._routes: dict[Address, _Route] = {}
-        self._latest: _Route | None = None
+        self._routes: dict[Address, _FarRoute] = {}
+        self._latest: _FarRoute | None = None
         """The route that has last been given a detour."""
 
     # -- queries
@@ -124,11 +124,11 @@ class Routes:
 
     # -- details
 
-    def _route_of(self, address: Address) -> _Route | None:
+    def _route_of(self, address: Address) -> _FarRoute | None:
         route = self._routes.get(address)
         if address not in self._table.layout.far:
             return None
-        return route or self._routes.setdefault(address, _Route())
+        return route or self._routes.setdefault(address, _FarRoute())
 
     def _detour_to(
         self, peer: TrackedMember, path: Container[Address], *, may_transit: bool

@@ -22,7 +22,7 @@ from kvgossip.replica.clocks.clock_skew import ClockOffsets
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.replica.membership.swim.member_rows import TrackedMember
 from kvgossip.replica.membership.swim.membership import Membership
-from kvgossip.wire.messages import MEMBER_ITEMS_MAX, MemberNews, MemberTime, Record, ZoneSummary
+from kvgossip.wire.messages import MEMBER_ITEMS_MAX, MemberNews, MemberRecord, MemberTime, ZoneSummary
 
 ROLL_CALL_PROBES = 10
 """The duration of a roll call, in probe intervals."""
@@ -112,9 +112,9 @@ class ZoneSummaries:
             return
         if self._own_sent.get(peer.member.zone) != table.local_member.version:
             self._own_sent[peer.member.zone] = table.local_member.version
-            records.append(Record(table.local_member, table.claim))
+            records.append(MemberRecord(table.local_member, table.claim))
         if with_inner and (inner := self._take_next_inner(peer.member.zone)) is not None:
-            records.append(Record(inner.member, inner.claim))
+            records.append(MemberRecord(inner.member, inner.claim))
         if records:
             self._outbox.send(to, MemberNews(tuple(records), claims=()))
 

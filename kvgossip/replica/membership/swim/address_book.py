@@ -54,7 +54,7 @@ ReadMaxCounter = Callable[[ReplicaId], int]
 
 
 @dataclass(slots=True)
-class _Handshake:
+class _KnownAddress:
     """The identity of the peer at one address, and whether it has sent its report on this node."""
 
     identity: ReplicaInfo | None = None
@@ -75,7 +75,7 @@ class AddressBook:
 
     def __init__(self, outbox: Outbox, read_max_counter: ReadMaxCounter) -> None:
         self._outbox = outbox
-        self._handshakes: dict[Address, _Handshake] = {}
+        self._handshakes: dict[Address, _KnownAddress] = {}
         self._read_max_counter = read_max_counter
         self._replicas: dict[ReplicaId, _KnownReplica] = {}
         """The last two processes of each replica."""
@@ -148,7 +148,7 @@ class AddressBook:
 
         The first call for a peer's process also saves that report, and later calls repeat it.
         """
-        handshake = self._handshakes.setdefault(to, _Handshake())
+        handshake = self._handshakes.setdefault(to, _KnownAddress())
         identity = handshake.identity
         return Hello(
             local,
@@ -163,7 +163,7 @@ class AddressBook:
 
         Return True if this process was not previously known at ``sender``.
         """
-        handshake = self._handshakes.setdefault(sender, _Handshake())
+        handshake = self._handshakes.setdefault(sender, _KnownAddress())
         is_new = handshake.identity is None or not _is_same_process(handshake.identity, hello.sender)
         handshake.identity = hello.sender
         if is_new:

@@ -23,7 +23,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import Member
 from kvgossip.replica.interface.outbox import Outbox
-from kvgossip.wire.messages import Claim, MemberNews, Record
+from kvgossip.wire.messages import Claim, MemberNews, MemberRecord
 
 COALESCE_MS = 10
 """How long the first update waits, so that others can share its message."""
@@ -40,17 +40,17 @@ ChooseAddresses = Callable[[int], Sequence[Address]]
 
 @dataclass(slots=True)
 class _QueuedUpdate:
-    update: Record | Claim
+    update: MemberRecord | Claim
     replica: ReplicaId
     is_record: bool
     size_bytes: int
     transmit_count: int = 0
 
-    def is_replaced_by(self, newer: Record | Claim) -> bool:
+    def is_replaced_by(self, newer: MemberRecord | Claim) -> bool:
         """Return True if a newer update about the same member makes this one obsolete."""
-        if isinstance(newer, Record):
+        if isinstance(newer, MemberRecord):
             return True  # it has both the metadata and the state
-        if isinstance(self.update, Record):
+        if isinstance(self.update, MemberRecord):
             return False  # the metadata still has to spread
         # ``claim`` is the state and incarnation, without the node that asserts them. If A and B both suspect
         # a member, both updates are kept, because each is a confirmation.
@@ -74,12 +74,12 @@ class MemberUpdateQueue:
     def __len__(self) -> int:
         return sum(map(len, self._items.values()))
 
-    def add(self, update: Record | Claim) -> None:
-        replica = update.member.replica if isinstance(update, Record) else update.replica
+    def add(self, update: MemberRecord | Claim) -> None:
+        replica = update.member.replica if isinstance(update, MemberRecord) else update.replica
         if replica not in self._items and len(self._items) >= QUEUED_MEMBERS_MAX:
             del self._items[next(iter(self._items))]
         kept = [item for item in self._items.get(replica, []) if not item.is_replaced_by(update)]
-        queued = _QueuedUpdate(update, replica, isinstance(update, Record), item_bytes(update))
+        queued = _QueuedUpdate(update, replica, isinstance(update, MemberRecord), item_bytes(update))
         self._items[replica] = [*kept, queued]
 
     def clear(self) -> None:
@@ -117,7 +117,7 @@ class MemberUpdateQueue:
         self._drop_fully_transmitted(chosen, member_count)
         if not chosen:
             return None
-        records = tuple(item.update for item in chosen if isinstance(item.update, Record))
+        records = tuple(item.update for item in chosen if isinstance(item.update, MemberRecord))
         claims = tuple(item.update for item in chosen if isinstance(item.update, Claim))
         return MemberNews(records, claims)
 
@@ -149,7 +149,7 @@ class MemberUpdateQueue:
                 del self._items[replica]
 
 
-def item_bytes(item: Record | Claim) -> int:
+def item_bytes(item: MemberRecord | Claim) -> int:
     """Return an upper bound on the encoded size of ``item``."""
     return CLAIM_BYTES if isinstance(item, Claim) else record_bytes(item.member)
 

@@ -19,7 +19,7 @@ from kvgossip.model.member import Member, MemberClaim, MemberRow, MemberState
 from kvgossip.replica.interface.status import state_name
 from kvgossip.replica.membership.swim.phi_accrual import PhiHistory
 from kvgossip.replica.membership.swim.suspicion import Suspicion
-from kvgossip.wire.messages import Claim, Record
+from kvgossip.wire.messages import Claim, MemberRecord
 
 NO_REPLICA = ReplicaId(0)
 """Stands in for the accuser in a claim that is not a suspicion, or whose accuser is unknown."""
@@ -317,12 +317,12 @@ class MemberRows:
     def known(self) -> Iterator[TrackedMember]:
         return (peer for peer in self.peers.values() if not peer.is_forgotten)
 
-    def record_of(self, replica: ReplicaId) -> Record | None:
+    def record_of(self, replica: ReplicaId) -> MemberRecord | None:
         """Return a member's row as a wire message, or None if it is unknown or forgotten."""
         if replica == self.local_member.replica:
-            return Record(self.local_member, self.claim)
+            return MemberRecord(self.local_member, self.claim)
         peer = self.peers.get(replica)
-        return None if peer is None or peer.is_forgotten else Record(peer.member, peer.shared_claim)
+        return None if peer is None or peer.is_forgotten else MemberRecord(peer.member, peer.shared_claim)
 
     def take_unsaved(self) -> list[ReplicaId]:
         """Drain the members whose rows were added, changed or removed, and so must be stored again.

@@ -20,7 +20,7 @@ from kvgossip.model.member import EPHEMERAL_TAG, INNER_TAG, Member, MemberClaim,
 from kvgossip.replica.membership.swim.member_rows import NO_REPLICA, MemberRows, TrackedMember
 from kvgossip.replica.membership.swim.phi_accrual import PhiHistory
 from kvgossip.replica.membership.swim.suspicion import Suspicion
-from kvgossip.wire.messages import Claim, Record
+from kvgossip.wire.messages import Claim, MemberRecord
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ class MemberTable(MemberRows):
         stored_rows: Iterable[MemberRow],
         *,
         tuning: Tuning,
-        disseminate: Callable[[Record | Claim], None],
+        disseminate: Callable[[MemberRecord | Claim], None],
     ) -> None:
         super().__init__(local_member, stored_rows)
         self.clone_detected = False
@@ -86,7 +86,7 @@ class MemberTable(MemberRows):
 
     # -- merges
 
-    def merge_record(self, record: Record, now_ms: int) -> None:
+    def merge_record(self, record: MemberRecord, now_ms: int) -> None:
         member, claim = record.member, record.claim
         if member.replica == self.local_member.replica:
             self.handle_report_about_self(claim, version=member.version, member=member)
@@ -210,7 +210,7 @@ class MemberTable(MemberRows):
             self._is_leaving = False
         else:
             self._set_local_row(replace(local_member, version=self.local_member.version + 1), self.claim)
-        self._disseminate(Record(self.local_member, self.claim))
+        self._disseminate(MemberRecord(self.local_member, self.claim))
 
     def set_inner(self, *, is_inner: bool) -> None:
         local = self.local_member
@@ -251,7 +251,7 @@ class MemberTable(MemberRows):
         is_forged = member is not None and self._would_replace_own_record(member)
         if version > self.local_member.version or is_forged:
             self._set_local_row(replace(self.local_member, version=version + 1), self.claim)
-            self._disseminate(Record(self.local_member, self.claim))
+            self._disseminate(MemberRecord(self.local_member, self.claim))
 
     def take_clone_detected(self) -> bool:
         clone_detected, self.clone_detected = self.clone_detected, False
@@ -281,7 +281,7 @@ class MemberTable(MemberRows):
         self._set_local_row(self.local_member, refuted)
         self._disseminate(Claim(self.local_member.replica, refuted, suspected_by=NO_REPLICA))
 
-    def _add_member(self, record: Record, now_ms: int) -> None:
+    def _add_member(self, record: MemberRecord, now_ms: int) -> None:
         claim = record.claim
         if claim.state is MemberState.FORGOTTEN:
             return
@@ -301,7 +301,7 @@ class MemberTable(MemberRows):
         self._report_change("joined", peer)
         if peer.claim.is_present:
             self._report_change("alive", peer)
-        self._disseminate(Record(peer.member, peer.claim))
+        self._disseminate(MemberRecord(peer.member, peer.claim))
         if claim.state is MemberState.SUSPECT:
             self._merge_suspicion(peer, claim, NO_REPLICA, now_ms)
 
@@ -328,7 +328,7 @@ class MemberTable(MemberRows):
                 self._report_change("alive", peer)  # it is newly reachable at that address
         if is_notable:
             self._mark_unsaved(peer)
-            self._disseminate(Record(member, peer.shared_claim))
+            self._disseminate(MemberRecord(member, peer.shared_claim))
 
     def _merge_suspicion(
         self, peer: TrackedMember, claim: MemberClaim, accuser: ReplicaId, now_ms: int

@@ -150,7 +150,7 @@ class Membership:
         """Announce that this node is leaving, by gossip and to all live peers but far inner ones."""
         claim, local = self.table.leave(), self.table.local_member
         # A node may add this tag just before it leaves, too late for gossip.
-        records = (messages.Record(local, self.table.claim),) if EPHEMERAL_TAG in local.tags else ()
+        records = (messages.MemberRecord(local, self.table.claim),) if EPHEMERAL_TAG in local.tags else ()
         message = messages.MemberNews(records=records, claims=(claim,))
         live = self.table.live()
         for address in addresses(p for p in live if p.member.zone == local.zone or not p.member.is_inner):
@@ -164,7 +164,7 @@ class Membership:
         """
         local = self.table.local_member
         if local.redis is not None:
-            news = messages.MemberNews(records=(messages.Record(local, self.table.claim),), claims=())
+            news = messages.MemberNews(records=(messages.MemberRecord(local, self.table.claim),), claims=())
             for peer in peers:
                 if peer.zone == local.zone:
                     self._outbox.send(peer.peer, news)
@@ -377,7 +377,7 @@ class Membership:
         # Frames may be waiting unread behind a stall that has not been discounted yet.
         return min(now_ms, self._next_reconnect_ms + STALL_MS) - self._silent_since_ms
 
-    def _disseminate(self, update: messages.Record | messages.Claim) -> None:
+    def _disseminate(self, update: messages.MemberRecord | messages.Claim) -> None:
         """Queue a change of the table for gossip. If it is a suspicion, consider probing the suspect."""
         self.updates.add(update)
         if isinstance(update, messages.Claim) and update.claim.state is MemberState.SUSPECT:

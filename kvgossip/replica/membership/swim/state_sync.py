@@ -50,8 +50,8 @@ from kvgossip.wire.messages import (
     MemberAck2,
     MemberDigest,
     MemberNews,
+    MemberRecord,
     MemberSyn,
-    Record,
 )
 
 DIGEST_BYTES = 34
@@ -63,10 +63,10 @@ ROWS_PER_BUCKET = 2
 
 
 @dataclass(slots=True)
-class _Differences:
+class _TableDifferences:
     """What to send and to request after comparing another node's digests with the local table."""
 
-    records: list[Record] = field(default_factory=list)
+    records: list[MemberRecord] = field(default_factory=list)
     claims: list[Claim] = field(default_factory=list)
     to_request: list[ReplicaId] = field(default_factory=list)
     """The members whose records are newer on the other node."""
@@ -187,10 +187,10 @@ class MemberStateSync:
         local_digest = MemberDigest(table.local_member.replica, table.local_member.version, table.claim)
         return (local_digest, *map(_digest, peers)), is_complete
 
-    def _compare(self, digests: Sequence[MemberDigest], now_ms: int) -> _Differences:
+    def _compare(self, digests: Sequence[MemberDigest], now_ms: int) -> _TableDifferences:
         """Compare another node's digests with the table, and merge the newer claims among them."""
         table = self._table
-        differences = _Differences()
+        differences = _TableDifferences()
         for digest in digests:
             if digest.replica == table.local_member.replica:
                 self._compare_own_row(digest, differences)
@@ -200,7 +200,7 @@ class MemberStateSync:
                 differences.to_request.append(digest.replica)
         return differences
 
-    def _compare_own_row(self, digest: MemberDigest, differences: _Differences) -> None:
+    def _compare_own_row(self, digest: MemberDigest, differences: _TableDifferences) -> None:
         """Correct the other node's view of this node."""
         table = self._table
         # If the digest says that this node is suspect or down, this refutes it with a newer claim.
@@ -208,12 +208,12 @@ class MemberStateSync:
         local_version = (table.local_member.generation, table.local_member.version)
         remote_version = (digest.claim.generation, digest.version)
         if remote_version < local_version:
-            differences.records.append(Record(table.local_member, table.claim))
+            differences.records.append(MemberRecord(table.local_member, table.claim))
         elif table.claim.outranks(digest.claim):
             differences.claims.append(Claim(digest.replica, table.claim, suspected_by=NO_REPLICA))
 
     def _compare_row(
-        self, row: TrackedMember, digest: MemberDigest, differences: _Differences, now_ms: int
+        self, row: TrackedMember, digest: MemberDigest, differences: _TableDifferences, now_ms: int
     ) -> None:
         local_version = (row.member.generation, row.member.version)
         remote_version = (digest.claim.generation, digest.version)
@@ -221,7 +221,7 @@ class MemberStateSync:
         if remote_version > local_version:
             differences.to_request.append(digest.replica)
         elif sends_record:
-            differences.records.append(Record(row.member, row.shared_claim))
+            differences.records.append(MemberRecord(row.member, row.shared_claim))
         # A record includes its claim, so a newer claim is sent alone only if no record is.
         if row.shared_claim.outranks(digest.claim) and not sends_record:
             differences.claims.append(_newer_claim(row, digest))
@@ -229,14 +229,14 @@ class MemberStateSync:
             self._table.merge_claim(Claim(digest.replica, digest.claim, suspected_by=NO_REPLICA), now_ms)
             self._table.confirm(digest.replica)
 
-    def _unmentioned(self, mentioned: set[ReplicaId]) -> list[Record]:
+    def _unmentioned(self, mentioned: set[ReplicaId]) -> list[MemberRecord]:
         """Return the records that are missing from a complete SYN, most recently changed first."""
         table = self._table
         peers = [peer for peer in table.known() if peer.member.replica not in mentioned]
         peers.sort(key=lambda peer: -peer.change_sequence)
-        records = [Record(peer.member, peer.shared_claim) for peer in peers]
+        records = [MemberRecord(peer.member, peer.shared_claim) for peer in peers]
         if table.local_member.replica not in mentioned:
-            records.insert(0, Record(table.local_member, table.claim))
+            records.insert(0, MemberRecord(table.local_member, table.claim))
         return records
 
 
@@ -256,12 +256,12 @@ def _newer_claim(row: TrackedMember, digest: MemberDigest) -> Claim:
 
 
 def _truncate_to_fit(
-    records: Iterable[Record], claims: Iterable[Claim], budget: int
-) -> tuple[tuple[Record, ...], tuple[Claim, ...]]:
+    records: Iterable[MemberRecord], claims: Iterable[Claim], budget: int
+) -> tuple[tuple[MemberRecord, ...], tuple[Claim, ...]]:
     """Return as many records and claims as fit in ``budget`` bytes, giving priority to claims."""
     kept_claims = tuple(claims)[: budget // CLAIM_BYTES]
     budget -= len(kept_claims) * CLAIM_BYTES
-    kept: list[Record] = []
+    kept: list[MemberRecord] = []
     for record in records:
         size = record_bytes(record.member)
         if size <= budget:

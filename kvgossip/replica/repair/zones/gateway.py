@@ -71,7 +71,7 @@ class LocalRole:
         self._reachability = reachability
         self._gateway: Address | None = None
         """The gateway to which this node delegates, as of the last ``refresh_gateway``."""
-        self._requests: dict[str, _Request] = {}
+        self._requests: dict[str, _SyncRequest] = {}
         """The outstanding requests, at most one per zone."""
         self._retry_ms = 0
         """After a failed exchange with the gateway, no request starts another one before this."""
@@ -119,7 +119,7 @@ class LocalRole:
         request = self._requests.get(zone)
         if request is not None and not request.is_waiting_for_zone:
             return  # one is already active
-        self._requests[zone] = _Request(since_ms=now_ms, poll_ms=max(now_ms, self._retry_ms))
+        self._requests[zone] = _SyncRequest(since_ms=now_ms, poll_ms=max(now_ms, self._retry_ms))
         members = self._map.other_zones.get(zone, [])
         for member in self._rng.sample(members, min(PROBED_MAX, len(members))):
             self._outbox.send(member.address, PROBE)
@@ -128,7 +128,7 @@ class LocalRole:
         """Record that a frame arrived from ``zone``, and resume a request that was waiting for one."""
         request = self._requests.get(zone)
         if request is not None and request.is_waiting_for_zone:
-            self._requests[zone] = _Request(since_ms=now_ms, poll_ms=now_ms, zone_heard_ms=now_ms)
+            self._requests[zone] = _SyncRequest(since_ms=now_ms, poll_ms=now_ms, zone_heard_ms=now_ms)
         elif request is not None and request.zone_heard_ms is None:
             request.zone_heard_ms = now_ms
 
@@ -137,8 +137,8 @@ class LocalRole:
         if peer != self._gateway:
             return
         for request in self._requests.values():
-            if request.phase is _Phase.SYNCING_WITH_GATEWAY and at_ms >= request.since_ms:
-                request.phase = _Phase.READY_TO_ASK
+            if request.phase is _GatewayPhase.SYNCING_WITH_GATEWAY and at_ms >= request.since_ms:
+                request.phase = _GatewayPhase.READY_TO_ASK
                 request.poll_ms = at_ms  # due at once
 
     def handle_failed(self, peer: Address, now_ms: int) -> None:
@@ -151,7 +151,7 @@ class LocalRole:
     def handle_response(self, sender: Address, response: GatewayAnswer, now_ms: int) -> None:
         """Finish the request if the gateway has synced. If it has failed, decide whether to bypass it."""
         request = self._requests.get(response.zone)
-        if sender != self._gateway or request is None or request.phase is not _Phase.ASKING:
+        if sender != self._gateway or request is None or request.phase is not _GatewayPhase.ASKING:
             return
         request.last_response_ms = now_ms
         if response.outcome is GatewayOutcome.PENDING:
@@ -160,13 +160,13 @@ class LocalRole:
             self._finish(response.zone, now_ms, is_synced=True)
         elif request.zone_heard_ms is None:
             # The gateway failed, and this node has not heard from the zone either. Wait for a frame.
-            request.phase = _Phase.WAITING_FOR_ZONE
+            request.phase = _GatewayPhase.WAITING_FOR_ZONE
         elif self._was_zone_up_for_attempt(request.zone_heard_ms, request, now_ms):
             # The fault is in the gateway's own link to the zone, so bypass the gateway.
             self._finish(response.zone, now_ms, is_synced=False)
         else:
             # The zone may have come back only after the gateway's attempt, so ask for another one.
-            request.phase = _Phase.READY_TO_ASK
+            request.phase = _GatewayPhase.READY_TO_ASK
 
     def handle_timer(self, now_ms: int) -> None:
         for zone, request in list(self._requests.items()):
@@ -174,11 +174,11 @@ class LocalRole:
                 continue
             assert self._gateway is not None
             request.poll_ms = now_ms + POLL_MS
-            if request.phase is _Phase.SYNCING_WITH_GATEWAY:
+            if request.phase is _GatewayPhase.SYNCING_WITH_GATEWAY:
                 self._schedule_exchange(self._gateway, now_ms)
                 continue
-            if request.phase is _Phase.READY_TO_ASK:
-                request.phase = _Phase.ASKING
+            if request.phase is _GatewayPhase.READY_TO_ASK:
+                request.phase = _GatewayPhase.ASKING
                 request.first_sent_ms = request.last_response_ms = now_ms
             if now_ms >= request.last_response_ms + SILENT_TIMEOUTS * self._timeout_ms:
                 self._finish(zone, now_ms, is_synced=False)
@@ -193,7 +193,7 @@ class LocalRole:
         ]
         return min(deadlines, default=None)
 
-    def _was_zone_up_for_attempt(self, zone_heard_ms: int, request: _Request, now_ms: int) -> bool:
+    def _was_zone_up_for_attempt(self, zone_heard_ms: int, request: _SyncRequest, now_ms: int) -> bool:
         """Return True if the zone has been up for so long that its outage cannot explain the failure."""
         was_heard_before_attempt = zone_heard_ms <= request.first_sent_ms
         had_time_to_reconnect = now_ms - zone_heard_ms >= RECONNECT_TIMEOUTS * self._timeout_ms
@@ -246,7 +246,7 @@ class LocalRole:
             self._schedule_exchange(peer.address, now_ms)
 
 
-class _Phase(Enum):
+class _GatewayPhase(Enum):
     SYNCING_WITH_GATEWAY = auto()
     """The gateway may still lack data that this node had when the request was made."""
     READY_TO_ASK = auto()
@@ -258,13 +258,13 @@ class _Phase(Enum):
 
 
 @dataclass(slots=True)
-class _Request:
+class _SyncRequest:
     """A request that the gateway sync with one zone."""
 
     since_ms: int
     poll_ms: int
     """When to contact the gateway next."""
-    phase: _Phase = _Phase.SYNCING_WITH_GATEWAY
+    phase: _GatewayPhase = _GatewayPhase.SYNCING_WITH_GATEWAY
     first_sent_ms: int = 0
     """When the first ``GatewayAsk`` of the current ``ASKING`` phase was sent."""
     last_response_ms: int = 0
@@ -273,7 +273,7 @@ class _Request:
 
     @property
     def is_waiting_for_zone(self) -> bool:
-        return self.phase is _Phase.WAITING_FOR_ZONE
+        return self.phase is _GatewayPhase.WAITING_FOR_ZONE
 
 
 # -- the gateway's side

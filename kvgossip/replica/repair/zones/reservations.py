@@ -103,9 +103,9 @@ class ZoneReservations:
         reservation = self._running_with(peer)
         if reservation is None:
             return
-        if reservation.stage is _Stage.TRANSFERRING:
+        if reservation.stage is _ReservationStage.TRANSFERRING:
             reservation.cooldown_until_ms = now_ms + ENDED_TIMEOUTS * self._timeout_ms
-        reservation.stage = _Stage.ENDED
+        reservation.stage = _ReservationStage.ENDED
         # Backlogs may delay anti-entropy only for a limited time, which starts over after each exchange.
         self._backlogs.pop(peer.zone, None)
 
@@ -128,17 +128,21 @@ class ZoneReservations:
         if reservation is not None:
             reservation.timeout_at_ms = now_ms + IDLE_TIMEOUTS * self._timeout_ms
             if has_transferred:
-                reservation.stage = _Stage.TRANSFERRING
+                reservation.stage = _ReservationStage.TRANSFERRING
 
     def _running_with(self, peer: ZoneMember) -> _Reservation | None:
         """Return the reservation that ``peer`` holds, unless its exchange has ended."""
         reservation = self._reservations.get(peer.zone)
-        if reservation is None or reservation.peer != peer.address or reservation.stage is _Stage.ENDED:
+        if (
+            reservation is None
+            or reservation.peer != peer.address
+            or reservation.stage is _ReservationStage.ENDED
+        ):
             return None
         return reservation
 
 
-class _Stage(Enum):
+class _ReservationStage(Enum):
     COMPARING = auto()
     TRANSFERRING = auto()
     ENDED = auto()
@@ -151,19 +155,19 @@ class _Reservation:
     peer: Address
     timeout_at_ms: int
     """When the running exchange loses the reservation, unless another of its messages arrives."""
-    stage: _Stage = _Stage.COMPARING
+    stage: _ReservationStage = _ReservationStage.COMPARING
     cooldown_until_ms: int = 0
     """Set when a transfer ends. A further exchange that only compares neither extends nor cancels it."""
 
     @property
     def until_ms(self) -> int:
-        return self.cooldown_until_ms if self.stage is _Stage.ENDED else self.timeout_at_ms
+        return self.cooldown_until_ms if self.stage is _ReservationStage.ENDED else self.timeout_at_ms
 
     def renew(self, timeout_at_ms: int) -> None:
         """Extend the reservation, because another exchange with ``peer`` has opened."""
         self.timeout_at_ms = max(self.until_ms, timeout_at_ms)
-        if self.stage is _Stage.ENDED:
-            self.stage = _Stage.COMPARING
+        if self.stage is _ReservationStage.ENDED:
+            self.stage = _ReservationStage.COMPARING
 
 
 @dataclass(slots=True)

@@ -36,8 +36,8 @@ def member_claim(state: MemberState = ALIVE, *, incarnation: int = 0, generation
     return MemberClaim(Generation(generation), incarnation, state)
 
 
-def record(subject: Member, state: MemberState = ALIVE, *, incarnation: int = 0) -> messages.Record:
-    return messages.Record(subject, MemberClaim(subject.generation, incarnation, state))
+def record(subject: Member, state: MemberState = ALIVE, *, incarnation: int = 0) -> messages.MemberRecord:
+    return messages.MemberRecord(subject, MemberClaim(subject.generation, incarnation, state))
 
 
 def claim(
@@ -47,8 +47,8 @@ def claim(
     return messages.Claim(ReplicaId(number), state_claim, ReplicaId(by))
 
 
-def update_message(*updates: messages.Record | messages.Claim) -> messages.MemberNews:
-    records = tuple(item for item in updates if isinstance(item, messages.Record))
+def update_message(*updates: messages.MemberRecord | messages.Claim) -> messages.MemberNews:
+    records = tuple(item for item in updates if isinstance(item, messages.MemberRecord))
     return messages.MemberNews(records, tuple(item for item in updates if isinstance(item, messages.Claim)))
 
 

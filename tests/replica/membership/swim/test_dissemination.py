@@ -31,7 +31,7 @@ class QueueDriver:
         self.peers = [Address(f"n{i}:1") for i in range(peers)]
         self.queue = MemberUpdateQueue(TUNING, self.outbox, lambda count: self.peers[:count])
 
-    def add(self, *updates: messages.Record | messages.Claim) -> None:
+    def add(self, *updates: messages.MemberRecord | messages.Claim) -> None:
         for item in updates:
             self.queue.add(item)
 

@@ -294,7 +294,9 @@ def test_in_a_large_cluster_a_member_that_was_never_heard_is_probed_several_time
 ) -> None:
     node = SwimNode(1)
     for number in range(2, count + 1):
-        node.table.merge_record(messages.Record(member(number), MemberClaim(member(number).generation)), 0)
+        node.table.merge_record(
+            messages.MemberRecord(member(number), MemberClaim(member(number).generation)), 0
+        )
         if was_heard:
             node.membership.handle_peer_activity(ReplicaId(number), 0)
     probed = []
@@ -310,7 +312,9 @@ def test_in_a_large_cluster_a_member_that_was_never_heard_is_probed_several_time
 def test_newcomer_grace_is_granted_once_per_minute() -> None:
     node = SwimNode(1)
     for number in range(2, 200):
-        node.table.merge_record(messages.Record(member(number), MemberClaim(member(number).generation)), 0)
+        node.table.merge_record(
+            messages.MemberRecord(member(number), MemberClaim(member(number).generation)), 0
+        )
     first_ms: dict[ReplicaId, int] = {}
     repeated_ms = []
     for now_ms in range(0, 2 * NEWCOMER_GRACE_WINDOW_MS, 50):

@@ -139,7 +139,7 @@ def test_forged_later_generation_triggers_clone_detection() -> None:
     """The replica then takes a new ID, as it does for a real clone of its directory."""
     scenario = ByzantineCluster()
     forged = replace(scenario.victim.me, generation=Generation(9))
-    record = messages.Record(forged, MemberClaim(forged.generation))
+    record = messages.MemberRecord(forged, MemberClaim(forged.generation))
     absent_ms = scenario.absent_ms(lambda: scenario.send_to_all(messages.MemberNews((record,), ())), 10_000)
     assert scenario.victim.membership.table.clone_detected
     assert absent_ms == 0, "its address is the same, and it answers there"
@@ -162,7 +162,7 @@ def test_fake_members_cause_little_traffic_to_a_third_party() -> None:
             name=f"ghost-{number}",
             peer=THIRD_PARTY,
         )
-        fake_records.append(messages.Record(fake, MemberClaim(fake.generation)))
+        fake_records.append(messages.MemberRecord(fake, MemberClaim(fake.generation)))
     scenario.send_to_all(messages.MemberNews(tuple(fake_records), ()))
     scenario.cluster.run(60_000)
     sent = scenario.cluster.sent_to[THIRD_PARTY] / 60 / len(scenario.honest)
@@ -183,7 +183,7 @@ def fake_members(scenario: ByzantineCluster, first: int, count: int) -> messages
         fake = replace(
             scenario.faulty.me, replica=ReplicaId(10_000 + number), name=f"ghost-{number}", peer=address
         )
-        records.append(messages.Record(fake, MemberClaim(fake.generation)))
+        records.append(messages.MemberRecord(fake, MemberClaim(fake.generation)))
     return messages.MemberNews(tuple(records), ())
 
 
@@ -237,7 +237,7 @@ def test_a_hundred_thousand_invented_members_cost_one_node_a_bounded_amount_of_m
 def test_a_forged_record_of_a_live_node_that_moves_it_elsewhere_is_corrected() -> None:
     scenario = ByzantineCluster()
     moved = replace(scenario.victim.me, version=scenario.victim.me.version + 5, peer=THIRD_PARTY)
-    record = messages.Record(moved, MemberClaim(moved.generation))
+    record = messages.MemberRecord(moved, MemberClaim(moved.generation))
     assert scenario.absent_ms(lambda: scenario.send_to_all(messages.MemberNews((record,), ()))) == 0
     for node in scenario.honest:
         if node is not scenario.victim:

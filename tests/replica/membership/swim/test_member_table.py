@@ -33,14 +33,14 @@ class TableDriver:
     """A ``MemberTable`` and the updates that it has disseminated."""
 
     def __init__(self, *known: MemberRow, local_id: int = 1) -> None:
-        self.disseminated: list[messages.Record | messages.Claim] = []
+        self.disseminated: list[messages.MemberRecord | messages.Claim] = []
         self.table = MemberTable(
             member(local_id), known, tuning=Tuning(), disseminate=self.disseminated.append
         )
 
-    def merge(self, *updates: messages.Record | messages.Claim, now_ms: int = 0) -> TableDriver:
+    def merge(self, *updates: messages.MemberRecord | messages.Claim, now_ms: int = 0) -> TableDriver:
         for item in updates:
-            if isinstance(item, messages.Record):
+            if isinstance(item, messages.MemberRecord):
                 self.table.merge_record(item, now_ms)
             else:
                 self.table.merge_claim(item, now_ms)
@@ -296,8 +296,8 @@ def rows_of(driver: TableDriver) -> set[tuple[object, ...]]:
 @LAWS
 @given(st.lists(any_update, max_size=8), st.lists(any_update, max_size=8))
 def test_fingerprints_are_equal_exactly_where_tables_agree(
-    first_updates: list[messages.Record | messages.Claim],
-    second_updates: list[messages.Record | messages.Claim],
+    first_updates: list[messages.MemberRecord | messages.Claim],
+    second_updates: list[messages.MemberRecord | messages.Claim],
 ) -> None:
     left, right = TableDriver().merge(*first_updates), TableDriver().merge(*second_updates)
     assert (left.table.fingerprint == right.table.fingerprint) == (rows_of(left) == rows_of(right))
@@ -307,10 +307,12 @@ def test_fingerprints_are_equal_exactly_where_tables_agree(
 @LAWS
 @given(st.lists(any_update, max_size=8), st.randoms(use_true_random=False))
 def test_merging_updates_is_commutative_and_idempotent(
-    items: list[messages.Record | messages.Claim], random: object
+    items: list[messages.MemberRecord | messages.Claim], random: object
 ) -> None:
     """Excludes *down*, which each node decides for itself, and claims about unknown members."""
-    items = [item for item in items if isinstance(item, messages.Record) or item.claim.state is not DOWN]
+    items = [
+        item for item in items if isinstance(item, messages.MemberRecord) or item.claim.state is not DOWN
+    ]
     first = [record(member(number, generation=2, version=2)) for number in range(2, 5)]
     shuffled = [*items, *items]
     random.shuffle(shuffled)  # type: ignore[attr-defined]

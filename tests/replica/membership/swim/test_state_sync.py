@@ -98,7 +98,9 @@ def test_size_estimates_are_upper_bounds() -> None:
             tags=(tag,) * TAGS_MAX,
             troubles=(letter * HEALTH_PROBLEM_CHARS_MAX,) * HEALTH_PROBLEMS_MAX,
         )
-        encoded = codec.encode(messages.MemberNews((messages.Record(largest, replace(largest_claim)),), ()))
+        encoded = codec.encode(
+            messages.MemberNews((messages.MemberRecord(largest, replace(largest_claim)),), ())
+        )
         assert len(encoded) - empty <= record_bytes(largest)
 
 

@@ -25,7 +25,7 @@ from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Key, ReplicaId, is_history
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from tests.simulation.world.history import ClientWrite, is_non_register
 from tests.simulation.world.oracle.clock_difference import newly_covered_dots
 from tests.simulation.world.oracle.disk_view import CLOCK_RECORD, DiskView, DiskWrite, writes_in
@@ -109,7 +109,7 @@ class DiskOracle:
             entry = self._decode_cache[key, data] = as_register(decode_entry(key, data))
         return entry
 
-    def apply(self, node: str, batch: Batch) -> DurableBatch:
+    def apply(self, node: str, batch: CommitBatch) -> DurableBatch:
         """Record that ``batch`` has become durable on ``node``, and return its changes."""
         disk = self.disks[node]
         changes, removals = [], []

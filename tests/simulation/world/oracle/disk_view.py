@@ -15,7 +15,7 @@ from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.ids import Key, is_history
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import CommitBatch
 from tests.simulation.world.registers import Register
 
 CLOCK_RECORD, IDLE_WRITERS_RECORD = "clock", "clock-rest"
@@ -102,7 +102,7 @@ class DiskView:
     def has_row(self, key: Key) -> bool:
         return key in self.rows or key in self.non_registers
 
-    def apply_digests(self, batch: Batch) -> None:
+    def apply_digests(self, batch: CommitBatch) -> None:
         for change in batch.changes:
             self.root = (self.root + (change.digest or 0) - (change.old_digest or 0)) & DIGEST_MASK
             if change.data is None or change.digest is None:
