@@ -9,7 +9,7 @@ from kvgossip.runtime.listeners.listener import ClientListener
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.transport.websocket import bind
 
-_StartListener = Callable[[Node, socket.socket], Awaitable[ClientListener]]
+type _StartListener = Callable[[Node, socket.socket], Awaitable[ClientListener]]
 
 
 class ClientPorts:

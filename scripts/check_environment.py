@@ -36,8 +36,8 @@ def was_moved() -> bool:
 
 def is_ready() -> bool:
     """Whether the last installation finished, and no package has been added or removed since."""
-    stamp = VENV / ".ready"
-    return stamp.exists() and stamp.stat().st_mtime > PACKAGES.stat().st_mtime
+    timestamp = VENV / ".ready"
+    return timestamp.exists() and timestamp.stat().st_mtime > PACKAGES.stat().st_mtime
 
 
 def is_complete(metadata: Path) -> bool:

@@ -11,7 +11,7 @@ from random import Random
 
 from kvgossip.lab.local_cluster import NodeProcess
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp, stamp_at
+from kvgossip.model.causality.hlc import Timestamp, timestamp_at
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord, ClusterSecret
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -47,7 +47,9 @@ def key_of(number: int) -> Key:
 
 def entry_of(counter: int, body: bytes) -> bytes:
     """Encode a write by ``WRITER``. Its timestamp increases with ``counter``."""
-    return encode_entry(LwwRegister(Dot(WRITER, counter), Stamp(stamp_at(WALL_MS) + counter), Value(body)))
+    return encode_entry(
+        LwwRegister(Dot(WRITER, counter), Timestamp(timestamp_at(WALL_MS) + counter), Value(body))
+    )
 
 
 def _random_value(_: int, rng: Random) -> bytes:

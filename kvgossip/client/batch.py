@@ -30,7 +30,7 @@ _ESCAPED = re.compile(rb'[\x00-\x1f"\\]')
 """The bytes that JSON must escape, which makes each up to six times as long."""
 SMALL_BODY_BYTES_MAX = 32 << 10
 """A body of up to this size fits in the socket buffers, so it can be sent before reading the response."""
-BatchLine = tuple[bytes, ClientOperation]
+type BatchLine = tuple[bytes, ClientOperation]
 """The encoded form of an operation in a request body, and the operation itself."""
 
 

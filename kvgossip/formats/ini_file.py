@@ -17,7 +17,7 @@ from kvgossip.formats.env_file import read_env_file
 from kvgossip.formats.parsed import ImportFormatError, ParsedFile, ReadOptions, notice
 from kvgossip.formats.tree import Flattener, Member, Table
 
-_Sections = dict[str, list[Member]]
+type _Sections = dict[str, list[Member]]
 
 _TOP_LEVEL = "\0"
 """The section that holds the options before the first header, which ``configparser`` would reject."""

@@ -14,7 +14,7 @@ from kvgossip.formats import limits
 from kvgossip.formats.content_type import UTF_8_TEXT
 from kvgossip.formats.parsed import REPEATED, ImportFormatError, ParsedFile, ParsedKey, ReadOptions, notice
 
-_Shape = dict[str, "_Shape | None"]
+type _Shape = dict[str, "_Shape | None"]
 """The names in a table, each with the shape of its nested table, or None if it gave a key."""
 
 

@@ -21,7 +21,6 @@ from itertools import cycle, islice
 from pathlib import Path
 from random import SystemRandom
 from secrets import token_hex
-from types import MappingProxyType
 lazy from http.client import HTTPConnection, HTTPException
 
 import kvgossip
@@ -157,7 +156,7 @@ class LocalCluster:
         flags: Sequence[str] = (),
         joined: bool = True,
         has_secret: bool = True,
-        tuning: Mapping[str, object] = MappingProxyType({}),
+        tuning: Mapping[str, object] = frozendict(),
     ) -> None:
         """Configure ``count`` nodes without starting them.
 
@@ -278,7 +277,7 @@ def _is_free(port: int) -> bool:
     return False
 
 
-def _environment(tuning: Mapping[str, object] = MappingProxyType({})) -> dict[str, str]:
+def _environment(tuning: Mapping[str, object] = frozendict()) -> dict[str, str]:
     """Return a node's environment, with ``tuning`` applied and this package first on PYTHONPATH.
 
     Of the ``KVGOSSIP_`` variables, only tuning settings are inherited. The others, such as a certificate or

@@ -3,7 +3,7 @@
 A retry is deduplicated only on a node that has the record: the node that served the first request, and every
 node to which the record has replicated. Any other node applies the increment again.
 
-A record is an ordinary replicated row with a TTL, of the data type ``Kind.RECEIPT``.
+A record is an ordinary replicated row with a TTL, of the data type ``Kind.IDEMPOTENCY``.
 """
 
 from hashlib import sha256
@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgpack
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.ids import Key, Kind, ReplicaId
 
 IDEMPOTENCY_TTL_MS = 3_600_000
@@ -29,7 +29,7 @@ class IdempotencyRecord(NamedTuple):
     amount: int
     counter_value: int
     dot: Dot
-    stamp: Stamp
+    timestamp: Timestamp
     etag: str
     created: bool
     expires_ms: int
@@ -41,12 +41,14 @@ class IdempotencyRecord(NamedTuple):
 
     @staticmethod
     def decode(data: bytes) -> IdempotencyRecord:
-        amount, counter_value, writer, dot_counter, stamp, etag, created, expires_ms = msgpack.unpackb(data)
+        amount, counter_value, writer, dot_counter, timestamp, etag, created, expires_ms = msgpack.unpackb(
+            data
+        )
         dot = Dot(ReplicaId(writer), dot_counter)
-        return IdempotencyRecord(amount, counter_value, dot, Stamp(stamp), etag, created, expires_ms)
+        return IdempotencyRecord(amount, counter_value, dot, Timestamp(timestamp), etag, created, expires_ms)
 
 
 def idempotency_record_key(idempotency_key: str, key: Key) -> Key:
     """Return the row key of the record for a client's ``Idempotency-Key`` on an increment of ``key``."""
     hashed = sha256(key).hexdigest()[:_HASH_CHARS]
-    return Key(bytes([Kind.RECEIPT]) + idempotency_key.encode("ascii") + b"\0" + hashed.encode("ascii"))
+    return Key(bytes([Kind.IDEMPOTENCY]) + idempotency_key.encode("ascii") + b"\0" + hashed.encode("ascii"))

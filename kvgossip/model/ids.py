@@ -49,7 +49,7 @@ class Kind(IntEnum):
     """A multi-value register, which keeps concurrent writes as siblings."""
     SET = 3
     MAP = 4
-    RECEIPT = 5
+    IDEMPOTENCY = 5
     """An idempotency record (``model/idempotency_record.py``)."""
     RECORD = 6
     """One version of a key in its history. This kind and the next two are *history rows*.

@@ -6,7 +6,7 @@ tombstones, they are small, and never use the store's reserve.
 
 from kvgossip.model.ids import Key, Kind
 
-ROW_PREFIX = Key(bytes([Kind.RECEIPT]) + b"\x1faccount/")
+ROW_PREFIX = Key(bytes([Kind.IDEMPOTENCY]) + b"\x1faccount/")
 """No idempotency key starts with a control character, and no change marker with this one."""
 FULL_DISK_BYTES_MAX = 16 << 10
 """The largest change that a full disk admits."""

@@ -9,7 +9,7 @@ comes first becomes a standby. No wall clock is used.
 * A node that has restarted returns as the first standby. Its term is an exception: it is the number of
   members that have started since. In a rolling restart, the successor has thus had its turn, unless the
   master went first, so the role moves at most twice in any order.
-* A node that was paused, was unfit or has yielded the role returns as the last standby.
+* A node that was paused, was unhealthy or has yielded the role returns as the last standby.
 * A takeover is *provisional* until the node has heard from most of its zone. The minority of a partition
   therefore has a master too, but that one yields when the partition heals. A master that was cut off yields
   to its successor's later term.
@@ -26,7 +26,7 @@ from kvgossip.model.ids import Generation, ReplicaId
 from kvgossip.model.redis_offer import TERM_MAX, RedisRole
 
 LISTEN_MS = 2_000
-"""How long a fit node waits to learn of a master, after its start or a pause."""
+"""How long a healthy node waits to learn of a master, after its start or a pause."""
 REJOIN_MS = 10_000
 """How long a node that was cut off stays provisional. It may see its first peers before the real master."""
 
@@ -55,8 +55,8 @@ class ZoneView(NamedTuple):
 
 
 def choose_master(candidates: Iterable[Candidate]) -> Candidate | None:
-    fit = (candidate for candidate in candidates if candidate.role is not RedisRole.UNFIT)
-    return max(fit, key=_precedence, default=None)
+    healthy = (candidate for candidate in candidates if candidate.role is not RedisRole.UNFIT)
+    return max(healthy, key=_precedence, default=None)
 
 
 class MasterElection:
@@ -68,7 +68,7 @@ class MasterElection:
         self.is_informed = False
         self._expects_peers = expects_peers
         self._highest_term = 0
-        self._fit_since_ms: int | None = None
+        self._healthy_since_ms: int | None = None
         self._known: set[ReplicaId] = set()
         self._took_over_ms = 0
         self._cut_off_until_ms = 0
@@ -79,20 +79,26 @@ class MasterElection:
 
     def handle_pause(self) -> None:
         """Give up the role, because another member may have taken over unnoticed."""
-        self.role, self.is_informed, self._fit_since_ms = RedisRole.UNFIT, False, None
+        self.role, self.is_informed, self._healthy_since_ms = RedisRole.UNFIT, False, None
         self._is_first_role = self._elders is None
 
     def update(
-        self, replica: ReplicaId, preference: tuple[bool, ...], view: ZoneView, now_ms: int, *, is_fit: bool
+        self,
+        replica: ReplicaId,
+        preference: tuple[bool, ...],
+        view: ZoneView,
+        now_ms: int,
+        *,
+        is_healthy: bool,
     ) -> ReplicaId | None:
         """Update ``role`` and ``term``. Return the master, or None if there is none or it is unknown."""
         self._highest_term = max(self._highest_term, view.highest_term)
-        self._update_informed(view, now_ms, is_fit=is_fit)
+        self._update_informed(view, now_ms, is_healthy=is_healthy)
         if not _is_majority(len(view.silences_ms), view):
             self._cut_off_until_ms = now_ms + REJOIN_MS
         if not self.is_informed:
             return None
-        if not is_fit:
+        if not is_healthy:
             self.role, self._is_first_role = RedisRole.UNFIT, self._elders is None
         elif self._is_first_role and any(candidate.role.is_master for candidate in view.candidates):
             # Without a master, a change of the order would compete with a takeover that is under way.
@@ -132,18 +138,18 @@ class MasterElection:
         """Return True if this standby is new, and took its term before it had heard of an earlier one."""
         if self._is_first_role and self._elders is not None:
             return False
-        is_new = self._fit_since_ms is not None and now_ms < self._fit_since_ms + LISTEN_MS
+        is_new = self._healthy_since_ms is not None and now_ms < self._healthy_since_ms + LISTEN_MS
         unknown = (candidate for candidate in view.candidates if candidate.replica not in self._known)
         return is_new and self.role is RedisRole.STANDBY and any(other.term >= self.term for other in unknown)
 
-    def _update_informed(self, view: ZoneView, now_ms: int, *, is_fit: bool) -> None:
-        if not is_fit or self._fit_since_ms is None:
-            self._fit_since_ms = now_ms if is_fit else None
+    def _update_informed(self, view: ZoneView, now_ms: int, *, is_healthy: bool) -> None:
+        if not is_healthy or self._healthy_since_ms is None:
+            self._healthy_since_ms = now_ms if is_healthy else None
         self.is_informed = (
             self.is_informed
             or any(candidate.role.is_master for candidate in view.candidates)
             or not (self._expects_peers or view.silences_ms or view.absent_count)
-            or (self._fit_since_ms is not None and now_ms >= self._fit_since_ms + LISTEN_MS)
+            or (self._healthy_since_ms is not None and now_ms >= self._healthy_since_ms + LISTEN_MS)
         )
 
 

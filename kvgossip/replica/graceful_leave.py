@@ -50,7 +50,7 @@ The first peer that responded is queried in every round as well, so that its pro
 GOSSIP_ROUNDS = 2
 """For this many rounds, gossip may deliver the writes before anti-entropy starts."""
 
-_InstanceId = tuple[ReplicaId, Generation]
+type _InstanceId = tuple[ReplicaId, Generation]
 """One run of a peer's process."""
 _EMPTY_CLOCK = NodeClock()
 
@@ -239,7 +239,7 @@ class GracefulLeave(Component):
             leave.to_hand_over = leave.to_hand_over.join(NodeClock({writer: own_ranges}))
 
     def _may_stay(self, leave: _LeaveState, member: Member) -> bool:
-        is_leaving = STOPPING in member.troubles or _instance_id(member) in leave.leaving
+        is_leaving = STOPPING in member.health_problems or _instance_id(member) in leave.leaving
         return not is_leaving and member.peer != self._table.local_member.peer
 
     def _staying_members(self, leave: _LeaveState) -> list[Member]:
@@ -267,7 +267,9 @@ class GracefulLeave(Component):
             return []
         own_writes, lagging = NodeClock({writer: own_ranges}), []
         for member in (peer.member for peer in self._table.live()):
-            if not self._may_stay(leave, member) or causes(member.troubles, Reaction.DECLINES_SENTINEL):
+            if not self._may_stay(leave, member) or causes(
+                member.health_problems, Reaction.DECLINES_SENTINEL
+            ):
                 continue
             clock = leave.peer_clocks.get(_instance_id(member))
             if clock is None:
@@ -337,7 +339,8 @@ class HandoverEstimate:
         staying = [
             peer
             for peer in self._table.expected_members()
-            if STOPPING not in peer.member.troubles and peer.member.peer != self._table.local_member.peer
+            if STOPPING not in peer.member.health_problems
+            and peer.member.peer != self._table.local_member.peer
         ]
         clocks = [self._peer_clocks.get(peer.member.peer) for peer in staying if peer.is_live]
         if clocks:

@@ -257,9 +257,9 @@ class InboundDispatcher:
             case (
                 messages.ClockAsk()
                 | messages.ClockTold()
-                | messages.FrontierDraft()
-                | messages.FrontierCovered()
-                | messages.FrontierShare()
+                | messages.HorizonDraft()
+                | messages.HorizonCovered()
+                | messages.HorizonShare()
             ):
                 self._components.gc_coordinator.receive(sender, message, self._clock.corrected(now))
             case messages.ChannelPush() | messages.ChannelProbe() | messages.ChannelAck():

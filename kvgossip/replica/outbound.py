@@ -2,7 +2,7 @@
 
 from msgspec import structs
 
-from kvgossip.config import FRAME_BYTES_MAX, STAMP_MS_MAX
+from kvgossip.config import FRAME_BYTES_MAX, TIMESTAMP_MS_MAX
 from kvgossip.model.ids import Address
 from kvgossip.replica.components import Components
 from kvgossip.replica.interface.effects import Now, Send
@@ -74,7 +74,7 @@ class OutboundSender:
         # ``outgoing`` returns what may be sent now, given the state of the handshake with this peer.
         for ready in self._peers.handshake.outgoing(to, message):
             if isinstance(ready, _TIMESTAMPED):
-                ready = structs.replace(ready, wall_ms=min(now.wall_ms, STAMP_MS_MAX))
+                ready = structs.replace(ready, wall_ms=min(now.wall_ms, TIMESTAMP_MS_MAX))
                 if isinstance(ready, messages.Ack) and self._table.layout.large_zones:
                     zones = self._peers.summaries.summarize_for(to, now.monotonic_ms, ready.wall_ms)
                     ready = structs.replace(ready, zones=zones)

@@ -146,7 +146,7 @@ class ReplicaQueries:
     def members(self, now: Now) -> list[MemberStatus]:
         """Return the status of this node, followed by the other members sorted by name."""
         local, *others = member_statuses(self.peers.membership, now)
-        return [replace(local, member=replace(local.member, troubles=self.troubles)), *others]
+        return [replace(local, member=replace(local.member, health_problems=self.health_problems)), *others]
 
     def sample_member(self, now: Now) -> MemberStatus | None:
         """Return a random live and healthy peer, or None if there is none."""
@@ -178,12 +178,12 @@ class ReplicaQueries:
     # -- status and metrics
 
     @property
-    def troubles(self) -> tuple[str, ...]:
+    def health_problems(self) -> tuple[str, ...]:
         """This node's health problems: those last announced, plus the current state of its disk.
 
         Other nodes do not choose a member to serve requests while it has any.
         """
-        announced = self.peers.membership.table.local_member.troubles
+        announced = self.peers.membership.table.local_member.health_problems
         disk_problem = self.admission.health_problem
         return announced if disk_problem is None else tuple(sorted({*announced, disk_problem}))
 

@@ -195,7 +195,7 @@ class WriteLock:
 # -- the prefix of the Redis databases
 
 
-MARKER_KEY = Key(bytes([Kind.RECEIPT]) + RESERVED_PREFIX)
+MARKER_KEY = Key(bytes([Kind.IDEMPOTENCY]) + RESERVED_PREFIX)
 """Borrows the key type of idempotency records, which older releases replicate and no client can address."""
 MARKER_WRITE = Write(MARKER_KEY, Value(b""))
 SEARCHED_ROWS_MAX = 256

@@ -29,7 +29,7 @@ async def wait_for_backlog(node: Node, timeout_s: float, is_cancelled: Callable[
     while True:
         # The node clock identifies all writes that this node has now, so it fixes the goal of the pass.
         target_clock, pass_deadline_s = node.replica.status().clock, monotonic() + PASS_S
-        while STOPPING not in node.replica.troubles and (
+        while STOPPING not in node.replica.health_problems and (
             count := node.replica.graceful_leave.estimate.count_optimistically(target_clock)
         ):
             if monotonic() >= deadline_s or is_cancelled():

@@ -64,7 +64,7 @@ def _find_service_problems(node: Node) -> Iterator[Finding]:
     replica = node.replica
     if reason := not_ready_reason(node):
         yield Finding(HealthProblem.NOT_SERVING, reason)
-    yield from (_finding(problem) for problem in _ANNOUNCED if problem in replica.troubles)
+    yield from (_finding(problem) for problem in _ANNOUNCED if problem in replica.health_problems)
     if node.accounts.refuses_clients:
         yield _finding(HealthProblem.ACCOUNTS_SUSPENDED, node.accounts.problem)
     if activities := node.failing_activities():
@@ -85,7 +85,7 @@ def _find_disk_problems(node: Node) -> Iterator[Finding]:
         yield Finding(problem, detail, _STEERING if is_everywhere else Reaction.WARNS)
     if (lost_file := node.file_problem) is not None:
         yield Finding(HealthProblem.DISK_FAILED, f"cannot write to its disk: {lost_file}")
-    if problem is not HealthProblem.DISK_FULL and HealthProblem.DISK_FULL in replica.troubles:
+    if problem is not HealthProblem.DISK_FULL and HealthProblem.DISK_FULL in replica.health_problems:
         # Only the periodic measurement has seen it, and no write has failed yet.
         yield Finding(HealthProblem.DISK_FULL, DESCRIPTIONS[HealthProblem.DISK_FULL], _STEERING)
     if node.slow_commits.is_disk_slow:
@@ -160,4 +160,4 @@ def _finding(problem: HealthProblem, detail: str | None = None) -> Finding:
 
 def _are_all_disks_full(node: Node) -> bool:
     alive = [status.member for status in node.replica.members(node.now()) if status.state == "alive"]
-    return len(alive) > 1 and all(HealthProblem.DISK_FULL in member.troubles for member in alive)
+    return len(alive) > 1 and all(HealthProblem.DISK_FULL in member.health_problems for member in alive)

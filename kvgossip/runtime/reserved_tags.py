@@ -1,7 +1,7 @@
 """The tags that a node sets itself, to tell its peers facts that must not affect replication.
 
-Peers would avoid a node that gossiped its slow disk as a health problem (``Member.troubles``), while a tag
-changes nothing. The API omits these tags.
+Peers would avoid a node that gossiped its slow disk as a health problem (``Member.health_problems``), while a
+tag changes nothing. The API omits these tags.
 """
 
 from contextlib import suppress

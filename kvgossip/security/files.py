@@ -108,7 +108,7 @@ def _resolve_symlinks(path: Path) -> Path:
     return Path(os.path.realpath(path))
 
 
-FileSignatures = tuple[tuple[int, int, int] | None, ...]
+type FileSignatures = tuple[tuple[int, int, int] | None, ...]
 
 
 class WatchedFiles:

@@ -13,7 +13,7 @@ from kvgossip.security.auth.ledger import AccountChange, Edit, EditError, NotFou
 from kvgossip.service import operations
 from kvgossip.service.access import Permit
 from kvgossip.service.caller import Caller, check_ready
-from kvgossip.service.confirmation import Poll, LaggingMember, find_conflict
+from kvgossip.service.confirmation import LaggingMember, Poll, find_conflict
 from kvgossip.service.errors import OperationError, Reason
 
 CATCH_UP_S_MAX = 1.0

@@ -25,7 +25,7 @@ RANGES_IN_FLIGHT_MAX = 256
 REPAIR_AFTER_S = 0.2
 """Anti-entropy is requested after this long without a confirmation. Gossip may have given up on a write."""
 
-GroupCallback = Callable[[WriteAckReport | None], None]
+type GroupCallback = Callable[[WriteAckReport | None], None]
 """Receives the report of a group's least replicated range, or None if it has no ranges."""
 
 

@@ -4,8 +4,8 @@
 both clusters while it runs (``tools/mirror/acceptance.py`` has the rules). A node only stores them.
 
 There is one replicated row per prefix and source, so two concurrent mirrors both keep their marker and see
-each other. The rows borrow ``Kind.RECEIPT``, which older releases replicate and no client can address. That
-keeps them out of listings, watches, exports and rollbacks.
+each other. The rows borrow ``Kind.IDEMPOTENCY``, which older releases replicate and no client can address.
+That keeps them out of listings, watches, exports and rollbacks.
 """
 
 from hashlib import sha256
@@ -22,7 +22,7 @@ from kvgossip.service.errors import OperationError, Reason
 MARKER_BYTES_MAX = 64 << 10
 TOTAL_BYTES_MAX = 256 << 10
 """Room for about 1,500 ordinary markers. Each request reads all of them without yielding."""
-_ROW_PREFIX = Key(bytes([Kind.RECEIPT]) + b"\x1fmirror/")
+_ROW_PREFIX = Key(bytes([Kind.IDEMPOTENCY]) + b"\x1fmirror/")
 """No idempotency key starts with a control character, and no change marker with this one."""
 
 

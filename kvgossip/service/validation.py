@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from hashlib import blake2b, sha256
 
-from kvgossip.config import CONTENT_TYPE_BYTES_MAX, STAMP_MS_MAX, VALUE_BYTES_MAX
+from kvgossip.config import CONTENT_TYPE_BYTES_MAX, TIMESTAMP_MS_MAX, VALUE_BYTES_MAX
 from kvgossip.duration import parse_parameter_ms
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.version_vector import VersionVector
@@ -121,7 +121,7 @@ def parse_ttl_ms(text: str) -> int:
 
 def expiry_after(wall_ms: int, ttl: str | None) -> int:
     """Return the absolute expiry time that is stored with a value; 0 without a TTL."""
-    return 0 if ttl is None else min(wall_ms + parse_ttl_ms(ttl), STAMP_MS_MAX)
+    return 0 if ttl is None else min(wall_ms + parse_ttl_ms(ttl), TIMESTAMP_MS_MAX)
 
 
 def parse_copies(text: str, parameter: str = "copies") -> AckGoal:
@@ -197,7 +197,7 @@ def _etag_implies_value(view: View) -> bool:
     (only,) = view.siblings
     assert only.value is not None
     return all(
-        other.value is not None and (other.stamp < only.stamp or other.value.body == only.value.body)
+        other.value is not None and (other.timestamp < only.timestamp or other.value.body == only.value.body)
         for other in view.entry.siblings
     )
 

@@ -49,7 +49,7 @@ _ABOUT, _META, _ROWS, _END, _FAILED = b"A", b"O", b"R", b"E", b"F"
 _MAGIC = SIGNATURE + bytes([FORMAT])
 COMPRESSION_MAGIC = {b"\x1f\x8b": "gzip", b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zXZ\0": "xz", b"BZh": "bzip2"}
 
-Read = Callable[[int], bytes]
+type Read = Callable[[int], bytes]
 """Reads the given number of bytes, or fewer at the end of the stream."""
 
 

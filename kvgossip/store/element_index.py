@@ -18,7 +18,7 @@ from sortedcontainers import SortedList
 
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import visible_value
 from kvgossip.model.crdt.expiry import CollectionExpiry
@@ -42,14 +42,14 @@ _INDEX_BYTES = 2_048
 _KEY_OVERHEAD_BYTES = 56
 _TTL_OVERHEAD_BYTES = 160
 
-StagedRows = Callable[[Key, Key, int], Mapping[Key, bytes | None]]
+type StagedRows = Callable[[Key, Key, int], Mapping[Key, bytes | None]]
 """Returns the uncommitted rows between two keys, up to a number. None stands for a removed row."""
 
 
 class ElementIndex:
     """The live elements of one set or map whose keys are below ``end``."""
 
-    def __init__(self, store: Store, collection: Key, cutoff: Stamp, memory_bytes_max: int) -> None:
+    def __init__(self, store: Store, collection: Key, cutoff: Timestamp, memory_bytes_max: int) -> None:
         self._store = store
         self._memory_bytes_max = memory_bytes_max
         self._start, self._collection_end = element_bounds(collection)
@@ -207,12 +207,12 @@ class ElementIndexes:
         self._indexes.clear()
         self.memory_bytes = 0
 
-    def _read_cutoff(self, collection: Key, wall_ms: int, staged_rows: StagedRows | None) -> Stamp:
+    def _read_cutoff(self, collection: Key, wall_ms: int, staged_rows: StagedRows | None) -> Timestamp:
         elements_start, _ = element_bounds(collection)
         staged = {} if staged_rows is None else staged_rows(collection, elements_start, 1)
         data = staged[collection] if staged else self._store.get(collection)
         if data is None:
-            return STAMP_ZERO
+            return TIMESTAMP_ZERO
         row = decode_entry(collection, data)
         assert isinstance(row, CollectionExpiry)
         return row.expiry.read_cutoff(wall_ms)
@@ -240,7 +240,7 @@ class LiveKeys:
     be wrong (``is_valid_for``), and the caller builds a new one.
     """
 
-    def __init__(self, cutoff: Stamp) -> None:
+    def __init__(self, cutoff: Timestamp) -> None:
         self.keys: SortedList[Key] = SortedList()
         self.memory_bytes = _INDEX_BYTES
         self.has_counters = False
@@ -248,7 +248,7 @@ class LiveKeys:
 
         # The expiry of the whole set or map:
         self._cutoff = cutoff
-        self._latest_stamp = STAMP_ZERO
+        self._latest_timestamp = TIMESTAMP_ZERO
         """No live element was written after this timestamp."""
 
         # The TTLs of single elements:
@@ -269,9 +269,9 @@ class LiveKeys:
         expires_ms, key = self._expiry_queue[0]
         return key if expires_ms <= wall_ms else None
 
-    def clear_if_all_expired(self, cutoff: Stamp) -> None:
+    def clear_if_all_expired(self, cutoff: Timestamp) -> None:
         """Adopt a later ``cutoff`` if it hides every element, which saves rebuilding an empty list."""
-        has_all_expired = cutoff > max(self._cutoff, self._latest_stamp)
+        has_all_expired = cutoff > max(self._cutoff, self._latest_timestamp)
         if has_all_expired:
             self._cutoff = cutoff
             self.keys.clear()
@@ -279,7 +279,7 @@ class LiveKeys:
             self._expiry_queue.clear()
             self.memory_bytes = _INDEX_BYTES
 
-    def is_valid_for(self, cutoff: Stamp, wall_ms: int) -> bool:
+    def is_valid_for(self, cutoff: Timestamp, wall_ms: int) -> bool:
         """Return False if the list must be rebuilt for a reader with this cutoff and time."""
         return cutoff == self._cutoff and wall_ms >= self.valid_from_ms
 
@@ -290,9 +290,9 @@ class LiveKeys:
             return ()
         sibling = peek_sibling(data)
         if sibling is not None:  # a single write without a TTL needs no decoding
-            dot, stamp, has_value = sibling
-            if has_value and stamp >= self._cutoff:
-                self._latest_stamp = max(self._latest_stamp, stamp)
+            dot, timestamp, has_value = sibling
+            if has_value and timestamp >= self._cutoff:
+                self._latest_timestamp = max(self._latest_timestamp, timestamp)
                 self._add(key, expires_ms=0)
             return (dot,)
         entry = decode_entry(key, data)
@@ -300,7 +300,7 @@ class LiveKeys:
         self.has_counters |= isinstance(entry, CounterEntry)
         value = visible_value(entry, wall_ms, cutoff=self._cutoff)
         if value is not None:
-            self._latest_stamp = max(self._latest_stamp, entry.last_stamp)
+            self._latest_timestamp = max(self._latest_timestamp, entry.last_timestamp)
             self._add(key, value.expires_ms)
         elif not entry.is_tombstone:  # it has expired, but a reader with an earlier time might see it
             self.valid_from_ms = wall_ms

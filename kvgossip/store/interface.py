@@ -18,25 +18,25 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT
 from kvgossip.model.ids import Key
 from kvgossip.store.merkle_tree import LeafCorrection, MerkleTree
 
 HASH_MAX = (1 << 64) - 1
 
-TreePosition = tuple[int, Key]
+type TreePosition = tuple[int, Key]
 
 
 class RowSummary(NamedTuple):
     """Row metadata with which two versions can usually be compared without reading the entry.
 
-    ``stamp`` is the timestamp of an LWW register, and 0 for other entries. ``gc_deadline`` is ``NEVER`` (0)
-    if the row has nothing to expire or collect, and for rows written by a release without tombstone GC.
+    ``timestamp`` is the timestamp of an LWW register, and 0 for other entries. ``gc_deadline`` is ``NEVER``
+    (0) if the row has nothing to expire or collect, and for rows written by a release without tombstone GC.
     """
 
     digest: int
-    stamp: Stamp
+    timestamp: Timestamp
     gc_deadline: int = NEVER
 
 
@@ -44,7 +44,7 @@ class HashRow(NamedTuple):
     hash: int
     key: Key
     digest: int
-    stamp: Stamp
+    timestamp: Timestamp
 
 
 class StoredRow(NamedTuple):

@@ -14,7 +14,7 @@ from sortedcontainers import SortedDict, SortedSet
 
 from kvgossip.errors import StoreError
 from kvgossip.model.digest import DIGEST_MASK, entry_digest, key_hash
-from kvgossip.model.encoding.entries import decode_entry, peek_stamp
+from kvgossip.model.encoding.entries import decode_entry, peek_timestamp
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT, gc_deadline_of
 from kvgossip.model.ids import Key
 from kvgossip.store.interface import (
@@ -189,7 +189,7 @@ class MemoryStore:
         for position in self.scan_positions(first, last, rows_max=rows_max, after=after):
             summary = self._summary(position)
             hash_, key = position
-            results.append(HashRow(hash_, key, summary.digest, summary.stamp))
+            results.append(HashRow(hash_, key, summary.digest, summary.timestamp))
         return results
 
     def scan_positions(
@@ -363,7 +363,7 @@ class MemoryStore:
     def _summary(self, position: TreePosition) -> RowSummary:
         _, key = position
         return RowSummary(
-            self._digests[position], peek_stamp(key, self._rows[key]), self._gc_deadlines.get(key, NEVER)
+            self._digests[position], peek_timestamp(key, self._rows[key]), self._gc_deadlines.get(key, NEVER)
         )
 
     def _read_fingerprints(self, bounds: Sequence[tuple[int, int]]) -> list[Fingerprint]:

@@ -46,7 +46,7 @@ _DEPTH_MAX = 40
 _HEADER = struct.Struct("<B16sBI16sQ")
 """``TREE_FORMAT``, followed by the fields of ``TreeHeader``."""
 
-LeafDelta = tuple[int, int, int]
+type LeafDelta = tuple[int, int, int]
 """A leaf index, and the signed changes to its digest sum and row count."""
 
 

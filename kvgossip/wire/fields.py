@@ -4,7 +4,7 @@ from typing import Annotated, TypeVar
 
 from msgspec import Meta
 
-from kvgossip.config import STAMP_MS_MAX
+from kvgossip.config import TIMESTAMP_MS_MAX
 from kvgossip.errors import EncodingError
 from kvgossip.model import ids, member
 from kvgossip.model.causality import dot
@@ -33,7 +33,7 @@ U128 = Annotated[
     int,
     Adapter(Annotated[bytes, Meta(min_length=16, max_length=16)], int.from_bytes, lambda n: n.to_bytes(16)),
 ]
-WallMs = Annotated[int, Meta(ge=0, le=STAMP_MS_MAX)]
+WallMs = Annotated[int, Meta(ge=0, le=TIMESTAMP_MS_MAX)]
 
 ReplicaId = Annotated[ids.ReplicaId, Meta(ge=0)]
 Generation = Annotated[ids.Generation, Meta(ge=0, lt=1 << 32)]

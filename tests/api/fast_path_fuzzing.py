@@ -204,7 +204,9 @@ def _check_same_values(fast: Node, routed: Node) -> None:
     assert first.keys() == second.keys()
     for key, values in first.items():
         for one, other in zip(values, second[key], strict=True):
-            assert one[:2] == other[:2] or key[0] == Kind.RECEIPT, key  # such a record names its node's write
+            assert one[:2] == other[:2] or key[0] == Kind.IDEMPOTENCY, (
+                key
+            )  # such a record names its node's write
             assert _is_same_expiry(one.expires_ms, other.expires_ms), key
 
 

@@ -25,8 +25,8 @@ MINE = b"mine"
 class Row(NamedTuple):
     """The fields are in the merge order of a last-write-wins register."""
 
-    stamp: int
-    touch_stamp: int
+    timestamp: int
+    touch_timestamp: int
     body: bytes | None
     expires_s: float
 
@@ -59,7 +59,7 @@ class World:
         self.allows_maps = True
         self.request_count = 0
         self.holders = []
-        self._stamp = 0
+        self._timestamp = 0
         self.keeper = self._add_holder(MINE, ttl_s, self.urls).keeper
 
     def _add_holder(self, value, ttl_s, urls):
@@ -70,9 +70,9 @@ class World:
         self.holders.append(Holder(keeper))
         return self.holders[-1]
 
-    def _next_stamp(self):
-        self._stamp = max(self._stamp + 1, int(self.now_s * 1_000))
-        return self._stamp
+    def _next_timestamp(self):
+        self._timestamp = max(self._timestamp + 1, int(self.now_s * 1_000))
+        return self._timestamp
 
     def join(self, value=MINE, ttl_s=TTL_S):
         """Start another holder, at the next node."""
@@ -126,7 +126,7 @@ class World:
         return node.row.body if node.row is not None and node.row.expires_s > self.now_s else None
 
     def write(self, node, body, ttl_s=inf):
-        node.row = Row(self._next_stamp(), 0, body, self.now_s + ttl_s)
+        node.row = Row(self._next_timestamp(), 0, body, self.now_s + ttl_s)
         self.replicate()
 
     def replicate(self):
@@ -198,18 +198,24 @@ class World:
         if operation.kind == "map":
             node.fields[operation.element] = (self.now_s + float(operation.duration), operation.body)
             self.writes.append((self.now_s, self.nodes.index(node), "claim"))
-            return HttpResponse(204, Headers(f"\nKv-Stamp: {self._next_stamp()}.0\n"), b"")
+            return HttpResponse(204, Headers(f"\nKv-Stamp: {self._next_timestamp()}.0\n"), b"")
         if action != "get":
-            is_match = operation.if_match is None or (value and operation.if_match == f'"{node.row.stamp}"')
+            is_match = operation.if_match is None or (
+                value and operation.if_match == f'"{node.row.timestamp}"'
+            )
             if not is_match or (operation.if_absent and value):
                 return HttpResponse(412, Headers(), b"")
-            stamp, expires_s = self._next_stamp(), self.now_s + float(operation.duration or 0)
+            timestamp, expires_s = self._next_timestamp(), self.now_s + float(operation.duration or 0)
             if action == "touch":
-                node.row = node.row._replace(touch_stamp=stamp, expires_s=expires_s)
+                node.row = node.row._replace(touch_timestamp=timestamp, expires_s=expires_s)
             else:
-                node.row = Row(stamp, 0, operation.body or None, expires_s)
+                node.row = Row(timestamp, 0, operation.body or None, expires_s)
             self.writes.append((self.now_s, self.nodes.index(node), action))
-        lines = "\n" if node.row is None else f'\nETag: "{node.row.stamp}"\nKv-Stamp: {node.row.stamp}.0\n'
+        lines = (
+            "\n"
+            if node.row is None
+            else f'\nETag: "{node.row.timestamp}"\nKv-Stamp: {node.row.timestamp}.0\n'
+        )
         if node.row is not None and node.row.expires_s < inf and action != "put":
             lines += f"Kv-Expires: {int(node.row.expires_s * 1_000)}\n"
         return HttpResponse(204 if action != "get" else 200 if value else 404, Headers(lines), value or b"")

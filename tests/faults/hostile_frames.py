@@ -14,7 +14,7 @@ from kvgossip.config import FEATURES, FRAME_BYTES_MAX, WIRE_VERSION
 from kvgossip.errors import EncodingError, RemoteError
 from kvgossip.lab.local_cluster import NodeProcess
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.encoding.entries import decode_entry, encode_entry
 from kvgossip.model.history.record import Source, VersionId, record_key
 from kvgossip.model.ids import Generation, Key, Kind, ReplicaId, StartNumber, check_key, is_history, make_key
@@ -75,7 +75,9 @@ def _row_key(kind: Kind, name: bytes) -> Key:
     """The rows of the history are named after a ``kv`` key."""
     key = Key(bytes([kind]) + name)
     if kind is Kind.RECORD:
-        return record_key(make_key(Kind.KV, name), VersionId(Stamp(1), Dot(ReplicaId(1), 1)), Source.WRITE)
+        return record_key(
+            make_key(Kind.KV, name), VersionId(Timestamp(1), Dot(ReplicaId(1), 1)), Source.WRITE
+        )
     return Key(bytes([kind, Kind.KV]) + name) if is_history(key) else key
 
 

@@ -27,7 +27,7 @@ class Watcher:
     def __init__(self, nodes: list[NodeProcess], seed: int) -> None:
         self.nodes, self.rng = nodes, Random(seed)
         self.view: dict[str, str] = {}
-        self.stamps: dict[str, tuple[int, int]] = {}
+        self.timestamps: dict[str, tuple[int, int]] = {}
         self.token, self.moves, self.resets = "", 0, 0
         self.regressions: list[dict[str, object]] = []
         self.is_sticky, self.ended = Event(), Event()
@@ -60,14 +60,14 @@ class Watcher:
         if event["event"] == "reset":
             self.resets, self.token = self.resets + 1, ""
             self.view.clear()
-            self.stamps.clear()
+            self.timestamps.clear()
         if "key" not in event:
             return
-        key, stamp = event["key"], event.get("stamp", "0.0").split(".")
-        stamped = int(stamp[0]), int(stamp[1])
-        if "stamp" in event and stamped < self.stamps.get(key, (0, 0)):
-            self.regressions.append({**event, "before": self.stamps[key]})
-        self.stamps[key] = stamped
+        key, timestamp = event["key"], event.get("stamp", "0.0").split(".")
+        stamped = int(timestamp[0]), int(timestamp[1])
+        if "stamp" in event and stamped < self.timestamps.get(key, (0, 0)):
+            self.regressions.append({**event, "before": self.timestamps[key]})
+        self.timestamps[key] = stamped
         self.view.pop(key, None)
         if event["event"] == "put":
             self.view[key] = event["value"]

@@ -6,7 +6,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.counter import CounterEntry, Register
@@ -43,11 +43,11 @@ KEYS: dict[Kind | str, Key] = {
 
 replicas = st.integers(1, 3).map(ReplicaId)
 dots = st.builds(Dot, replicas, st.integers(1, 5))
-stamps = st.sampled_from([0, 1, 1 << 16, (1 << 16) + 1]).map(Stamp)
+timestamps = st.sampled_from([0, 1, 1 << 16, (1 << 16) + 1]).map(Timestamp)
 bodies = st.sampled_from([b"", b"a", b"b", b"\x00\xff"])
 values = st.builds(Value, bodies, st.sampled_from(["", "text/plain"]), st.sampled_from([0, 1, 7]))
 maybe_values = st.none() | values
-untouched_entries = st.builds(LwwRegister, dots, stamps, maybe_values, st.none())
+untouched_entries = st.builds(LwwRegister, dots, timestamps, maybe_values, st.none())
 
 
 @st.composite
@@ -56,7 +56,7 @@ def kv_entries(draw: st.DrawFn) -> LwwRegister:
     entry = draw(untouched_entries)
     if entry.value is None or not draw(st.booleans()):
         return entry
-    entry = entry.with_touch(draw(dots), draw(stamps), draw(st.sampled_from([0, 1, 7])))
+    entry = entry.with_touch(draw(dots), draw(timestamps), draw(st.sampled_from([0, 1, 7])))
     return entry.without_value() if draw(st.booleans()) else entry
 
 
@@ -73,16 +73,16 @@ def mv_entries(draw: st.DrawFn) -> MvRegister:
     version_vector = draw(version_vectors)
     covered = [Dot(replica, i) for replica, last in version_vector.vector for i in range(1, last + 1)]
     sibling_dots = draw(st.lists(st.sampled_from(covered), unique=True, max_size=4)) if covered else []
-    siblings = tuple(Sibling(dot, draw(stamps), draw(maybe_values)) for dot in sorted(sibling_dots))
+    siblings = tuple(Sibling(dot, draw(timestamps), draw(maybe_values)) for dot in sorted(sibling_dots))
     return MvRegister(version_vector, siblings)
 
 
 expiries = st.builds(
     Expiry,
     dots,
-    stamps,
+    timestamps,
     st.sampled_from([0, 1, 7]),
-    stamps,
+    timestamps,
     ttl_history=st.just(()),
     history_start=st.just(0),
 )
@@ -95,7 +95,7 @@ def counter_shards(draw: st.DrawFn, writers: st.SearchStrategy[ReplicaId]) -> Co
     for writer in sorted(draw(st.sets(writers, max_size=3))):
         count = draw(st.integers(1, 3))
         reset = draw(st.integers(0, count))
-        shards.append(CounterShard(writer, count, count * 10, Stamp(count), reset, reset * 10))
+        shards.append(CounterShard(writer, count, count * 10, Timestamp(count), reset, reset * 10))
     return tuple(shards)
 
 
@@ -109,7 +109,7 @@ ENTRIES: dict[Kind | str, st.SearchStrategy[Entry]] = {
     Kind.MV: mv_entries(),
     Kind.SET: mv_entries(),
     Kind.MAP: mv_entries() | counter_entries(mv_entries()),
-    Kind.RECEIPT: untouched_entries,
+    Kind.IDEMPOTENCY: untouched_entries,
     Kind.RECORD: kv_entries(),
     Kind.POLICY: kv_entries(),
     Kind.PURGE: kv_entries(),
@@ -134,11 +134,11 @@ members = st.builds(
     zone=st.sampled_from(["", "paris"]),
     features=st.integers(1, 2),
     tags=st.sampled_from([(), (("rack", "7"),), (("a", ""), ("b", "é"))]),
-    troubles=st.sampled_from([(), ("disk-full",)]),
+    health_problems=st.sampled_from([(), ("disk-full",)]),
     load=st.builds(Load, st.integers(0, 1), st.integers(0, 1)),
     root=st.integers(0, 1),
 )
-persisted_members = members.map(lambda member: replace(member, troubles=(), load=Load(), root=0))
+persisted_members = members.map(lambda member: replace(member, health_problems=(), load=Load(), root=0))
 member_rows = st.builds(
     lambda member, claim, since: MemberRow(member, replace(claim, generation=member.generation), since),
     persisted_members,

@@ -79,8 +79,8 @@ def random_history(rng):
         if rng.random() < 0.5:
             current[node] = max(filter(None, (current[node], current[other])), default=None)
         old = current[node]
-        stamp = max(10 * step + rng.randrange(-9, 30), old.stamp + 1 if old else 1)
-        current[node] = version = VersionId(stamp, Dot(node + 1, step))
+        timestamp = max(10 * step + rng.randrange(-9, 30), old.timestamp + 1 if old else 1)
+        current[node] = version = VersionId(timestamp, Dot(node + 1, step))
         parents = () if old is None else (Parent(old, records[old].value is not None),)
         value = None if rng.random() < 0.3 else Value(b"%d" % step)
         records[version] = Record(version, Source.WRITE, value, RETENTION, parents=parents)
@@ -125,7 +125,7 @@ def test_point_in_time_read_is_correct_or_reported_as_unknown():
     rng, unknown_count = Random(4), 0
     for _ in range(5_000):
         records, until = random_history(rng), rng.randrange(150)
-        earlier = [version for version in records if version.stamp <= until]
+        earlier = [version for version in records if version.timestamp <= until]
         expected = records[max(earlier)].value if earlier else None
         trimmed = rng.choice((0, rng.randrange(len(records))))
         kept = {version: records[version] for version in sorted(records)[trimmed:]}

@@ -71,7 +71,7 @@ class Zone:
             generations={peer: self.generations[peer] for peer in heard_ms},
         )
         election = self.elections[node]
-        self.named[node] = election.update(node, (), view, self.now_ms, is_fit=node not in self.unfit)
+        self.named[node] = election.update(node, (), view, self.now_ms, is_healthy=node not in self.unfit)
 
 
 @pytest.mark.sampled(12)

@@ -76,8 +76,8 @@ def test_identity_and_address_changes_require_a_disk_write(change: dict[str, obj
 
 
 def test_member_with_a_health_problem_is_unfit() -> None:
-    assert MEMBER.is_fit
-    assert not replace(MEMBER, troubles=("clock-wrong",)).is_fit
+    assert MEMBER.is_healthy
+    assert not replace(MEMBER, health_problems=("clock-wrong",)).is_healthy
 
 
 # -- claims ----------------------------------------------------------------------------------------------
@@ -154,7 +154,7 @@ def test_member_row_round_trips(row: MemberRow) -> None:
 
 
 def test_volatile_fields_are_not_persisted() -> None:
-    busy = replace(MEMBER, troubles=("disk-full",), load=Load(keys=5), root=8)
+    busy = replace(MEMBER, health_problems=("disk-full",), load=Load(keys=5), root=8)
     claim = MemberClaim(G2, 1, MemberState.DOWN)
     assert decode_member(encode_member(MemberRow(busy, claim, 9))).member == MEMBER
 
@@ -215,7 +215,7 @@ def test_longest_health_problems_fit_alongside_the_longest_valid_tags() -> None:
     count = max(n for n in range(64) if _is_valid(replace(MEMBER, tags=_tags_of(n))))
     assert 0 < count < 63
     health_problems = ("t" * HEALTH_PROBLEM_CHARS_MAX,) * HEALTH_PROBLEMS_MAX
-    assert _is_valid(replace(MEMBER, tags=_tags_of(count), troubles=health_problems))
+    assert _is_valid(replace(MEMBER, tags=_tags_of(count), health_problems=health_problems))
 
 
 def _tags_of(letters: int) -> tuple[tuple[str, str], ...]:
@@ -240,5 +240,5 @@ def test_record_at_its_limits_is_accepted() -> None:
         version=(1 << 48) - 1,
         zone="z" * ZONE_CHARS_MAX,
         tags=(("k" * TAG_KEY_CHARS_MAX, "v" * TAG_VALUE_CHARS_MAX),) * TAGS_MAX,
-        troubles=("t" * HEALTH_PROBLEM_CHARS_MAX,) * HEALTH_PROBLEMS_MAX,
+        health_problems=("t" * HEALTH_PROBLEM_CHARS_MAX,) * HEALTH_PROBLEMS_MAX,
     ).check()

@@ -1,7 +1,7 @@
 """A version lists exactly the in-flight writes that it has superseded."""
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
@@ -12,13 +12,15 @@ from kvgossip.model.version_lineage import SUPERSEDED_DOTS_MAX, lineage_of
 R1, R2 = ReplicaId(1), ReplicaId(2)
 
 
-def kv(counter, stamp=None, replica=R1):
-    return LwwRegister(Dot(replica, counter), Stamp(counter if stamp is None else stamp), Value(b"x"))
+def kv(counter, timestamp=None, replica=R1):
+    return LwwRegister(
+        Dot(replica, counter), Timestamp(counter if timestamp is None else timestamp), Value(b"x")
+    )
 
 
 def mv(*counters, seen):
     siblings = tuple(
-        Sibling(Dot(R1, counter), Stamp(counter), Value(b"%d" % counter)) for counter in counters
+        Sibling(Dot(R1, counter), Timestamp(counter), Value(b"%d" % counter)) for counter in counters
     )
     return MvRegister(VersionVector.up_to([Dot(R1, seen)]), siblings)
 
@@ -32,7 +34,7 @@ def test_chain_of_versions_lists_all_predecessors():
 
 def test_version_with_an_earlier_timestamp_supersedes_nothing():
     """This happens when a node writes to a row that it has lost."""
-    assert lineage_of(kv(2, stamp=1)).replacing(lineage_of(kv(1, stamp=9))).superseded == ()
+    assert lineage_of(kv(2, timestamp=1)).replacing(lineage_of(kv(1, timestamp=9))).superseded == ()
 
 
 def test_siblings_are_superseded_only_by_a_write_that_saw_them():

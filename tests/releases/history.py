@@ -10,7 +10,7 @@ to miss the values that it observed.
 from collections.abc import Iterable, Set
 from dataclasses import dataclass
 
-Stamp = tuple[int, int]
+Timestamp = tuple[int, int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +21,7 @@ class Write:
     kind: str
     key: str
     value: str | None
-    stamp: Stamp | None
+    timestamp: Timestamp | None
     """None if the outcome of the write is unknown."""
     observed: frozenset[str] = frozenset()
     """For an ``mv`` key, the values that the client had read with the context that it sent."""
@@ -34,18 +34,18 @@ def find_violation(writes: Iterable[Write], seen: Set[str]) -> str | None:
         allowed = _allowed_lww_results(written)
         return None if seen in allowed else f"has {set(seen)}, not one of {allowed}"
     put = {write.value for write in written if write.value is not None}
-    acknowledged = {write.value for write in written if write.value is not None and write.stamp}
+    acknowledged = {write.value for write in written if write.value is not None and write.timestamp}
     lost = acknowledged - _observed_values(written) - seen
     if lost:
         return f"has lost {lost}"
-    possible = put - _observed_values(write for write in written if write.stamp)
+    possible = put - _observed_values(write for write in written if write.timestamp)
     return f"has {seen - possible}, which nobody wrote or somebody replaced" if seen - possible else None
 
 
 def _allowed_lww_results(writes: list[Write]) -> list[set[str]]:
     """Return every permitted result of reading a ``kv`` key."""
-    last = max((write.stamp for write in writes if write.stamp), default=None)
-    allowed = [write for write in writes if write.stamp in (last, None)]
+    last = max((write.timestamp for write in writes if write.timestamp), default=None)
+    allowed = [write for write in writes if write.timestamp in (last, None)]
     values = [set() if write.value is None else {write.value} for write in allowed]
     return values if last else [set(), *values]
 

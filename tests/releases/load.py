@@ -14,7 +14,7 @@ from threading import Event, Thread
 
 from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import ACKNOWLEDGED, Client, Response
-from tests.releases.history import Stamp, Write, find_violation
+from tests.releases.history import Timestamp, Write, find_violation
 from tests.releases.typed_load import TypedClient
 from tests.releases.visible_state import siblings, target
 from tests.waiting import DEADLINE_S, until
@@ -81,7 +81,7 @@ class LoadClient:
         padding = b" " * (LARGE_BYTES if self._random.random() < LARGE_SHARE else 1)
         body = None if value is None else value.encode() + padding
         method = "DELETE" if is_delete else "PUT"
-        stamp: Stamp | None = None
+        timestamp: Timestamp | None = None
         try:
             response = self._client(node).call(
                 method, path_of(kind, key), body, {"Kv-Context": context} if context else {}
@@ -92,13 +92,13 @@ class LoadClient:
             pass  # it may have been stored
         else:
             if response.status in ACKNOWLEDGED:
-                stamp = stamp_of(response)
+                timestamp = stamp_of(response)
             elif response.status != 503:
                 self.rejected.append(f"{node.name}: {method} {kind} {key} {context}: {response.problem}")
                 return
             elif response.problem != "outcome-unknown":
                 return  # the node starts or stops, and has stored nothing
-        self.writes.append(Write(node.name, kind, key, value, stamp, observed))
+        self.writes.append(Write(node.name, kind, key, value, timestamp, observed))
 
     def _client(self, node: NodeProcess) -> Client:
         return self._connections.setdefault(node.name, Client(node))
@@ -167,7 +167,7 @@ class Load:
             typed.check_no_loss(node)
 
     def _acknowledged_count(self, node: NodeProcess) -> int:
-        return sum(write.node == node.name and write.stamp is not None for write in self._writes())
+        return sum(write.node == node.name and write.timestamp is not None for write in self._writes())
 
     def _writes(self) -> list[Write]:
         return [write for client in self._clients for write in client.writes]
@@ -187,6 +187,6 @@ def values_of(kind: str, response: Response) -> Iterable[str]:
     return [body.split(b" ", 1)[0].decode() for body in bodies]
 
 
-def stamp_of(response: Response) -> Stamp:
+def stamp_of(response: Response) -> Timestamp:
     milliseconds, logical = response.headers["kv-stamp"].split(".")
     return int(milliseconds), int(logical)

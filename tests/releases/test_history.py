@@ -2,15 +2,15 @@
 
 import pytest
 
-from tests.releases.history import Stamp, Write, find_violation
+from tests.releases.history import Timestamp, Write, find_violation
 
 pytestmark = pytest.mark.long
 
 EARLY, LATE = (1, 0), (1, 1)
 
 
-def kv(value: str | None, stamp: Stamp | None) -> Write:
-    return Write("n1", "kv", "key", value, stamp)
+def kv(value: str | None, timestamp: Timestamp | None) -> Write:
+    return Write("n1", "kv", "key", value, timestamp)
 
 
 def mv(value: str | None, *observed: str, is_acknowledged: bool = True) -> Write:

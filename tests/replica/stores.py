@@ -13,7 +13,7 @@ from random import Random
 from kvgossip.config import RumorTargets, Tuning
 from kvgossip.errors import EncodingError, RemoteError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.entry import Entry, merge_entries
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -91,8 +91,8 @@ class ExchangePeer:
         first = self.clock.max_counter(self.replica) + 1
         for counter, name in enumerate(names, start=first):
             old = self.entry(kv(name))
-            stamp = Stamp(1 + max(counter, 0 if old is None else old.stamp))
-            written[kv(name)] = LwwRegister(Dot(self.replica, counter), stamp, Value(body))
+            timestamp = Timestamp(1 + max(counter, 0 if old is None else old.timestamp))
+            written[kv(name)] = LwwRegister(Dot(self.replica, counter), timestamp, Value(body))
         self.commit_entries(written)
 
     def commit_entries(self, entries: dict[Key, Entry]) -> None:

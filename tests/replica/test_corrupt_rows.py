@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.errors import CorruptRowError, ReadFailedError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
@@ -96,7 +96,7 @@ def test_only_a_later_version_replaces_a_corrupt_row() -> None:
     store = CorruptingStore()
     node, peer = ManualReplica("n1", store=store), ManualReplica("n2")
     earlier = messages.InlineEntry(
-        kv("bad"), encode_entry(LwwRegister(Dot(ReplicaId(9), 1), Stamp(1), Value(b"old")))
+        kv("bad"), encode_entry(LwwRegister(Dot(ReplicaId(9), 1), Timestamp(1), Value(b"old")))
     )
     peer.advance(5)
     node.write(kv("bad"), b"1")

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_MAX
+from kvgossip.model.causality.hlc import TIMESTAMP_MAX
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.gc.deadline import TOMBSTONE_BIT
 from kvgossip.model.gc.horizon import GcHorizon
@@ -122,7 +122,7 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
     ),
     "the round does not end": lambda c: set_fields(c.gc_coordinator.agreement.leader.round, awaited=set()),
     "exceeds the local timestamp": lambda c: set_fields(
-        c.gc_coordinator.agreement.leader.round, until=STAMP_MAX
+        c.gc_coordinator.agreement.leader.round, until=TIMESTAMP_MAX
     ),
     "does not cover the local clock": lambda c: set_fields(
         c.gc_coordinator.agreement.leader.round, seen=UNSEEN

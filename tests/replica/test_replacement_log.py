@@ -16,7 +16,7 @@ def test_the_newest_entries_survive_a_restart_at_any_position(monkeypatch):
     for newest in range(8 * PAGE_ENTRIES):
         log.append(kv(str(newest)), newest, transaction)
         log = ReplacementLog(store)
-        for stamp in range(max(newest - 2 * PAGE_ENTRIES, 0), newest + 1):
-            assert log.find(kv(str(stamp))) == stamp
+        for timestamp in range(max(newest - 2 * PAGE_ENTRIES, 0), newest + 1):
+            assert log.find(kv(str(timestamp))) == timestamp
     assert len(pages) == 3
     assert log.find(kv("0")) is None

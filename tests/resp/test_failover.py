@@ -311,7 +311,7 @@ def test_a_copy_without_the_offer_never_removes_it():
 def test_the_largest_record_fits_a_gossip_message_with_any_list_of_addresses():
     large = member("[" + "f" * 72 + "]:65535", **{f"s{index}": "n:1" for index in range(999)})
     tags = tuple((f"{index:02}" + "é" * 30, "é" * 56) for index in range(16))
-    large = replace(large, tags=tags, troubles=tuple(str(index) * 32 for index in range(8)))
+    large = replace(large, tags=tags, health_problems=tuple(str(index) * 32 for index in range(8)))
     news = messages.MemberNews((messages.MemberRecord(large, MemberClaim(1)),), ())
     assert codec.decode_frame(frame := codec.encode(news)) == (news, None)
     assert len(frame) <= record_bytes(large) <= Tuning().member_message_bytes_max // 2

@@ -152,8 +152,8 @@ def test_a_node_that_cannot_serve_declines(port, monkeypatch, part, name, value)
 def test_a_full_disk_declines_unless_all_are_full(port, monkeypatch, peer_troubles):
     (local,) = port.node.replica.members(port.node.now())
     members = [
-        replace(local, member=replace(local.member, troubles=troubles))
-        for troubles in (("disk-full",), peer_troubles)
+        replace(local, member=replace(local.member, health_problems=health_problems))
+        for health_problems in (("disk-full",), peer_troubles)
     ]
     with monkeypatch.context() as patch:
         patch.setattr(Admission, "health_problem", property(lambda _: HealthProblem.DISK_FULL))

@@ -31,7 +31,7 @@ def states(node: LoopbackNode) -> dict[str, str]:
 
 def health_problems_of_n2(node: LoopbackNode) -> tuple[str, ...]:
     (member,) = (s.member for s in node.replica.members(node.now()) if s.member.name == "n2")
-    return member.troubles
+    return member.health_problems
 
 
 def all_alive(*nodes: LoopbackNode) -> bool:
@@ -202,7 +202,9 @@ def test_stall_and_shutdown_are_gossiped_to_peers(monkeypatch: pytest.MonkeyPatc
             # hooks run one iteration after the table update
             await until_async(lambda: not first._require_engine()._is_pump_scheduled)
             reported: list[tuple[str, ...]] = []
-            first.on_member(MemberEventKind.CHANGE, lambda event: reported.append(event.member.troubles))
+            first.on_member(
+                MemberEventKind.CHANGE, lambda event: reported.append(event.member.health_problems)
+            )
             stalls = 1
             second._require_engine().handle_vitals(second.resource_meter.read())
             await until_async(lambda: reported == [("loop-stalled",)])

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
@@ -29,15 +29,17 @@ def dot(node: int, counter: int) -> Dot:
     return Dot(ReplicaId(node), counter)
 
 
-def kv(write_dot: Dot, stamp: int, body: bytes | None) -> LwwRegister:
-    return LwwRegister(write_dot, Stamp(stamp), None if body is None else Value(body))
+def kv(write_dot: Dot, timestamp: int, body: bytes | None) -> LwwRegister:
+    return LwwRegister(write_dot, Timestamp(timestamp), None if body is None else Value(body))
 
 
 def mv(seen: Iterable[Dot], *siblings: tuple[Dot, bytes | None]) -> MvRegister:
     """Return a multi-value register in which each sibling's timestamp equals its dot's counter."""
     return MvRegister(
         VersionVector.up_to(seen),
-        tuple(Sibling(d, Stamp(d.counter), None if body is None else Value(body)) for d, body in siblings),
+        tuple(
+            Sibling(d, Timestamp(d.counter), None if body is None else Value(body)) for d, body in siblings
+        ),
     )
 
 
@@ -106,9 +108,9 @@ class ScriptedHistory:
         self.checker.on_durable(self.oracle.apply(f"n{node}", batch))
 
     def ack(
-        self, operation: ClientWrite, write_dot: Dot, stamp: int, context: VersionVector | None = None
+        self, operation: ClientWrite, write_dot: Dot, timestamp: int, context: VersionVector | None = None
     ) -> None:
-        written = Written(write_dot, Stamp(stamp), "", created=False, context=context)
+        written = Written(write_dot, Timestamp(timestamp), "", created=False, context=context)
         disk = self.oracle.disks[operation.node]
         self.history.acknowledge(operation, written, self.now_us)
         disk.acked.add(operation.number)
@@ -134,8 +136,8 @@ class ScriptedHistory:
         write_dot = max(d for d in entry.dots() if d.writer == node)
         self.persist(node, {key: entry}, *entry.dots(), write_dot)
         returned = entry.version_vector if isinstance(entry, MvRegister) else None
-        stamp = write_dot.counter if isinstance(entry, MvRegister) else entry.stamp
-        self.ack(operation, write_dot, stamp, returned)
+        timestamp = write_dot.counter if isinstance(entry, MvRegister) else entry.timestamp
+        self.ack(operation, write_dot, timestamp, returned)
         return operation
 
     def settle(self, *nodes: int) -> None:

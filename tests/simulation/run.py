@@ -28,7 +28,7 @@ from random import Random
 
 from kvgossip.lab.sim.hosts import EPOCH_MS, address_of
 from kvgossip.lab.sim.scheduler import MS, SECOND, Action, Scheduler
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
@@ -515,7 +515,7 @@ class Simulation:
         return [
             f"{entry} of {key!r} at {node.name}"
             for key, entry, _ in rows
-            if _is_garbage(entry, wall_ms) and stamp_ms(entry.last_stamp) <= wall_ms
+            if _is_garbage(entry, wall_ms) and timestamp_ms(entry.last_timestamp) <= wall_ms
         ]
 
     def _check_coverage(self) -> None:

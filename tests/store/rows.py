@@ -3,7 +3,7 @@
 from random import Random
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import DIGEST_MASK, entry_digest, key_hash
@@ -20,7 +20,7 @@ def key(name: str) -> Key:
 
 def value(body: bytes) -> bytes:
     """Encode a valid entry, for tests in which the store decodes rows to rebuild its indexes."""
-    return encode_entry(LwwRegister(Dot(ReplicaId(1), 1), Stamp(1), Value(body)))
+    return encode_entry(LwwRegister(Dot(ReplicaId(1), 1), Timestamp(1), Value(body)))
 
 
 def change(store: Store, name: str, data: bytes, *, digest_seed: int = SEED) -> RowChange:

@@ -13,7 +13,7 @@ import pytest
 
 from kvgossip.errors import BackupError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
@@ -31,15 +31,15 @@ GOLDEN = Path(__file__).parent / "golden.kvgossip"
 ONE, TWO = ReplicaId(1), ReplicaId(2)
 ABOUT = About(1_700_000_000_000, "n1", "0000000000000001", "0.1.0", "test", "00" * 15 + "07", 604_800_000)
 ENTRIES: dict[Key, Entry] = {
-    make_key(Kind.KV, b"deleted"): LwwRegister(Dot(ONE, 3), Stamp(3 << 16), None),
+    make_key(Kind.KV, b"deleted"): LwwRegister(Dot(ONE, 3), Timestamp(3 << 16), None),
     make_key(Kind.KV, "ü/text".encode()): LwwRegister(
-        Dot(ONE, 1), Stamp(1 << 16), Value(b"on", "text/plain", 32_000_000_000_000)
+        Dot(ONE, 1), Timestamp(1 << 16), Value(b"on", "text/plain", 32_000_000_000_000)
     ),
     make_key(Kind.MV, b"cart"): MvRegister(
         VersionVector({ONE: ((1, 4),), TWO: ((1, 1), (5, 6))}),
         (
-            Sibling(Dot(ONE, 4), Stamp(4 << 16), Value(b"milk")),
-            Sibling(Dot(TWO, 1), Stamp(5 << 16), Value(b"eggs", "text/plain")),
+            Sibling(Dot(ONE, 4), Timestamp(4 << 16), Value(b"milk")),
+            Sibling(Dot(TWO, 1), Timestamp(5 << 16), Value(b"eggs", "text/plain")),
         ),
     ),
 }
@@ -131,7 +131,7 @@ def test_missing_duplicated_or_reordered_blocks_are_detected() -> None:
     [
         (b"\x09x", b"", "not a key"),
         (b"\x01x", b"\x01", "cannot be read"),
-        (b"\x01", encode_entry(LwwRegister(Dot(ONE, 1), Stamp(1), None)), "cannot be read"),
+        (b"\x01", encode_entry(LwwRegister(Dot(ONE, 1), Timestamp(1), None)), "cannot be read"),
     ],
     ids=["no-key", "no-entry", "no-name"],
 )
@@ -142,7 +142,7 @@ def test_invalid_row_is_reported(key: bytes, data: bytes, reason: str) -> None:
 
 
 def test_keys_out_of_order_are_rejected() -> None:
-    data = encode_entry(LwwRegister(Dot(ONE, 1), Stamp(1), None))
+    data = encode_entry(LwwRegister(Dot(ONE, 1), Timestamp(1), None))
     for names in (b"ba", b"aa"):
         writer = BackupWriter()
         rows = [(make_key(Kind.KV, bytes([name])), data) for name in names]

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.hlc import timestamp_at
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import entry_digest, key_hash
@@ -23,7 +23,7 @@ def entry_change(store: Store, name: str, *, expires_ms: int = 0, deleted_ms: in
     """A value that expires, or with ``deleted_ms`` a tombstone of that time."""
     row_key = key(name)
     value = None if deleted_ms else Value(b"v", "", expires_ms)
-    entry = LwwRegister(Dot(ReplicaId(1), 1), stamp_at(deleted_ms or 1), value)
+    entry = LwwRegister(Dot(ReplicaId(1), 1), timestamp_at(deleted_ms or 1), value)
     data = encode_entry(entry)
     position = key_hash(SEED, row_key), row_key
     (old,) = store.get_summaries([position])

@@ -5,10 +5,10 @@ from random import Random
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.digest import entry_digest, key_hash
-from kvgossip.model.encoding.entries import encode_entry, peek_stamp
+from kvgossip.model.encoding.entries import encode_entry, peek_timestamp
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
 from kvgossip.store.interface import HASH_MAX, CommitBatch, HashRow, RowChange, RowSummary, Store
 from tests.store.conftest import Disk
@@ -47,7 +47,7 @@ def test_an_overwrite_replaces_the_row(store: Store) -> None:
 
 
 def summary(name: str, data: bytes) -> RowSummary:
-    return RowSummary(entry_digest(SEED, key(name), data), peek_stamp(key(name), data))
+    return RowSummary(entry_digest(SEED, key(name), data), peek_timestamp(key(name), data))
 
 
 def summaries(store: Store, names: str) -> list[RowSummary | None]:
@@ -61,7 +61,7 @@ def test_get_many_preserves_the_requested_order(store: Store) -> None:
 
 
 def test_get_summaries_preserves_the_requested_order(store: Store) -> None:
-    stamped = encode_entry(LwwRegister(Dot(ReplicaId(1), 1), Stamp(77), None))
+    stamped = encode_entry(LwwRegister(Dot(ReplicaId(1), 1), Timestamp(77), None))
     put(store, a=b"1", b=stamped)
     assert summaries(store, "bxab") == [
         summary("b", stamped),
@@ -69,14 +69,14 @@ def test_get_summaries_preserves_the_requested_order(store: Store) -> None:
         summary("a", b"1"),
         summary("b", stamped),
     ]
-    assert summaries(store, "b")[0] == RowSummary(entry_digest(SEED, key("b"), stamped), Stamp(77))
+    assert summaries(store, "b")[0] == RowSummary(entry_digest(SEED, key("b"), stamped), Timestamp(77))
     assert store.get_summaries([]) == []
 
 
 def test_summary_of_an_mv_entry_has_no_timestamp(store: Store) -> None:
     mv, data = make_key(Kind.MV, b"k"), bytes(range(20))
     commit(store, CommitBatch([RowChange(mv, 9, 10, data, None)]))
-    assert store.get_summaries([(9, mv)]) == [RowSummary(10, Stamp(0))]
+    assert store.get_summaries([(9, mv)]) == [RowSummary(10, Timestamp(0))]
 
 
 def test_multi_gets_see_only_published_rows(store: Store) -> None:
@@ -147,7 +147,7 @@ def test_a_scan_resumes_by_position(store: Store) -> None:
 def put_colliding_rows(store: Store) -> list[HashRow]:
     """Commit rows whose key hashes collide, including at both ends of the hash space."""
     rows = [
-        HashRow(hash_, key(f"{hash_ % 97}-{i}"), hash_ ^ i, STAMP_ZERO)
+        HashRow(hash_, key(f"{hash_ % 97}-{i}"), hash_ ^ i, TIMESTAMP_ZERO)
         for hash_ in (0, 1, 5, 1 << 63, HASH_MAX - 1, HASH_MAX)
         for i in range(4)
     ]
@@ -204,7 +204,7 @@ def test_clustered_lookups_find_exactly_the_published_rows(
     if not is_in_order:
         Random(1).shuffle(positions)
     assert store.get_summaries(positions) == [
-        RowSummary(7, STAMP_ZERO) if position in rows else None for position in positions
+        RowSummary(7, TIMESTAMP_ZERO) if position in rows else None for position in positions
     ]
 
 

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, stamp_at
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, timestamp_at
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
@@ -44,7 +44,7 @@ class Rows(dict):
 def element(counter, *values):
     """Encode concurrent writes, by one writer for each value."""
     siblings = [
-        Sibling(Dot(writer, counter), stamp_at(counter), value) for writer, value in enumerate(values, 1)
+        Sibling(Dot(writer, counter), timestamp_at(counter), value) for writer, value in enumerate(values, 1)
     ]
     vector = VersionVector({sibling.dot.writer: ((1, counter),) for sibling in siblings})
     return encode_entry(MvRegister(vector, tuple(siblings)))
@@ -52,7 +52,7 @@ def element(counter, *values):
 
 def random_row(rng, now_ms):
     if rng.random() < 0.02:
-        expiry = Expiry(Dot(1, now_ms), stamp_at(now_ms), now_ms + 20, STAMP_ZERO)
+        expiry = Expiry(Dot(1, now_ms), timestamp_at(now_ms), now_ms + 20, TIMESTAMP_ZERO)
         return MAP, encode_entry(CollectionExpiry(expiry))
     values = [Value(body, "", rng.choice([0, now_ms + rng.randint(1, 20)])) for body in (b"a", b"b")]
     versions = [None, element(now_ms, None), element(now_ms, values[0]), element(now_ms, *values)]

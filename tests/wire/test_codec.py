@@ -259,7 +259,7 @@ def test_appended_member_fields_round_trip() -> None:
     member = Member(ReplicaId(1), Generation(1), 1, "n", Address("a:1"), "a:1", "0")
     later = replace(member, entries=7, staleness_ms=60_000)
     for sent in (member, later, replace(member, entries=7)):
-        frame_ = codec.encode(m.MemberNews((m.Record(sent, MemberClaim(Generation(1))),), ()))
+        frame_ = codec.encode(m.MemberNews((m.MemberRecord(sent, MemberClaim(Generation(1))),), ()))
         decoded = codec.decode(frame_)
         assert isinstance(decoded, m.MemberNews)
         assert decoded.records[0].member == sent
@@ -287,8 +287,8 @@ WRONG_FIELDS: list[tuple[str, list[Any]]] = [
     ("a zone that is too long", member_update(zone="z" * 33)),
     ("a tag that is no pair", member_update(tags=[("rack",)])),
     ("more tags than are allowed", member_update(tags=[("rack", "7")] * 17)),
-    ("a trouble without a name", member_update(troubles=[""])),
-    ("more troubles than are allowed", member_update(troubles=["disk-full"] * 9)),
+    ("a trouble without a name", member_update(health_problems=[""])),
+    ("more troubles than are allowed", member_update(health_problems=["disk-full"] * 9)),
     ("a negative load", member_update(load=(-1, 0, 0, 0, 0))),
     ("a load beyond its bound", member_update(load=(1 << 63, 0, 0, 0, 0))),
     ("a load of four numbers", member_update(load=(0, 0, 0, 0))),
@@ -364,7 +364,7 @@ def test_any_field_replaced_by_anything_is_rejected_or_of_its_type(data: st.Data
 def test_members_in_one_message_are_bounded() -> None:
     """Each record can trigger a message to its member."""
     member = Member(ReplicaId(1), Generation(1), 1, "n", Address("a:1"), "a:1", "0")
-    record = m.Record(member, MemberClaim(Generation(1)))
+    record = m.MemberRecord(member, MemberClaim(Generation(1)))
     most = m.MemberAck2((record,) * m.MEMBER_ITEMS_MAX, ())
     assert codec.decode(codec.encode(most)) == most
     for many in (

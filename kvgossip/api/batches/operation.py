@@ -24,7 +24,7 @@ from msgspec import UNSET, Struct, UnsetType
 from kvgossip.api.collections.element import element_key
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.keys.items import ELEMENT_NOUNS
-from kvgossip.config import STAMP_MS_MAX
+from kvgossip.config import TIMESTAMP_MS_MAX
 from kvgossip.errors import ContextError
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_identity import ClusterSecret
@@ -184,7 +184,7 @@ def ttl_text(ttl: object) -> str:
 
 def checked_expiry(expires_ms: object) -> int:
     """Validate an absolute expiry time. Raises ``ProblemError`` (400)."""
-    if isinstance(expires_ms, int) and _EXPIRY_MS_MIN <= expires_ms <= STAMP_MS_MAX:
+    if isinstance(expires_ms, int) and _EXPIRY_MS_MIN <= expires_ms <= TIMESTAMP_MS_MAX:
         return expires_ms
     raise ProblemError(
         Problem.BAD_TTL,

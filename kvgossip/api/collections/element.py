@@ -40,7 +40,7 @@ async def get(caller: Caller, request: Request, collection: Key, query: Query) -
     response = kv.build_get_response(view, read_condition(request.headers))
     if collection[0] == Kind.SET and response.status == 200:
         return BufferedResponse(
-            204, writes.version_lines(view.version, view.stamp, view.dot, view.value.expires_ms)
+            204, writes.version_lines(view.version, view.timestamp, view.dot, view.value.expires_ms)
         )
     return response
 

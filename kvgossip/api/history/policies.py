@@ -8,7 +8,7 @@ from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, compact_json_response
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.ids import Key, Kind, name_of
 from kvgossip.model.permissions import Action
 from kvgossip.service.caller import Caller
@@ -45,7 +45,11 @@ async def purge(caller: Caller, request: Request, key: Key, query: Query) -> Buf
     # A purge replicates like any write, so members that do not respond may still have the old values.
     unreachable = await policies.unreachable_members(caller)
     return compact_json_response(
-        {"key": name_of(key).decode(), "purged_until_ms": stamp_ms(written.stamp), "unreachable": unreachable}
+        {
+            "key": name_of(key).decode(),
+            "purged_until_ms": timestamp_ms(written.timestamp),
+            "unreachable": unreachable,
+        }
     )
 
 

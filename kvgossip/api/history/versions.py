@@ -16,7 +16,7 @@ from kvgossip.api.http.response import BufferedResponse, Json
 from kvgossip.api.keys.items import value_fields
 from kvgossip.api.keys.listing import read_limit
 from kvgossip.api.keys.writes import version_lines
-from kvgossip.model.causality.hlc import format_stamp, stamp_ms
+from kvgossip.model.causality.hlc import format_timestamp, timestamp_ms
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.model.history.record import Source
 from kvgossip.model.ids import Key, Kind, kind_of, name_of
@@ -61,8 +61,8 @@ async def _read_key(
             caller, key, [(key, item) for item in selection.apply(history)], selection, None
         )
     version = versions.find_version(history, query["version"])
-    value, (stamp, dot) = versions.value_of(caller, key, version), version.record.id
-    lines = version_lines("", stamp, dot, value.expires_ms)
+    value, (timestamp, dot) = versions.value_of(caller, key, version), version.record.id
+    lines = version_lines("", timestamp, dot, value.expires_ms)
     return BufferedResponse(200, f"{lines}Content-Type: {response_content_type(value)}\r\n", value.body)
 
 
@@ -109,8 +109,8 @@ def _version_json(key: Key, version: Version, *, has_value: bool) -> Json:
     item: dict[str, Json] = {
         "key": name_of(key).decode(),
         "version": str(record.id.dot),
-        "time_ms": stamp_ms(record.id.stamp),
-        "stamp": format_stamp(record.id.stamp),
+        "time_ms": timestamp_ms(record.id.timestamp),
+        "stamp": format_timestamp(record.id.timestamp),
         "state": version.state.value,
         "source": record.source.name.lower(),
         "node": record.node if is_client_write else None,

@@ -73,7 +73,7 @@ def _warnings(node: Node, verdict: Verdict) -> Iterator[str]:
     if HealthProblem.CLOCK_WRONG in verdict.problems:
         correction = f"{replica.wall_clock.offsets.correction_ms:+} ms"
         yield f"this node's clock is wrong, and is being corrected by {correction} to match its peers"
-    if gossiped := replica.troubles:
+    if gossiped := replica.health_problems:
         yield f"peers are avoiding this node because it is unhealthy: {', '.join(gossiped)}"
     if (reason := replica.admission.read_only_reason) is not None:
         yield READ_ONLY_PREFIX + reason

@@ -28,7 +28,7 @@ from kvgossip.api.keys import writes
 from kvgossip.api.keys.kv import not_found
 from kvgossip.api.keys.writes import is_not_modified, read_condition
 from kvgossip.api.streaming_response import StreamingResponse
-from kvgossip.model.causality.hlc import format_stamp
+from kvgossip.model.causality.hlc import format_timestamp
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.mv_register import Sibling
@@ -75,7 +75,7 @@ def build_get_response(
     types = [response_content_type(sibling.value) for sibling in view.siblings if sibling.value is not None]
     representation = _choose_representation(request, types)
     tag = etag_of(view.version, representation, is_single=len(types) == 1)
-    headers |= {"ETag": f'"{tag}"', "Kv-Stamp": format_stamp(view.stamp), "Kv-Dot": str(view.dot)}
+    headers |= {"ETag": f'"{tag}"', "Kv-Stamp": format_timestamp(view.timestamp), "Kv-Dot": str(view.dot)}
     if len(types) == 1 and value.expires_ms:
         headers["Kv-Expires"] = str(value.expires_ms)
     if condition is not NO_CONDITION:
@@ -340,7 +340,7 @@ def sibling_json(sibling: Sibling) -> dict[str, Json]:
         "value": b64encode(value.body).decode(),
         "type": value.content_type or DEFAULT_CONTENT_TYPE,
         "dot": str(sibling.dot),
-        "stamp": format_stamp(sibling.stamp),
+        "stamp": format_timestamp(sibling.timestamp),
     }
     return document | ({"expires_ms": value.expires_ms} if value.expires_ms else {})
 
@@ -362,7 +362,7 @@ def _encode_multipart(siblings: tuple[Sibling, ...], boundary: str) -> Iterator[
         value = _value_of(sibling)
         headers = {
             "Content-Type": value.content_type or DEFAULT_CONTENT_TYPE,
-            "Kv-Stamp": format_stamp(sibling.stamp),
+            "Kv-Stamp": format_timestamp(sibling.timestamp),
             "Kv-Dot": str(sibling.dot),
             **({"Kv-Expires": str(value.expires_ms)} if value.expires_ms else {}),
         }

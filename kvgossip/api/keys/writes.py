@@ -31,7 +31,7 @@ from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, json_response
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot, parse_dot
-from kvgossip.model.causality.hlc import Stamp, format_stamp
+from kvgossip.model.causality.hlc import Timestamp, format_timestamp
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.ids import Key, Kind, format_id
 from kvgossip.model.tokens.causal_context import encode_context
@@ -92,7 +92,7 @@ def build_put_response(caller: Caller, key: Key, written: Written) -> BufferedRe
 def build_write_response(
     caller: Caller, key: Key, written: Written, status: int, body: bytes = b""
 ) -> BufferedResponse:
-    lines = version_lines(written.etag, written.stamp, written.dot, written.expires_ms)
+    lines = version_lines(written.etag, written.timestamp, written.dot, written.expires_ms)
     if written.context is not None:
         lines += f"Kv-Context: {encode_context(caller.node.secret, key, written.context)}\r\n"
         lines += f"Kv-Siblings: {written.sibling_count}\r\n"
@@ -101,14 +101,14 @@ def build_write_response(
     return BufferedResponse(status, lines, body)
 
 
-def version_lines(etag: str, stamp: Stamp, dot: Dot | None, expires_ms: int = 0) -> str:
+def version_lines(etag: str, timestamp: Timestamp, dot: Dot | None, expires_ms: int = 0) -> str:
     """Return the header lines of a version. A set or map as a whole has no ETag.
 
     ``dot`` is None if the node has no row for the key, and ``expires_ms`` is 0 without a TTL.
     """
     if dot is None:
         return ""
-    lines = f'ETag: "{etag}"\r\nKv-Stamp: {format_stamp(stamp)}\r\nKv-Dot: {dot!s}\r\n'
+    lines = f'ETag: "{etag}"\r\nKv-Stamp: {format_timestamp(timestamp)}\r\nKv-Dot: {dot!s}\r\n'
     if not etag:
         lines = lines.partition("\n")[2]
     return f"{lines}Kv-Expires: {expires_ms}\r\n" if expires_ms else lines

@@ -40,7 +40,7 @@ from kvgossip.tools.files.backup_input import checked_rows, format_backup_time, 
 
 LISTED_MEMBERS_MAX = 5
 
-MetadataRecords = dict[str, bytes]
+type MetadataRecords = dict[str, bytes]
 
 
 def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confirmation: bool) -> ExitCode:

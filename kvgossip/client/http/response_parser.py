@@ -285,7 +285,7 @@ def _codings_of(value: str) -> list[str]:
     return [coding for coding in map(str.strip, value.split(",")) if coding != "identity"]
 
 
-_ParserStep = Callable[[ResponseParser, bytes, int, list[bytes]], int]
+type _ParserStep = Callable[[ResponseParser, bytes, int, list[bytes]], int]
 """An unbound method, because a bound one would make every parser a reference cycle."""
 
 

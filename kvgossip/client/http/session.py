@@ -40,7 +40,7 @@ WARNING_INTERVAL_S = 60.0
 """Rate-limits the warning, because losing one node ends the sessions of many threads and browsers."""
 _TOKEN = re.compile(r"[\w-]+", re.ASCII)
 
-_Tokens = dict[tuple[int, int], str]
+type _Tokens = dict[tuple[int, int], str]
 """Each token has a unique key, so that a request removes exactly the tokens that it has sent.
 
 The key is also its priority: the number of the latest write's token that it covers (or 0), and its own.
@@ -59,7 +59,7 @@ class _Generation:
     tokens: _Tokens
 
 
-SessionSnapshot = tuple[str, _Tokens, _Generation]
+type SessionSnapshot = tuple[str, _Tokens, _Generation]
 """A session at the start of a request: the header to send, a copy of the tokens, and their generation.
 
 This is a plain tuple because every request builds one.

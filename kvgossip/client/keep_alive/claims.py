@@ -60,8 +60,8 @@ class Roster(NamedTuple):
                 roster.released.add(etag)
             elif kind == "claim":
                 with suppress(KeyError, TypeError, ValueError):  # any client can write to the map
-                    body, stamp = b64decode(value["value_base64"]), tuple(map(int, value["stamp"]))
-                    version = Version(body, etag, stamp, content_type=str(value["type"]))
+                    body, timestamp = b64decode(value["value_base64"]), tuple(map(int, value["stamp"]))
+                    version = Version(body, etag, timestamp, content_type=str(value["type"]))
                     roster.claims.append(Claim(version, float(value["until_s"])))
         return roster
 
@@ -69,7 +69,7 @@ class Roster(NamedTuple):
         """Return the longest claim for the value ``body``, or else for the newest value that has one."""
         claims = [claim for claim in self.claims if claim.version.etag not in self.released]
         if claims and all(claim.version.body != body for claim in claims):
-            body = max(claims, key=lambda claim: claim.version.stamp).version.body
+            body = max(claims, key=lambda claim: claim.version.timestamp).version.body
         matching = (claim for claim in claims if claim.version.body == body)
         return max(matching, key=lambda claim: claim.until_s, default=None)
 
@@ -92,7 +92,7 @@ class ClaimCalls:
         value = {
             "value_base64": b64encode(version.body or b"").decode(),
             "type": version.content_type,
-            "stamp": version.stamp,
+            "stamp": version.timestamp,
             "until_s": claim.until_s,
         }
         # A holder and its successor may both file a claim, and the shorter must not overwrite the longer.

@@ -88,9 +88,9 @@ class Keeper:
         self._held: dict[NodeUrl, Version] = {}
         """The version that each node has last renewed. Across a partition, they may differ."""
         self._is_write_in_doubt = False
-        self._newest_stamp: tuple[int, ...] = ()
+        self._newest_timestamp: tuple[int, ...] = ()
         """Of all versions and deletes that any node has shown. Every older one is going to lose."""
-        self._overwritten_stamp: tuple[int, ...] | None = None
+        self._overwritten_timestamp: tuple[int, ...] | None = None
         """The newest timestamp as of the last write, which a node with a slow clock may not exceed."""
         self._replacement: tuple[NodeUrl, float] | None = None
         """Where and when a replacement was last seen."""
@@ -186,7 +186,7 @@ class Keeper:
                 timeout_s=timeout_s,
                 is_own=self._is_own,
                 own_etags=own_etags,
-                newest_stamp=self._newest_stamp,
+                newest_timestamp=self._newest_timestamp,
                 is_confirmed=not outcomes,
             )
             try:
@@ -241,17 +241,19 @@ class Keeper:
             raise
         self._is_write_in_doubt = was_in_doubt
         if written is not None:
-            if self._own is None and written.stamp:  # an estimate, which the first touch corrects
-                self._node_clock_offset_s = written.stamp[0] / 1_000 - self._clock()
+            if self._own is None and written.timestamp:  # an estimate, which the first touch corrects
+                self._node_clock_offset_s = written.timestamp[0] / 1_000 - self._clock()
             self._adopt(url, written)
-            self._overwritten_stamp = self._newest_stamp if written.stamp < self._newest_stamp else None
+            self._overwritten_timestamp = (
+                self._newest_timestamp if written.timestamp < self._newest_timestamp else None
+            )
         return written
 
     def _adopt(self, url: NodeUrl, version: Version) -> None:
         """Record that a node holds a version of this keeper."""
         self._held[url] = version
-        self._newest_stamp = max(self._newest_stamp, version.stamp)
-        if self._own is None or version.stamp >= self._own.stamp:
+        self._newest_timestamp = max(self._newest_timestamp, version.timestamp)
+        if self._own is None or version.timestamp >= self._own.timestamp:
             if self._own is not None and self._own.etag != version.etag:
                 now_s = self._node_time_s()
                 self._former_etags = {
@@ -267,7 +269,7 @@ class Keeper:
         if self._is_write_in_doubt or self._own is None:
             is_predecessor = self._predecessor is not None and version.etag == self._predecessor.etag
             return self._is_write_in_doubt and not is_predecessor
-        return version.etag == self._own.etag or version.stamp < self._own.stamp
+        return version.etag == self._own.etag or version.timestamp < self._own.timestamp
 
     # -- a round
 
@@ -303,10 +305,10 @@ class Keeper:
         return any(not visit.is_cut_off for visit in current) and self._has_newest(current)
 
     def _is_newest(self, version: Version) -> bool:
-        return version.body is not None and version.stamp >= self._newest_stamp
+        return version.body is not None and version.timestamp >= self._newest_timestamp
 
     def _has_newest(self, visits: Sequence[_Visit]) -> bool:
-        is_hopeless = self._overwritten_stamp == self._newest_stamp and not self.is_replaced
+        is_hopeless = self._overwritten_timestamp == self._newest_timestamp and not self.is_replaced
         return any(
             self._is_newest(visit.version) or (is_hopeless and visit.version.body == self._calls.body)
             for visit in visits
@@ -335,8 +337,8 @@ class Keeper:
 
     def _observe(self, url: NodeUrl, found: Version) -> None:
         """Notice a replacement, or its end."""
-        if found.stamp >= self._newest_stamp:
-            self._newest_stamp = found.stamp
+        if found.timestamp >= self._newest_timestamp:
+            self._newest_timestamp = found.timestamp
             is_other_value = found.body not in (None, self._calls.body)
             self._replacement = (url, self._clock()) if is_other_value else None
         elif self._replacement is not None and self._replacement[0] == url:
@@ -405,7 +407,7 @@ class Keeper:
         if not visits or self._own is None:
             return
         yield from self._claim_for_predecessor(visits[0].url, self._timeout_s)
-        self._is_standby = self._own.stamp < self._newest_stamp or not any(
+        self._is_standby = self._own.timestamp < self._newest_timestamp or not any(
             self._is_own(visit.version) for visit in visits
         )
         if self._is_standby and self._clock() >= self._claim_due_s:

@@ -50,7 +50,7 @@ class NodeWithdrawal:
     is_own: Callable[[Version], bool]
     own_etags: dict[str, float]
     """The versions to release, and when a claim for each ends at the latest."""
-    newest_stamp: tuple[int, ...]
+    newest_timestamp: tuple[int, ...]
     is_confirmed: bool
     """Whether reads ask all members, so that the outcome holds for all. Cleared if one is missing."""
 
@@ -72,7 +72,7 @@ class NodeWithdrawal:
                 released |= unreleased
                 continue
             if found.body is None or is_foreign:
-                is_current = self.is_confirmed or found.stamp >= self.newest_stamp
+                is_current = self.is_confirmed or found.timestamp >= self.newest_timestamp
                 return Withdrawal.REPLACED if is_foreign and is_current else Withdrawal.DONE
             if claim is None:
                 if (yield from self._remove(found)):

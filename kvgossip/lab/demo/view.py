@@ -53,7 +53,7 @@ class DemoView:
 
     def log(self, line: str) -> None:
         """Print a permanent, timestamped line."""
-        print(f"{self._stamp()}{line}", flush=True)
+        print(f"{self._timestamp()}{line}", flush=True)
 
     def show(self, rows: Sequence[StatusRow]) -> None:
         """Update the state of the nodes."""
@@ -72,7 +72,7 @@ class DemoView:
             print(f"{'':9}{name:<5}{entries:>7}  {root:<{ROOT_CHARS_SHOWN}}  {traffic}")
         sys.stdout.flush()
 
-    def _stamp(self) -> str:
+    def _timestamp(self) -> str:
         return f"{time.monotonic() - self._started_s:5.1f} s  "
 
 
@@ -93,7 +93,7 @@ class LiveView(DemoView):
         columns = Table.grid()  # indents wrapped lines past the timestamp
         columns.add_column(no_wrap=True)
         columns.add_column(overflow="fold")
-        columns.add_row(Text(self._stamp(), style="dim"), Text(line))
+        columns.add_row(Text(self._timestamp(), style="dim"), Text(line))
         self._live.console.print(columns)
 
     def show(self, rows: Sequence[StatusRow]) -> None:

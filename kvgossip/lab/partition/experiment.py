@@ -220,11 +220,11 @@ class _Experiment:
                 if self._cluster.sides.is_one_way and self._workload.is_written(name):
                     self._workload.record_overwritten(name, *await node.read_all([name]))
                 untimed_s = now_s() - started_s
-                dot, stamp = await node.write(operation)
+                dot, timestamp = await node.write(operation)
             except CommandError:
                 self._workload.uncertain.add(name)
                 raise
-            self._workload.record(operation, dot, stamp)
+            self._workload.record(operation, dot, timestamp)
             self._outcome.acknowledged_at_s[dot] = now_s()
             return untimed_s
 

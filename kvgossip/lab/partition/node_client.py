@@ -16,7 +16,7 @@ from kvgossip.client.nodes.node_url import NodeUrl
 from kvgossip.lab.partition.tasks import gather_all
 from kvgossip.lab.partition.workload import Digests, PlannedWrite, TypedKey, digests_of
 from kvgossip.model.causality.dot import Dot, parse_dot
-from kvgossip.model.causality.hlc import LOGICAL_BITS, Stamp
+from kvgossip.model.causality.hlc import LOGICAL_BITS, Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import ReplicaId
 from kvgossip.terminal.exit_code import CommandError
@@ -73,7 +73,7 @@ class MeasuredNode(Protocol):
 
     async def read_all(self, names: Sequence[TypedKey]) -> list[Digests]: ...
 
-    async def write(self, operation: PlannedWrite) -> tuple[Dot, Stamp]: ...
+    async def write(self, operation: PlannedWrite) -> tuple[Dot, Timestamp]: ...
 
     async def put(self, key: str, body: bytes) -> None: ...
 
@@ -118,14 +118,14 @@ class NodeClient(SingleNodeClient):
         """Read one key and discard the result. This generates the load whose latency is measured."""
         await self.send(_request("get", name), 200, 404)
 
-    async def write(self, operation: PlannedWrite) -> tuple[Dot, Stamp]:
+    async def write(self, operation: PlannedWrite) -> tuple[Dot, Timestamp]:
         """Put or delete one key, and return the dot and the stamp of the write."""
         action: Action = "delete" if operation.body is None else "put"
         reply = await self.send(_request(action, operation.name, operation.body or b""), 201, 204)
         if "Kv-Dot" not in reply.headers:
             raise CommandError(f"{self.url} did not report a dot for its write of {operation.name.key}")
         ms, _, logic = reply.headers["Kv-Stamp"].partition(".")
-        return parse_dot(reply.headers["Kv-Dot"]), Stamp(int(ms) << LOGICAL_BITS | int(logic))
+        return parse_dot(reply.headers["Kv-Dot"]), Timestamp(int(ms) << LOGICAL_BITS | int(logic))
 
     async def put(self, key: str, body: bytes) -> None:
         await self.send(build_request(ClientOperation("put", "kv", key, body=body)), 201, 204)

@@ -19,7 +19,7 @@ from uuid import UUID
 from xxhash import xxh3_64_intdigest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry, live_values, merge_entries
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -33,7 +33,7 @@ SHARES = (("put", 0.6), ("delete", 0.1), ("put put", 0.1), ("put delete", 0.1), 
 WRITES_PER_DIFFERENCE = sum(len(words.split()) * share for words, share in SHARES)
 _WORDS = ("alpha", "basic", "berlin", "dark", "enterprise", "light", "mobile", "premium", "tokyo", "trial")
 
-Digests = frozenset[int]
+type Digests = frozenset[int]
 """The hashes of a key's values: none for a deleted key, several for siblings."""
 
 
@@ -165,13 +165,13 @@ class Workload:
         self._rng.shuffle(operations)
         return operations
 
-    def record(self, operation: PlannedWrite, dot: Dot, stamp: Stamp) -> None:
+    def record(self, operation: PlannedWrite, dot: Dot, timestamp: Timestamp) -> None:
         """Record an acknowledged write. Each side writes a key at most once."""
         value = None if operation.body is None else Value(operation.body)
         entry: Entry = (
-            LwwRegister(dot, stamp, value)
+            LwwRegister(dot, timestamp, value)
             if operation.name.kind is Kind.KV
-            else MvRegister(VersionVector.up_to([dot]), (Sibling(dot, stamp, value),))
+            else MvRegister(VersionVector.up_to([dot]), (Sibling(dot, timestamp, value),))
         )
         self._written.setdefault(operation.name, {})[operation.side] = entry
 
@@ -205,7 +205,7 @@ class Workload:
         for name, by_side in self._written.items():
             writes = [entry for entry in by_side.values() if isinstance(entry, LwwRegister)]
             if len(writes) == 2 and writes[0].value != writes[1].value:
-                loser, winner = sorted(writes, key=lambda entry: (entry.stamp, entry.dot))
+                loser, winner = sorted(writes, key=lambda entry: (entry.timestamp, entry.dot))
                 bodies = [] if loser.value is None else [loser.value.body]
                 if loser.dot not in self._crossed:
                     losses[name.key] = LostWrite(str(loser.dot), str(winner.dot), digests_of(bodies))

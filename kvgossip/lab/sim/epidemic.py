@@ -13,7 +13,7 @@ from random import Random
 
 from kvgossip.config import RumorDirection, Tuning
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.hlc import timestamp_at
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
@@ -23,7 +23,7 @@ from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.wire import codec, messages
 
 KEY: Key = make_key(Kind.KV, b"rumor")
-ENTRY = LwwRegister(Dot(ReplicaId(1 << 63), 1), stamp_at(1_700_000_000_000), Value(b"an update"))
+ENTRY = LwwRegister(Dot(ReplicaId(1 << 63), 1), timestamp_at(1_700_000_000_000), Value(b"an update"))
 VERSION = 1
 """Identifies the version of ``KEY`` that is gossiped. A real node uses the digest of the entry."""
 CYCLE_MS = 10

@@ -6,7 +6,7 @@ Invariant: intervals are ascending, disjoint and never adjacent, so equal sets h
 from bisect import bisect_right
 from collections.abc import Sequence
 
-Intervals = tuple[tuple[int, int], ...]
+type Intervals = tuple[tuple[int, int], ...]
 
 _ABOVE_ALL_COUNTERS = 1 << 64
 

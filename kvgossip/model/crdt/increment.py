@@ -5,11 +5,11 @@
 3. Add the amount to this writer's shard. If the shard is older than the cutoff, counting starts again.
 """
 
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.crdt.counter import CounterEntry, Register, as_counter, merge_put_ttl
 from kvgossip.model.crdt.counter_shards import CounterShards, with_increment
 from kvgossip.model.crdt.entry import visible_value
-from kvgossip.model.crdt.expiry import NO_TTL, Expiry, TtlPeriod, stamp_before_expiry
+from kvgossip.model.crdt.expiry import NO_TTL, Expiry, TtlPeriod, timestamp_before_expiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mutations import WriteEvent, explicit_no_ttl, has_overruled_touch, touch_entry
 from kvgossip.model.crdt.mv_register import MvRegister, latest_sibling
@@ -22,9 +22,9 @@ def increment_counter(
     counter = _settle_ttl(entry, expires_ms, write)
     # A map field can expire by its own TTL, or with the whole map.
     expiries = [expiry for expiry in (counter.expiry, write.collection_expiry) if expiry is not None]
-    stamp = _increment_stamp(counter.shards, expiries, write)
-    cutoff = _shard_cutoff(expiries, stamp, write)
-    shards = with_increment(counter.shards, write.dot, stamp, amount, cutoff=cutoff)
+    timestamp = _increment_timestamp(counter.shards, expiries, write)
+    cutoff = _shard_cutoff(expiries, timestamp, write)
+    shards = with_increment(counter.shards, write.dot, timestamp, amount, cutoff=cutoff)
     return CounterEntry(counter.register, shards, counter.expiry)
 
 
@@ -103,7 +103,7 @@ def _inherit_key_ttl(counter: CounterEntry, visible_expires_ms: int, write: Writ
     the increment, it would wrongly win over a touch that another node made at 11:15.
     """
     if counter.expiry is not None and has_overruled_touch(counter):
-        return _replace_overruled_touch(counter, counter.expiry.stamp, visible_expires_ms, write)
+        return _replace_overruled_touch(counter, counter.expiry.timestamp, visible_expires_ms, write)
     # ``effective_expiry`` does the merge. If neither side has a TTL, "no TTL" is recorded instead, so that it
     # wins over an older TTL that arrives late.
     last_written_ttl = counter.effective_expiry() or explicit_no_ttl(counter)
@@ -117,7 +117,9 @@ def _inherit_field_ttl(counter: CounterEntry, write: WriteEvent) -> CounterEntry
     if put is None or put.value is None:
         return counter
     # Fields cannot be touched, so the PUT is both the first and the last write of its TTL.
-    put_ttl = TtlPeriod(first_stamp=put.stamp, last_stamp=put.stamp, dot=put.dot, at_ms=put.value.expires_ms)
+    put_ttl = TtlPeriod(
+        first_timestamp=put.timestamp, last_timestamp=put.timestamp, dot=put.dot, at_ms=put.value.expires_ms
+    )
     old = counter.expiry
     new = merge_put_ttl(old, put_ttl)
     if old is not None and new is not None and new != old:
@@ -129,7 +131,7 @@ def _inherit_field_ttl(counter: CounterEntry, write: WriteEvent) -> CounterEntry
 
 
 def _replace_overruled_touch(
-    counter: CounterEntry, touch_stamp: Stamp, expires_ms: int, write: WriteEvent
+    counter: CounterEntry, touch_timestamp: Timestamp, expires_ms: int, write: WriteEvent
 ) -> CounterEntry:
     """Overwrite a shared expiry that was meant for an older value. For example:
 
@@ -140,14 +142,14 @@ def _replace_overruled_touch(
     Last-write-wins would pick 15:00, and the increment would change the key's TTL. So 12:00 is written again,
     with the lowest timestamp that beats B's.
     """
-    backdated = write._replace(stamp=Stamp(touch_stamp + 1))
+    backdated = write._replace(timestamp=Timestamp(touch_timestamp + 1))
     return as_counter(touch_entry(counter, expires_ms, backdated))
 
 
 # -- the timestamp and the cutoff
 
 
-def _increment_stamp(shards: CounterShards, expiries: list[Expiry], write: WriteEvent) -> Stamp:
+def _increment_timestamp(shards: CounterShards, expiries: list[Expiry], write: WriteEvent) -> Timestamp:
     """Return the write's timestamp, backdated if it would escape one of the upcoming ``expiries``.
 
     Suppose that a counter expires at 12:00, that node A's shard is "5 at 11:00", and that A adds 1 at 11:59.
@@ -160,35 +162,36 @@ def _increment_stamp(shards: CounterShards, expiries: list[Expiry], write: Write
       stores "6 at 12:01" with a snapshot of the old total, "5 at 11:00". From 12:00, reads subtract the
       snapshot, which leaves 1. If B also set a new TTL, they do so as soon as that TTL reaches A.
     """
-    stamp = write.stamp
+    timestamp = write.timestamp
     for expiry in expiries:
         is_upcoming = expiry.at_ms > write.wall_ms
         if is_upcoming and not _has_restarted(shards, expiries, expiry.cutoff, write.wall_ms):
-            stamp = stamp_before_expiry(expiry, stamp, wall_ms=write.wall_ms)
-    return stamp
+            timestamp = timestamp_before_expiry(expiry, timestamp, wall_ms=write.wall_ms)
+    return timestamp
 
 
-def _shard_cutoff(expiries: list[Expiry], stamp: Stamp, write: WriteEvent) -> Stamp:
-    """Return the cutoff for an increment at ``stamp``. If the shard is older, the caller takes a snapshot.
+def _shard_cutoff(expiries: list[Expiry], timestamp: Timestamp, write: WriteEvent) -> Timestamp:
+    """Return the cutoff for an increment at ``timestamp``. For an older shard, the caller takes a snapshot.
 
-    After B's restart, this must be 12:00 although A's clock says 11:59, so ``stamp`` counts as the time too.
+    After B's restart, this must be 12:00 although A's clock says 11:59, so ``timestamp`` counts as the time
+    too.
     """
-    passed = [expiry.cutoff for expiry in expiries if expiry.cutoff <= stamp]
+    passed = [expiry.cutoff for expiry in expiries if expiry.cutoff <= timestamp]
     return max([_cutoff_at(expiries, write.wall_ms), *passed])
 
 
-def _has_restarted(shards: CounterShards, expiries: list[Expiry], since: Stamp, wall_ms: int) -> bool:
+def _has_restarted(shards: CounterShards, expiries: list[Expiry], since: Timestamp, wall_ms: int) -> bool:
     """Return True if the counter has already moved past the upcoming expiry at ``since``."""
     # The cutoff can be ahead of this node's clock. For example, B saw a field expire at 12:00 and gave it a
     # new TTL, while its map is still due at 12:00 here. A backdated increment would be hidden at once.
     if _cutoff_at(expiries, wall_ms) >= since:
         return True
-    return any(shard.stamp >= since and not shard.is_reset for shard in shards)
+    return any(shard.timestamp >= since and not shard.is_reset for shard in shards)
 
 
-def _cutoff_at(expiries: list[Expiry], time_ms: int) -> Stamp:
+def _cutoff_at(expiries: list[Expiry], time_ms: int) -> Timestamp:
     """Return the timestamp below which a read at ``time_ms`` ignores increments."""
-    cutoff = STAMP_ZERO
+    cutoff = TIMESTAMP_ZERO
     for expiry in expiries:
         cutoff = max(cutoff, expiry.read_cutoff(time_ms))
     return cutoff

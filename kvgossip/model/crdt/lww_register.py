@@ -12,7 +12,7 @@ already expired and become a tombstone.
 from typing import NamedTuple
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId
 
@@ -21,7 +21,7 @@ class TouchVersion(NamedTuple):
     """The dot and timestamp of a value's latest touch. The new expiry time is stored in the value."""
 
     dot: Dot
-    stamp: Stamp
+    timestamp: Timestamp
     original_expires_ms: int
     """The expiry time with which the value was written, or 0 for never. A tombstone always has 0.
 
@@ -37,7 +37,7 @@ class LwwRegister(NamedTuple):
     """
 
     dot: Dot
-    stamp: Stamp
+    timestamp: Timestamp
     value: Value | None
     """Its ``expires_ms`` reflects the latest touch."""
     touch: TouchVersion | None = None
@@ -47,8 +47,8 @@ class LwwRegister(NamedTuple):
         return self.value is None
 
     @property
-    def last_stamp(self) -> Stamp:
-        return self.stamp if self.touch is None else max(self.stamp, self.touch.stamp)
+    def last_timestamp(self) -> Timestamp:
+        return self.timestamp if self.touch is None else max(self.timestamp, self.touch.timestamp)
 
     def dots(self) -> tuple[Dot, ...]:
         return (self.dot,) if self.touch is None else (self.dot, self.touch.dot)
@@ -60,8 +60,8 @@ class LwwRegister(NamedTuple):
         return self.dots()
 
     def merge(self, other: LwwRegister) -> LwwRegister:
-        if other.stamp != self.stamp:  # decides nearly always, at a tenth of the cost of ``_rank``
-            return other if other.stamp > self.stamp else self
+        if other.timestamp != self.timestamp:  # decides nearly always, at a tenth of the cost of ``_rank``
+            return other if other.timestamp > self.timestamp else self
         return other if other._rank() > self._rank() else self
 
     def live(self, wall_ms: int) -> Value | None:
@@ -80,15 +80,15 @@ class LwwRegister(NamedTuple):
     def without_value(self) -> LwwRegister:
         """The same write and touch, as a tombstone."""
         touch = None if self.touch is None else self.touch._replace(original_expires_ms=0)
-        return LwwRegister(self.dot, self.stamp, None, touch)
+        return LwwRegister(self.dot, self.timestamp, None, touch)
 
-    def with_touch(self, dot: Dot, stamp: Stamp, expires_ms: int) -> LwwRegister:
+    def with_touch(self, dot: Dot, timestamp: Timestamp, expires_ms: int) -> LwwRegister:
         """Return this register with a new expiry time (0 for never)."""
         assert self.value is not None
         original_expires_ms = self.value.expires_ms if self.touch is None else self.touch.original_expires_ms
         value = Value(self.value.body, self.value.content_type, expires_ms)
-        touch = TouchVersion(dot, stamp, original_expires_ms)
-        return LwwRegister(self.dot, self.stamp, value, touch)
+        touch = TouchVersion(dot, timestamp, original_expires_ms)
+        return LwwRegister(self.dot, self.timestamp, value, touch)
 
     def without_touch(self) -> LwwRegister:
         """Return this register with its original expiry time."""
@@ -97,7 +97,7 @@ class LwwRegister(NamedTuple):
         value = self.value
         if value is not None:
             value = Value(value.body, value.content_type, self.touch.original_expires_ms)
-        return LwwRegister(self.dot, self.stamp, value, None)
+        return LwwRegister(self.dot, self.timestamp, value, None)
 
     def version(self, stored_version: str, wall_ms: int) -> str:
         return stored_version
@@ -107,11 +107,11 @@ class LwwRegister(NamedTuple):
         touch = self.touch or _UNTOUCHED
         is_tombstone, value = self.value is None, self.value or _NO_VALUE
         return (
-            (self.stamp, self.dot.writer, touch.stamp, touch.dot),
+            (self.timestamp, self.dot.writer, touch.timestamp, touch.dot),
             (is_tombstone, value, self.dot.counter, touch.original_expires_ms),
         )
 
 
 _NO_VALUE = Value(b"")
-_UNTOUCHED = TouchVersion(Dot(ReplicaId(0), 0), STAMP_ZERO, 0)
+_UNTOUCHED = TouchVersion(Dot(ReplicaId(0), 0), TIMESTAMP_ZERO, 0)
 """Sorts before every real touch."""

@@ -15,7 +15,7 @@ expire at 12:00.
 from typing import NamedTuple
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.counter import (
     CounterEntry,
@@ -25,7 +25,7 @@ from kvgossip.model.crdt.counter import (
     with_shared_ttl,
 )
 from kvgossip.model.crdt.counter_shards import reset_shards
-from kvgossip.model.crdt.expiry import NO_TTL, Expiry, next_expiry, stamp_before_expiry
+from kvgossip.model.crdt.expiry import NO_TTL, Expiry, next_expiry, timestamp_before_expiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import Sibling, latest_sibling, write_mv
 from kvgossip.model.crdt.value import Value, parse_integer
@@ -38,20 +38,20 @@ class WriteEvent(NamedTuple):
     """
 
     dot: Dot
-    stamp: Stamp
+    timestamp: Timestamp
     wall_ms: int
     collection_expiry: Expiry | None = None
     """For a write to a set member or map field, the TTL of the whole set or map."""
 
     @property
-    def collection_cutoff(self) -> Stamp:
+    def collection_cutoff(self) -> Timestamp:
         """The timestamp below which writes are gone, because the whole set or map expired or was deleted."""
         expiry = self.collection_expiry
-        return STAMP_ZERO if expiry is None else expiry.read_cutoff(self.wall_ms)
+        return TIMESTAMP_ZERO if expiry is None else expiry.read_cutoff(self.wall_ms)
 
     def set_ttl(self, old: Expiry | None, at_ms: int) -> Expiry:
         """Return ``old`` after this write sets its time to ``at_ms``. What has expired stays expired."""
-        return next_expiry(old, self.dot, self.stamp, at_ms, wall_ms=self.wall_ms)
+        return next_expiry(old, self.dot, self.timestamp, at_ms, wall_ms=self.wall_ms)
 
 
 # -- PUT and DELETE
@@ -61,7 +61,7 @@ def write_lww(
     entry: Register | CounterEntry | None, value: Value | None, write: WriteEvent
 ) -> LwwRegister | CounterEntry:
     """Apply a PUT to a last-write-wins (``kv``) key, or a DELETE if ``value`` is None."""
-    written = LwwRegister(write.dot, write.stamp, value)
+    written = LwwRegister(write.dot, write.timestamp, value)
     if isinstance(entry, LwwRegister) and is_integer_with_ttl(entry):
         # Another node may be incrementing this integer. If its TTL vanished with the value, those increments
         # could outlive it. Convert it to a counter, whose TTL history keeps a record of the old TTL.
@@ -80,12 +80,14 @@ def write_element(
     register = entry.register if isinstance(entry, CounterEntry) else entry
     assert not isinstance(register, LwwRegister), "an element merges as an mv key does"
     observed = VersionVector() if register is None else register.version_vector
-    stamp = write.stamp
+    timestamp = write.timestamp
     if value is not None and write.collection_expiry is not None:
         latest = None if register is None else latest_sibling(register, write.wall_ms)
-        replaced = STAMP_ZERO if latest is None else latest.stamp
-        stamp = stamp_before_expiry(write.collection_expiry, stamp, replaced=replaced, wall_ms=write.wall_ms)
-    written, _ = write_mv(register, observed, Sibling(write.dot, stamp, value))
+        replaced = TIMESTAMP_ZERO if latest is None else latest.timestamp
+        timestamp = timestamp_before_expiry(
+            write.collection_expiry, timestamp, replaced=replaced, wall_ms=write.wall_ms
+        )
+    written, _ = write_mv(register, observed, Sibling(write.dot, timestamp, value))
     return _overwrite_counter(entry, written, value, write) if isinstance(entry, CounterEntry) else written
 
 
@@ -120,7 +122,7 @@ def touch_entry(
     assert register is None or isinstance(register, LwwRegister), "an element cannot be touched"
     value = counter.base_value(write.wall_ms)  # the live value of the last PUT, without increments
     if register is not None and value is not None:
-        register = register.with_touch(write.dot, write.stamp, expires_ms)
+        register = register.with_touch(write.dot, write.timestamp, expires_ms)
         is_counter = isinstance(entry, CounterEntry)
         if not is_counter and parse_integer(value) is None:
             return register  # the first row of the table
@@ -138,13 +140,15 @@ def explicit_no_ttl(counter: CounterEntry) -> Expiry | None:
         11:30   Node B puts 7 without a TTL. This is the later write, so the key must not expire at 12:00.
         12:30   B touches the 7, until 13:00.
 
-    Here, the result has ``stamp`` 11:30, so B's touch covers 11:30-13:00, and the merged counter reads 10.
-    Without it, the touch would cover only 12:30-13:00. The gap after 12:00 would drop A's 3.
+    Here, the result has ``timestamp`` 11:30, so B's touch covers 11:30-13:00, and the merged counter reads
+    10. Without it, the touch would cover only 12:30-13:00. The gap after 12:00 would drop A's 3.
     """
     register = counter.register
     if not isinstance(register, LwwRegister):
         return None
-    return Expiry(register.dot, register.stamp, at_ms=NO_TTL, permanent_cutoff=STAMP_ZERO)  # deletes nothing
+    return Expiry(
+        register.dot, register.timestamp, at_ms=NO_TTL, permanent_cutoff=TIMESTAMP_ZERO
+    )  # deletes nothing
 
 
 def has_overruled_touch(counter: CounterEntry) -> bool:
@@ -161,4 +165,4 @@ def has_overruled_touch(counter: CounterEntry) -> bool:
         return False
     # A touch of the current value would have left its dot in the register as well.
     touched_another_value = expiry.dot not in register.dots()
-    return touched_another_value and expiry.stamp >= register.last_stamp
+    return touched_another_value and expiry.timestamp >= register.last_timestamp

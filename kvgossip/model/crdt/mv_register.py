@@ -23,7 +23,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 
@@ -33,7 +33,7 @@ class Sibling:
     """One write that nothing has superseded; ``value`` is None if it was a delete."""
 
     dot: Dot
-    stamp: Stamp
+    timestamp: Timestamp
     value: Value | None
 
     def is_expired(self, wall_ms: int) -> bool:
@@ -41,7 +41,7 @@ class Sibling:
 
     def _rank(self) -> tuple[object, ...]:
         """Order two copies of one dot. At equal timestamps, a tombstone wins over the value."""
-        return (self.stamp, self.value is None, self.value or Value(b""))
+        return (self.timestamp, self.value is None, self.value or Value(b""))
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,12 +50,12 @@ class MvRegister:
     siblings: tuple[Sibling, ...]
 
     @property
-    def stamp(self) -> Stamp:
-        return max((sibling.stamp for sibling in self.siblings), default=STAMP_ZERO)
+    def timestamp(self) -> Timestamp:
+        return max((sibling.timestamp for sibling in self.siblings), default=TIMESTAMP_ZERO)
 
     @property
-    def last_stamp(self) -> Stamp:
-        return self.stamp
+    def last_timestamp(self) -> Timestamp:
+        return self.timestamp
 
     @property
     def is_tombstone(self) -> bool:
@@ -123,16 +123,18 @@ class MvRegister:
         expired = {sibling.dot for sibling in self.siblings if sibling.is_expired(expired_ms)}
         return self.with_tombstones(expired) if expired else self
 
-    def delete_before(self, cutoff: Stamp) -> MvRegister:
+    def delete_before(self, cutoff: Timestamp) -> MvRegister:
         """Replace an element's values from before ``cutoff`` with tombstones, or else return ``self``."""
         old = {
-            sibling.dot for sibling in self.siblings if sibling.value is not None and sibling.stamp < cutoff
+            sibling.dot
+            for sibling in self.siblings
+            if sibling.value is not None and sibling.timestamp < cutoff
         }
         return self.with_tombstones(old) if old else self
 
     def with_tombstones(self, dots: Collection[Dot]) -> MvRegister:
         siblings = (
-            Sibling(sibling.dot, sibling.stamp, None) if sibling.dot in dots else sibling
+            Sibling(sibling.dot, sibling.timestamp, None) if sibling.dot in dots else sibling
             for sibling in self.siblings
         )
         return MvRegister(self.version_vector, tuple(siblings))
@@ -150,13 +152,13 @@ class MvRegister:
         assert list(self.siblings) == sorted(self.siblings, key=lambda sibling: sibling.dot)
 
 
-def latest_sibling(entry: MvRegister, wall_ms: int, *, cutoff: Stamp = STAMP_ZERO) -> Sibling | None:
+def latest_sibling(entry: MvRegister, wall_ms: int, *, cutoff: Timestamp = TIMESTAMP_ZERO) -> Sibling | None:
     live = [
         sibling
         for sibling in entry.siblings
-        if sibling.value is not None and sibling.stamp >= cutoff and not sibling.value.is_expired(wall_ms)
+        if sibling.value is not None and sibling.timestamp >= cutoff and not sibling.value.is_expired(wall_ms)
     ]
-    return max(live, key=lambda sibling: (sibling.stamp, sibling.dot), default=None)
+    return max(live, key=lambda sibling: (sibling.timestamp, sibling.dot), default=None)
 
 
 def _distinct(siblings: Iterable[Sibling]) -> tuple[Sibling, ...]:

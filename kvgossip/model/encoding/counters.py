@@ -20,7 +20,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from itertools import starmap
 
-from kvgossip.config import STAMP_MS_MAX
+from kvgossip.config import TIMESTAMP_MS_MAX
 from kvgossip.model.crdt.counter import CounterEntry, Register
 from kvgossip.model.crdt.counter_shards import (
     EXPIRED_SNAPSHOTS_MAX,
@@ -29,7 +29,13 @@ from kvgossip.model.crdt.counter_shards import (
     ShardAtExpiry,
 )
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry, TtlPeriod, maximal_periods
-from kvgossip.model.encoding.fields import checked_dot, checked_stamp, is_ascending, require, require_format
+from kvgossip.model.encoding.fields import (
+    checked_dot,
+    checked_timestamp,
+    is_ascending,
+    require,
+    require_format,
+)
 from kvgossip.model.ids import ReplicaId
 
 COUNTER_FORMAT = 3
@@ -51,8 +57,8 @@ def encode_counter(entry: CounterEntry, encode_register: Callable[[Register], by
     if entry.expiry is not None and entry.expiry.ttl_history:
         flags |= _HAS_TTL_HISTORY
     encoded_shards = []
-    for writer, latest_seq, total, stamp, baseline_seq, baseline_total, expired in entry.shards:
-        encoded_shards.append(_SHARD.pack(writer, latest_seq, total, stamp, baseline_seq, baseline_total))
+    for writer, latest_seq, total, timestamp, baseline_seq, baseline_total, expired in entry.shards:
+        encoded_shards.append(_SHARD.pack(writer, latest_seq, total, timestamp, baseline_seq, baseline_total))
         if expired:
             flags |= _HAS_EXPIRED_TOTALS
     parts = [bytes([COUNTER_FORMAT, flags])]
@@ -106,20 +112,20 @@ def decode_collection_expiry(data: bytes) -> CollectionExpiry:
 
 
 def _encode_expiry(expiry: Expiry) -> bytes:
-    parts = [_EXPIRY.pack(expiry.stamp, *expiry.dot, expiry.at_ms, expiry.permanent_cutoff)]
+    parts = [_EXPIRY.pack(expiry.timestamp, *expiry.dot, expiry.at_ms, expiry.permanent_cutoff)]
     if expiry.ttl_history:
         parts.append(_TTL_HISTORY_HEADER.pack(expiry.history_start, len(expiry.ttl_history)))
-        for first_stamp, last_stamp, dot, at_ms, previously_emptied_at in expiry.ttl_history:
-            parts.append(_PERIOD.pack(first_stamp, last_stamp, *dot, at_ms, previously_emptied_at))
+        for first_timestamp, last_timestamp, dot, at_ms, previously_emptied_at in expiry.ttl_history:
+            parts.append(_PERIOD.pack(first_timestamp, last_timestamp, *dot, at_ms, previously_emptied_at))
     return b"".join(parts)
 
 
 def _decode_expiry(data: bytes, start: int, *, has_ttl_history: bool) -> tuple[Expiry, int]:
     """Return the expiry at ``start``, and the offset of its end."""
-    stamp, writer, counter, at_ms, permanent_cutoff = _EXPIRY.unpack_from(data, start)
-    require(at_ms <= STAMP_MS_MAX, "the expiry is beyond the year 3000")
+    timestamp, writer, counter, at_ms, permanent_cutoff = _EXPIRY.unpack_from(data, start)
+    require(at_ms <= TIMESTAMP_MS_MAX, "the expiry is beyond the year 3000")
     expiry = Expiry(
-        checked_dot(writer, counter), checked_stamp(stamp), at_ms, checked_stamp(permanent_cutoff)
+        checked_dot(writer, counter), checked_timestamp(timestamp), at_ms, checked_timestamp(permanent_cutoff)
     )
     start += _EXPIRY.size
     if not has_ttl_history:
@@ -131,8 +137,8 @@ def _decode_expiry(data: bytes, start: int, *, has_ttl_history: bool) -> tuple[E
     periods = tuple(starmap(_checked_period, _PERIOD.iter_unpack(data[start:stop])))
     is_canonical = periods == maximal_periods(periods, history_start=history_start)
     require(is_canonical, "the lifetimes are unsorted or redundant")
-    require(periods[-1].last_stamp <= stamp, "a lifetime is later than its expiry")
-    return Expiry(expiry.dot, stamp, at_ms, permanent_cutoff, periods, history_start), stop
+    require(periods[-1].last_timestamp <= timestamp, "a lifetime is later than its expiry")
+    return Expiry(expiry.dot, timestamp, at_ms, permanent_cutoff, periods, history_start), stop
 
 
 def _with_expired_totals(shards: CounterShards, data: bytes, start: int) -> tuple[CounterShards, int]:
@@ -144,8 +150,8 @@ def _with_expired_totals(shards: CounterShards, data: bytes, start: int) -> tupl
         start += _U32.size
         expired = []
         for _ in range(count):
-            seq, total, stamp = _SNAPSHOT.unpack_from(data, start)
-            expired.append(ShardAtExpiry(seq, total, checked_stamp(stamp)))
+            seq, total, timestamp = _SNAPSHOT.unpack_from(data, start)
+            expired.append(ShardAtExpiry(seq, total, checked_timestamp(timestamp)))
             start += _SNAPSHOT.size
         if expired:
             seqs = [
@@ -160,25 +166,30 @@ def _with_expired_totals(shards: CounterShards, data: bytes, start: int) -> tupl
 
 
 def _checked_period(
-    first_stamp: int, last_stamp: int, writer: int, counter: int, at_ms: int, previously_emptied_at: int
+    first_timestamp: int,
+    last_timestamp: int,
+    writer: int,
+    counter: int,
+    at_ms: int,
+    previously_emptied_at: int,
 ) -> TtlPeriod:
-    require(first_stamp <= last_stamp, "a lifetime's last write precedes its first")
-    require(at_ms <= STAMP_MS_MAX, "a lifetime ends beyond the year 3000")
+    require(first_timestamp <= last_timestamp, "a lifetime's last write precedes its first")
+    require(at_ms <= TIMESTAMP_MS_MAX, "a lifetime ends beyond the year 3000")
     dot = checked_dot(writer, counter)
     return TtlPeriod(
-        checked_stamp(first_stamp),
-        checked_stamp(last_stamp),
+        checked_timestamp(first_timestamp),
+        checked_timestamp(last_timestamp),
         dot,
         at_ms,
-        checked_stamp(previously_emptied_at),
+        checked_timestamp(previously_emptied_at),
     )
 
 
 def _checked_shard(
-    writer: int, latest_seq: int, total: int, stamp: int, baseline_seq: int, baseline_total: int
+    writer: int, latest_seq: int, total: int, timestamp: int, baseline_seq: int, baseline_total: int
 ) -> CounterShard:
     checked_dot(writer, latest_seq)
     require(baseline_seq <= latest_seq, "a shard is reset beyond its last increment")
     return CounterShard(
-        ReplicaId(writer), latest_seq, total, checked_stamp(stamp), baseline_seq, baseline_total
+        ReplicaId(writer), latest_seq, total, checked_timestamp(timestamp), baseline_seq, baseline_total
     )

@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 from kvgossip.config import CLOCK_RANGES_MAX
 from kvgossip.errors import EncodingError
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.intervals import Intervals
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.counter import CounterEntry, Register
@@ -48,7 +48,7 @@ _KV, _MV = int(Kind.KV), int(Kind.MV)
 _COUNTER_PREFIX = bytes([COUNTER_FORMAT])
 _LWW_KINDS = frozenset(int(kind) for kind in Kind if kind is not Kind.MV and kind not in COLLECTIONS)
 _UNTOUCHED_PREFIXES = frozenset(bytes([ENTRY_FORMAT, flags]) for flags in (0, TOMBSTONE_FLAG, EXPIRES_FLAG))
-_NO_STAMP = bytes(8)
+_NO_TIMESTAMP = bytes(8)
 _RANGE = struct.Struct(">QQ")
 _REPLICA_RANGES = struct.Struct(">QH")
 _U32 = struct.Struct(">I")
@@ -87,19 +87,19 @@ def encode_without_touch(entry: Entry, data: bytes) -> bytes:
     return data if untouched is entry else encode_entry(untouched)
 
 
-def peek_stamp(key: Key, data: bytes) -> Stamp:
+def peek_timestamp(key: Key, data: bytes) -> Timestamp:
     """Read the timestamp of a ``kv`` LWW register without decoding it. Return 0 for any other entry.
 
     Anti-entropy uses it to tell which of two rows wins. Other entries have no single winner, and must be
     merged. ``data`` must be canonical, and is not validated.
     """
-    return Stamp(int.from_bytes(peek_stamp_bytes(key, data)))
+    return Timestamp(int.from_bytes(peek_timestamp_bytes(key, data)))
 
 
-def peek_stamp_bytes(key: Key, data: bytes) -> bytes:
-    """Return the result of ``peek_stamp`` as eight big-endian bytes."""
+def peek_timestamp_bytes(key: Key, data: bytes) -> bytes:
+    """Return the result of ``peek_timestamp`` as eight big-endian bytes."""
     if key[0] != _KV or data[:1] == _COUNTER_PREFIX:
-        return _NO_STAMP
+        return _NO_TIMESTAMP
     # The timestamp follows the format and flags bytes.
     return data[2:10].rjust(8, b"\0")
 

@@ -14,10 +14,10 @@ import struct
 from collections.abc import Sequence
 from functools import lru_cache
 
-from kvgossip.config import STAMP_MS_MAX
+from kvgossip.config import TIMESTAMP_MS_MAX
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_MAX, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_MAX, Timestamp
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
 from kvgossip.model.ids import ReplicaId
 
@@ -52,7 +52,7 @@ def decode_attributes(data: bytes, flags: int, start: int) -> tuple[str, int, in
 
 def decode_expiry(data: bytes, start: int) -> tuple[int, int]:
     (expires_ms,) = U64.unpack_from(data, start)
-    require(0 < expires_ms <= STAMP_MS_MAX, "the expiry is zero or beyond the year 3000")
+    require(0 < expires_ms <= TIMESTAMP_MS_MAX, "the expiry is zero or beyond the year 3000")
     return expires_ms, start + 8
 
 
@@ -76,10 +76,10 @@ def checked_dot(writer: int, counter: int) -> Dot:
     return Dot(ReplicaId(writer), counter)
 
 
-def checked_stamp(stamp: int) -> Stamp:
-    if stamp > STAMP_MAX:
+def checked_timestamp(timestamp: int) -> Timestamp:
+    if timestamp > TIMESTAMP_MAX:
         raise EncodingError("a timestamp is beyond the year 3000")
-    return Stamp(stamp)
+    return Timestamp(timestamp)
 
 
 def is_ascending(items: Sequence[int] | Sequence[Dot]) -> bool:

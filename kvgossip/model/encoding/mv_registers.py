@@ -15,7 +15,7 @@ Truncated input raises ``struct.error`` or ``IndexError``, which ``entries.decod
 import struct
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.intervals import Intervals
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
@@ -25,7 +25,7 @@ from kvgossip.model.encoding.fields import (
     EXPIRES_FLAG,
     TOMBSTONE_FLAG,
     checked_dot,
-    checked_stamp,
+    checked_timestamp,
     decode_attributes,
     encode_attributes,
     is_ascending,
@@ -64,8 +64,8 @@ def _encode_sibling(sibling: Sibling) -> bytes:
     writer, counter = sibling.dot
     value = sibling.value
     if value is None:
-        return _MV_SIBLING.pack(writer, counter, sibling.stamp, TOMBSTONE_FLAG)
-    header = _MV_SIBLING.pack(writer, counter, sibling.stamp, value_flags(value))
+        return _MV_SIBLING.pack(writer, counter, sibling.timestamp, TOMBSTONE_FLAG)
+    header = _MV_SIBLING.pack(writer, counter, sibling.timestamp, value_flags(value))
     return header + encode_attributes(value) + _U32.pack(len(value.body)) + value.body
 
 
@@ -115,21 +115,21 @@ def _decode_cloud(data: bytes, start: int, intervals: dict[ReplicaId, Intervals]
 
 
 def _decode_sibling(data: bytes, start: int) -> tuple[Sibling, int]:
-    writer, counter, stamp, flags = _MV_SIBLING.unpack_from(data, start)
+    writer, counter, timestamp, flags = _MV_SIBLING.unpack_from(data, start)
     end = start + _MV_SIBLING.size
     dot = checked_dot(writer, counter)
     if flags == TOMBSTONE_FLAG:
-        return Sibling(dot, checked_stamp(stamp), None), end
+        return Sibling(dot, checked_timestamp(timestamp), None), end
     content_type, expires_ms, end = decode_attributes(data, flags, end)
     (length,) = _U32.unpack_from(data, end)
     end += _COUNT_BYTES
     require(end + length <= len(data), "a body is longer than the entry")
     value = Value(data[end : end + length], content_type, expires_ms)
-    return Sibling(dot, checked_stamp(stamp), value), end + length
+    return Sibling(dot, checked_timestamp(timestamp), value), end + length
 
 
-def peek_sibling(data: bytes) -> tuple[Dot, Stamp, bool] | None:
-    """Return ``(dot, stamp, has_value)`` of an element that has a single sibling and no TTL of its own.
+def peek_sibling(data: bytes) -> tuple[Dot, Timestamp, bool] | None:
+    """Return ``(dot, timestamp, has_value)`` of an element that has a single sibling and no TTL of its own.
 
     Return None for any other element. ``data`` must be canonical.
     """
@@ -139,12 +139,12 @@ def peek_sibling(data: bytes) -> tuple[Dot, Stamp, bool] | None:
     start = _VECTOR_OFFSET + dot_count * _DOT.size  # the sibling count follows the version vector
     if data[start : start + _COUNT_BYTES] != _ONE_SIBLING:
         return None
-    writer, counter, stamp, flags = _MV_SIBLING.unpack_from(data, start + _COUNT_BYTES)
+    writer, counter, timestamp, flags = _MV_SIBLING.unpack_from(data, start + _COUNT_BYTES)
     # A sibling's flags are 0 for a plain value, ``EXPIRES_FLAG`` or ``TOMBSTONE_FLAG``.
     if flags == EXPIRES_FLAG:
         return None
     has_value = flags == 0
-    return Dot(writer, counter), stamp, has_value
+    return Dot(writer, counter), timestamp, has_value
 
 
 def overwrite_element(old_data: bytes | None, written: Sibling) -> tuple[MvRegister, bytes]:

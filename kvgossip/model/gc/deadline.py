@@ -9,7 +9,7 @@ ranges, which are scanned separately::
     TOMBSTONE_BIT       a tombstone was written           the GC horizon
 """
 
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_ms
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp, timestamp_ms
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
@@ -27,14 +27,14 @@ HORIZON_DEADLINE_MIN = SHARED_EXPIRY_BIT
 def gc_deadline_of(entry: Entry) -> int:
     """Return the GC deadline of ``entry``, or ``NEVER`` if it has nothing that can expire or be collected."""
     if isinstance(entry, LwwRegister):
-        return entry.value.expires_ms if entry.value is not None else tombstone_deadline(entry.last_stamp)
+        return entry.value.expires_ms if entry.value is not None else tombstone_deadline(entry.last_timestamp)
     if isinstance(entry, MvRegister) and len(entry.siblings) == 1:  # the common case
         sibling = entry.siblings[0]
-        return tombstone_deadline(sibling.stamp) if sibling.value is None else sibling.value.expires_ms
+        return tombstone_deadline(sibling.timestamp) if sibling.value is None else sibling.value.expires_ms
     if isinstance(entry, CollectionExpiry):
         return _collection_deadline(entry)
     if entry.is_tombstone:
-        return tombstone_deadline(entry.last_stamp)
+        return tombstone_deadline(entry.last_timestamp)
     if isinstance(entry, CounterEntry):
         return _counter_deadline(entry)
     return _earliest_sibling_expiry(entry)
@@ -48,8 +48,8 @@ def tombstone_ms(gc_deadline: int) -> int:
     return gc_deadline & ~TOMBSTONE_BIT
 
 
-def tombstone_deadline(stamp: Stamp) -> int:
-    return TOMBSTONE_BIT | stamp_ms(stamp)
+def tombstone_deadline(timestamp: Timestamp) -> int:
+    return TOMBSTONE_BIT | timestamp_ms(timestamp)
 
 
 def _collection_deadline(ttl_row: CollectionExpiry) -> int:
@@ -58,7 +58,7 @@ def _collection_deadline(ttl_row: CollectionExpiry) -> int:
         return shared_expiry_deadline(ttl_row.expiry.at_ms)
     # Without a TTL, the row only records a past expiry, delete or TTL removal. It can go once the horizon is
     # strictly past its timestamp, so it is due in the next millisecond.
-    return shared_expiry_deadline(stamp_ms(ttl_row.stamp) + 1)
+    return shared_expiry_deadline(timestamp_ms(ttl_row.timestamp) + 1)
 
 
 def _earliest_sibling_expiry(register: MvRegister) -> int:
@@ -91,13 +91,13 @@ def _increments_deadline(counter: CounterEntry, expiry: Expiry) -> int:
         15:00            starts a new count, without a TTL      never
     """
     # The counter is not a tombstone, so some shard is not reset.
-    last_increment = STAMP_ZERO
+    last_increment = TIMESTAMP_ZERO
     for shard in counter.shards:
-        if shard.stamp > last_increment and not shard.is_reset:
-            last_increment = shard.stamp
+        if shard.timestamp > last_increment and not shard.is_reset:
+            last_increment = shard.timestamp
     deleted_at = expiry.permanent_cutoff
     if last_increment < deleted_at:
-        return tombstone_deadline(counter.last_stamp)
+        return tombstone_deadline(counter.last_timestamp)
     expired_at = expiry.previously_emptied_at
     if last_increment < expired_at:
         return shared_expiry_deadline(expiry.previously_emptied_ms)

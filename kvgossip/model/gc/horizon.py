@@ -15,9 +15,9 @@ from dataclasses import dataclass, field, replace
 
 from xxhash import xxh3_64_intdigest
 
-from kvgossip.config import STAMP_MS_MAX
+from kvgossip.config import TIMESTAMP_MS_MAX
 from kvgossip.errors import EncodingError
-from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp, stamp_at
+from kvgossip.model.causality.hlc import TIMESTAMP_MAX, TIMESTAMP_ZERO, Timestamp, timestamp_at
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
@@ -42,7 +42,7 @@ class GcHorizon:
     number: int
     """A later round of agreement has a higher number."""
     seen: NodeClock = field(default_factory=NodeClock)
-    stable_stamp: Stamp = STAMP_ZERO
+    stable_timestamp: Timestamp = TIMESTAMP_ZERO
     expired_ms: int = _NOT_AGREED
     """Phase 1: counters, sets and maps that had expired by this wall time may be deleted."""
     cleared_ms: int = _NOT_AGREED
@@ -88,39 +88,39 @@ class GcHorizon:
             is_garbage = False
         if not is_garbage:
             return False
-        return entry.last_stamp <= self.stable_stamp and self.seen.covers_all(entry.known_dots())
+        return entry.last_timestamp <= self.stable_timestamp and self.seen.covers_all(entry.known_dots())
 
     def _are_elements_cleared(self, entry: CollectionExpiry) -> bool:
         """Return True if all members have deleted the elements that this expiry row hides.
 
         A row that says "expires at noon" hides the elements written before noon (``at_ms``). A row that says
-        "the whole set was deleted" hides those written before the row itself (``stamp``). Its ``at_ms`` is 0,
-        which always passes the first test.
+        "the whole set was deleted" hides those written before the row itself (``timestamp``). Its ``at_ms``
+        is 0, which always passes the first test.
         """
-        return entry.expiry.at_ms <= self.cleared_ms and entry.stamp < stamp_at(self.cleared_ms)
+        return entry.expiry.at_ms <= self.cleared_ms and entry.timestamp < timestamp_at(self.cleared_ms)
 
     def encode(self) -> bytes:
         """Return the header, then the two expiry times if they are agreed, and then ``seen``."""
         seen = encode_clock(self.seen)
         if self.expired_ms == _NOT_AGREED:
-            return _HEADER.pack(HORIZON_FORMAT, self.number, self.stable_stamp) + seen
-        header = _HEADER.pack(HORIZON_WITH_EXPIRY_FORMAT, self.number, self.stable_stamp)
+            return _HEADER.pack(HORIZON_FORMAT, self.number, self.stable_timestamp) + seen
+        header = _HEADER.pack(HORIZON_WITH_EXPIRY_FORMAT, self.number, self.stable_timestamp)
         return header + _EXPIRY_TIMES.pack(self.expired_ms, self.cleared_ms) + seen
 
     @staticmethod
     def decode(data: bytes) -> GcHorizon:
         """Decode a horizon in either format. Raises ``EncodingError``."""
-        (format_, number, stable_stamp), rest = _unpack_prefix(_HEADER, data)
+        (format_, number, stable_timestamp), rest = _unpack_prefix(_HEADER, data)
         is_known_format = format_ in (HORIZON_FORMAT, HORIZON_WITH_EXPIRY_FORMAT)
-        if not is_known_format or number == 0 or stable_stamp > STAMP_MAX:
+        if not is_known_format or number == 0 or stable_timestamp > TIMESTAMP_MAX:
             raise EncodingError("not a GC horizon that this version knows")
         if format_ == HORIZON_FORMAT:
-            return GcHorizon(number, decode_clock(rest), Stamp(stable_stamp))
+            return GcHorizon(number, decode_clock(rest), Timestamp(stable_timestamp))
 
         (expired_ms, cleared_ms), rest = _unpack_prefix(_EXPIRY_TIMES, rest)
-        if expired_ms == _NOT_AGREED or not cleared_ms <= expired_ms <= STAMP_MS_MAX:
+        if expired_ms == _NOT_AGREED or not cleared_ms <= expired_ms <= TIMESTAMP_MS_MAX:
             raise EncodingError("the GC horizon's expiry times are out of order or beyond the year 3000")
-        return GcHorizon(number, decode_clock(rest), Stamp(stable_stamp), expired_ms, cleared_ms)
+        return GcHorizon(number, decode_clock(rest), Timestamp(stable_timestamp), expired_ms, cleared_ms)
 
 
 INITIAL_HORIZON = GcHorizon(1)

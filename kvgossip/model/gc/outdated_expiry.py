@@ -18,7 +18,7 @@ therefore lists all TTLs in the peer's ``Expiry`` with ``split_by_period``, and 
 from collections.abc import Callable
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_MAX, TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry, live_values
 from kvgossip.model.crdt.expiry import NO_TTL, Expiry, merge_expiries
@@ -46,7 +46,11 @@ def split_by_period(expiry: Expiry) -> list[Expiry]:
     """
     earlier = [
         Expiry(
-            period.dot, period.last_stamp, period.at_ms, permanent_cutoff=STAMP_ZERO, ttl_history=(period,)
+            period.dot,
+            period.last_timestamp,
+            period.at_ms,
+            permanent_cutoff=TIMESTAMP_ZERO,
+            ttl_history=(period,),
         )
         for period in expiry.ttl_periods()[:-1]
     ]
@@ -59,14 +63,14 @@ def revocation_of(ttl: Expiry) -> Expiry:
     Every node derives the same one. Its timestamp is only one tick above that of ``ttl``, so any TTL that was
     set after the real removal still wins.
     """
-    stamp = Stamp(min(ttl.stamp + 1, STAMP_MAX))
-    never = ttl._replace(stamp=stamp, at_ms=NO_TTL)
+    timestamp = Timestamp(min(ttl.timestamp + 1, TIMESTAMP_MAX))
+    never = ttl._replace(timestamp=timestamp, at_ms=NO_TTL)
     if not ttl.ttl_history:  # the old format has none
         return never
     # The history needs the same change. If its period still ended at 12:00, a new TTL that is set at 12:05
     # would leave a gap, and the set would count as expired at 12:00 after all.
     current_period = ttl.ttl_periods()[-1]
-    unending_period = current_period._replace(last_stamp=stamp, at_ms=NO_TTL)
+    unending_period = current_period._replace(last_timestamp=timestamp, at_ms=NO_TTL)
     renewal = never._replace(ttl_history=(unending_period,))
     # Of two periods with the same start, a merge keeps the one that was written last. "From 11:00 on" thus
     # replaces "from 11:00 to 12:00", and any earlier periods stay.
@@ -125,7 +129,7 @@ def _was_collected(local: CounterEntry, ttl: Expiry, gc_horizon: GcHorizon) -> b
 def _would_expire(local: CounterEntry, ttl: Expiry, gc_horizon: GcHorizon) -> bool:
     """Return True if ``ttl`` threatens the new counter. If not, it is left to expire the peer's data."""
     expires_at = ttl.cutoff
-    if any(shard.stamp < expires_at for shard in local.shards if not shard.is_reset):
+    if any(shard.timestamp < expires_at for shard in local.shards if not shard.is_reset):
         return True  # like B's increment at 11:00
     # B may have written "PUT 1" instead. Of the PUT's own TTL and the counter's ``expiry``, the one written
     # last applies to the whole key, so a pending expiry could remove that value too.

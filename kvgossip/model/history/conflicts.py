@@ -16,7 +16,7 @@ A late record has no parents, and is never reported as lost. A snapshot does not
 from bisect import bisect_right
 from collections.abc import Mapping
 
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.history.record import Record, Source, VersionId
 
 
@@ -35,7 +35,7 @@ def find_losers(records: Mapping[VersionId, Record]) -> dict[VersionId, VersionI
     lost_to = {}
     for version, record in writes.items():
         was_discarded = version < newest and version not in replaced
-        if was_discarded and record.source is Source.WRITE and last_gap_end <= version.stamp:
+        if was_discarded and record.source is Source.WRITE and last_gap_end <= version.timestamp:
             lost_to[version] = lineage[bisect_right(lineage, version)]
     return lost_to
 
@@ -61,22 +61,22 @@ def _parent_of(record: Record) -> VersionId | None:
     return record.parents[0].id if record.parents and record.parents[0].id < record.id else None
 
 
-def _gap_before(record: Record, writes: Mapping[VersionId, Record]) -> Stamp:
+def _gap_before(record: Record, writes: Mapping[VersionId, Record]) -> Timestamp:
     """Return the timestamp at which the gap before ``record`` ends, or 0 if there is no gap.
 
     Suppose that ``record`` was written at 90. Each case below leaves a different gap.
     """
     if record.source is Source.LATE:
         # Its parents are unknown, so it may have replaced any write before 90.
-        return record.id.stamp
+        return record.id.timestamp
     parent = _parent_of(record)
-    parent_stamp = STAMP_ZERO if parent is None else parent.stamp
-    if record.unknown_parents_until > parent_stamp:
+    parent_timestamp = TIMESTAMP_ZERO if parent is None else parent.timestamp
+    if record.unknown_parents_until > parent_timestamp:
         # Its node may have forgotten versions up to ``unknown_parents_until``, say 50, through garbage
         # collection. If the known parent is from 30, a write at 40 may have been replaced without a trace.
         # The bound is inclusive, so the gap ends at 51.
-        return Stamp(record.unknown_parents_until + 1)
+        return Timestamp(record.unknown_parents_until + 1)
     if parent is not None and parent not in writes:
         # Its parent, from 30, has no record, and so may have replaced any write before 30.
-        return parent.stamp
-    return STAMP_ZERO
+        return parent.timestamp
+    return TIMESTAMP_ZERO

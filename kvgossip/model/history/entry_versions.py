@@ -1,6 +1,6 @@
 """Derives history records from an entry, and determines how long their versions were current."""
 
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_ms
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp, timestamp_ms
 from kvgossip.model.crdt.counter import CounterEntry, as_counter
 from kvgossip.model.crdt.entry import Entry, visible_value
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -18,11 +18,11 @@ def writes_in(entry: Entry | None, retention: Retention) -> list[Record]:
     """Build ``Source.LATE`` records for the PUTs and DELETEs in ``entry``, with their original values."""
     register = entry.register if isinstance(entry, CounterEntry) else entry
     if isinstance(register, LwwRegister):
-        version = VersionId(register.stamp, register.dot)
+        version = VersionId(register.timestamp, register.dot)
         return [Record(version, Source.LATE, register.without_touch().value, retention)]
     siblings = register.siblings if isinstance(register, MvRegister) else ()
     return [
-        Record(VersionId(sibling.stamp, sibling.dot), Source.LATE, sibling.value, retention)
+        Record(VersionId(sibling.timestamp, sibling.dot), Source.LATE, sibling.value, retention)
         for sibling in siblings
     ]
 
@@ -36,7 +36,7 @@ def is_superseded(version: VersionId, entry: Entry | None, *, is_seen: bool) -> 
     """
     register = entry.register if isinstance(entry, CounterEntry) else entry
     if isinstance(register, LwwRegister):
-        return register.dot != version.dot and (is_seen or (register.stamp, register.dot) > version)
+        return register.dot != version.dot and (is_seen or (register.timestamp, register.dot) > version)
     if isinstance(register, MvRegister):
         return (is_seen or register.version_vector.covers(version.dot)) and version.dot not in register.dots()
     return is_seen
@@ -44,7 +44,7 @@ def is_superseded(version: VersionId, entry: Entry | None, *, is_seen: bool) -> 
 
 def value_ends_ms(record: Record) -> int | None:
     """Return the time at which this version deleted the key or expires, or None if it has no TTL."""
-    written_ms = stamp_ms(record.id.stamp)
+    written_ms = timestamp_ms(record.id.timestamp)
     if record.value is None:
         return written_ms
     return max(record.value.expires_ms, written_ms) if record.value.expires_ms else None
@@ -59,7 +59,7 @@ def initial_expiry_ms(record: Record) -> int:
     return end_ms + record.retention.keep_ms if end_ms else 0
 
 
-def is_renewal(old: Value, old_stamp: Stamp, new: Value, new_stamp: Stamp) -> bool:
+def is_renewal(old: Value, old_timestamp: Timestamp, new: Value, new_timestamp: Timestamp) -> bool:
     """True if ``new`` equals ``old``, or only restarts its TTL before that has run out, as a heartbeat does.
 
     The history must keep a deliberate change of the TTL, so that it can be undone, but heartbeats would evict
@@ -72,11 +72,11 @@ def is_renewal(old: Value, old_stamp: Stamp, new: Value, new_stamp: Stamp) -> bo
     """
     if new == old:
         return True
-    if not new.expires_ms or not new.subsumes(old) or old.is_expired(stamp_ms(new_stamp)):
+    if not new.expires_ms or not new.subsumes(old) or old.is_expired(timestamp_ms(new_timestamp)):
         return False
-    old_ttl_ms = old.expires_ms - stamp_ms(old_stamp)
-    new_ttl_ms = new.expires_ms - stamp_ms(new_stamp)
-    interval_ms = stamp_ms(new_stamp) - stamp_ms(old_stamp)
+    old_ttl_ms = old.expires_ms - timestamp_ms(old_timestamp)
+    new_ttl_ms = new.expires_ms - timestamp_ms(new_timestamp)
+    interval_ms = timestamp_ms(new_timestamp) - timestamp_ms(old_timestamp)
     return new_ttl_ms <= min(old_ttl_ms * RENEWAL_GROWTH_MAX, old_ttl_ms + interval_ms + TTL_ROUNDING_MS)
 
 
@@ -102,32 +102,32 @@ def snapshot_of(entry: Entry | None, wall_ms: int, retention: Retention) -> Reco
     write = _last_write(counter)
     parents: tuple[Parent, ...] = ()
     if write is not None:
-        parents = (Parent(VersionId(write.stamp, write.dot), had_value=write.value is not None),)
+        parents = (Parent(VersionId(write.timestamp, write.dot), had_value=write.value is not None),)
     return Record(
         version,
         Source.SNAPSHOT,
         value,
         retention,
         parents=parents,
-        last_increment_stamp=max(increments).stamp if increments else STAMP_ZERO,
+        last_increment_timestamp=max(increments).timestamp if increments else TIMESTAMP_ZERO,
     )
 
 
-def ttl_set_at(entry: LwwRegister | CounterEntry) -> Stamp:
+def ttl_set_at(entry: LwwRegister | CounterEntry) -> Timestamp:
     """Return the timestamp of the operation that last set or cleared the TTL."""
-    return max((change.stamp for change in _ttl_changes(as_counter(entry))), default=STAMP_ZERO)
+    return max((change.timestamp for change in _ttl_changes(as_counter(entry))), default=TIMESTAMP_ZERO)
 
 
 def _snapshot_version(counter: CounterEntry, increments: list[VersionId]) -> VersionId | None:
     """Return the ID of the latest increment or touch, or None if there is neither."""
     write = _last_write(counter)
-    written = STAMP_ZERO if write is None else write.stamp
-    touches = [change for change in _ttl_changes(counter) if change.stamp > written]
+    written = TIMESTAMP_ZERO if write is None else write.timestamp
+    touches = [change for change in _ttl_changes(counter) if change.timestamp > written]
     if not increments and not touches:
         return None
     latest = max(increments + touches)
     # An increment that was concurrent with the PUT can be older than it, but their sum must sort after both.
-    return VersionId(max(latest.stamp, Stamp(written + 1)), latest.dot)
+    return VersionId(max(latest.timestamp, Timestamp(written + 1)), latest.dot)
 
 
 def _expired_value(entry: LwwRegister | CounterEntry, last_change: VersionId) -> Value | None:
@@ -137,7 +137,7 @@ def _expired_value(entry: LwwRegister | CounterEntry, last_change: VersionId) ->
     if write is not None and not _increments(counter):
         # A touch can expire the value at once, so even a read at the time of the touch might find nothing.
         return write.value
-    return visible_value(entry, stamp_ms(last_change.stamp))
+    return visible_value(entry, timestamp_ms(last_change.timestamp))
 
 
 def _last_write(counter: CounterEntry) -> LwwRegister | None:
@@ -148,7 +148,7 @@ def _last_write(counter: CounterEntry) -> LwwRegister | None:
 
 def _increments(counter: CounterEntry) -> list[VersionId]:
     """Return the last increment of each writer, unless a PUT or DELETE has reset that writer's shard."""
-    return [VersionId(shard.stamp, shard.dot) for shard in counter.shards if not shard.is_reset]
+    return [VersionId(shard.timestamp, shard.dot) for shard in counter.shards if not shard.is_reset]
 
 
 def _ttl_changes(counter: CounterEntry) -> list[VersionId]:
@@ -156,4 +156,4 @@ def _ttl_changes(counter: CounterEntry) -> list[VersionId]:
     write = _last_write(counter)
     touch = None if write is None else write.touch
     changes = (write, touch, counter.expiry)
-    return [VersionId(change.stamp, change.dot) for change in changes if change is not None]
+    return [VersionId(change.timestamp, change.dot) for change in changes if change is not None]

@@ -22,7 +22,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum
 from typing import NamedTuple
 
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_ms
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp, timestamp_ms
 from kvgossip.model.crdt.expiry import NO_TTL
 from kvgossip.model.history.record import Parent, Record, Source, VersionId
 
@@ -60,11 +60,11 @@ class _Timeline(NamedTuple):
 
 def versions_at(
     records: Mapping[VersionId, Record],
-    until: Stamp,
+    until: Timestamp,
     *,
     is_multi_value: bool,
     is_trimmed: bool,
-    complete_since: Stamp = STAMP_ZERO,
+    complete_since: Timestamp = TIMESTAMP_ZERO,
 ) -> list[Record] | UnknownReason:
     """Return the versions that were current at ``until``, including deletes. An empty list means absent.
 
@@ -131,14 +131,16 @@ def _loses_to(snapshot: Record, write: VersionId) -> bool:
 # -- dividing the records at the read time
 
 
-def _lww_timeline(records: Mapping[VersionId, Record], until: Stamp, *, is_trimmed: bool) -> _Timeline | None:
+def _lww_timeline(
+    records: Mapping[VersionId, Record], until: Timestamp, *, is_trimmed: bool
+) -> _Timeline | None:
     """Find the newest version of a last-write-wins key. Return None if too many records are gone to tell."""
     if _has_write_among_trimmed_repeats(records, until):
         return None
     earlier, later = _split(_bridge_trimmed_repeats(records, until), until)
     if is_trimmed and not earlier:
         return None  # whatever the key held back then may have been trimmed
-    replaced_later = [parent for parent in _parents_of(later) if parent.id.stamp <= until]
+    replaced_later = [parent for parent in _parents_of(later) if parent.id.timestamp <= until]
     newest = max(earlier, default=None)
     unrecorded = [parent for parent in replaced_later if newest is None or parent.id > newest]
     if unrecorded:
@@ -149,14 +151,14 @@ def _lww_timeline(records: Mapping[VersionId, Record], until: Stamp, *, is_trimm
 
 
 def _multi_value_timeline(
-    records: Mapping[VersionId, Record], until: Stamp, *, is_trimmed: bool
+    records: Mapping[VersionId, Record], until: Timestamp, *, is_trimmed: bool
 ) -> _Timeline | None:
     """Find the siblings that no write had replaced yet. Return None if too many records are gone to tell."""
     records = _bridge_trimmed_repeats(records, until)
     earlier, later = _split(records, until)
-    if any(parent.id.stamp > until and parent.id not in records for parent in _parents_of(later)):
+    if any(parent.id.timestamp > until and parent.id not in records for parent in _parents_of(later)):
         return None  # a later write has no record, and may have replaced siblings that nothing else names
-    replaced_later = [parent for parent in _parents_of(later) if parent.id.stamp <= until]
+    replaced_later = [parent for parent in _parents_of(later) if parent.id.timestamp <= until]
     missing = [parent for parent in replaced_later if parent.id not in earlier]
     if is_trimmed and (missing or not earlier):
         # Trimming may have reached the versions of that time. Unlike under last-write-wins, every sibling
@@ -167,9 +169,11 @@ def _multi_value_timeline(
     return _Timeline(current, missing, later, has_parent_link_across=bool(replaced_later))
 
 
-def _split(records: Mapping[VersionId, Record], until: Stamp) -> tuple[dict[VersionId, Record], list[Record]]:
-    earlier = {version: record for version, record in records.items() if version.stamp <= until}
-    later = [records[version] for version in sorted(records) if version.stamp > until]
+def _split(
+    records: Mapping[VersionId, Record], until: Timestamp
+) -> tuple[dict[VersionId, Record], list[Record]]:
+    earlier = {version: record for version, record in records.items() if version.timestamp <= until}
+    later = [records[version] for version in sorted(records) if version.timestamp > until]
     return earlier, later
 
 
@@ -180,22 +184,22 @@ def _parents_of(records: Iterable[Record]) -> list[Parent]:
 # -- unrecorded increments and renewals
 
 
-def _was_still_counting(timeline: _Timeline, until: Stamp) -> bool:
+def _was_still_counting(timeline: _Timeline, until: Timestamp) -> bool:
     """True if the next record is a total that includes increments after ``until``."""
     if not timeline.later or _is_counter_created_next(timeline):
         return False
     successor = timeline.later[0]
-    return successor.is_snapshot and successor.last_increment_stamp > until
+    return successor.is_snapshot and successor.last_increment_timestamp > until
 
 
-def _current_lacks_increment(timeline: _Timeline, until: Stamp) -> bool:
+def _current_lacks_increment(timeline: _Timeline, until: Timestamp) -> bool:
     """True if any later snapshot reveals an increment between the current version and ``until``.
 
     It need not be the next record, because a node that overwrites the key without having seen the increment
     has no total to save.
     """
-    current_stamp = max((record.id.stamp for record in timeline.current), default=STAMP_ZERO)
-    return any(current_stamp < record.last_increment_stamp <= until for record in timeline.later)
+    current_timestamp = max((record.id.timestamp for record in timeline.current), default=TIMESTAMP_ZERO)
+    return any(current_timestamp < record.last_increment_timestamp <= until for record in timeline.later)
 
 
 def _is_counter_created_next(timeline: _Timeline) -> bool:
@@ -203,13 +207,13 @@ def _is_counter_created_next(timeline: _Timeline) -> bool:
     if not timeline.later:
         return False
     successor = timeline.later[0]
-    created_ms = stamp_ms(successor.id.stamp)
+    created_ms = timestamp_ms(successor.id.timestamp)
     # ``creates_counter`` says only that its own node saw no value. ``current`` has the writes of all nodes.
     return successor.creates_counter and not any(record.is_live(created_ms) for record in timeline.current)
 
 
 def _read_before_snapshot(
-    recorded: list[Record], snapshot: Record, complete_since: Stamp
+    recorded: list[Record], snapshot: Record, complete_since: Timestamp
 ) -> list[Record] | UnknownReason:
     """Return the version at the read time, in a list of one, or the reason why it is unknown.
 
@@ -234,7 +238,7 @@ def _read_before_snapshot(
         # The difference is attributed to increments at unknown times, because release 0.4.0 saved a counter's
         # total without setting ``has_increments``.
         return UnknownReason.INCREMENTED
-    is_covered = recorded[0].id.stamp >= complete_since  # by the history, from 10:00 to 12:00
+    is_covered = recorded[0].id.timestamp >= complete_since  # by the history, from 10:00 to 12:00
     if new.expires_ms:
         is_ttl_kept = NO_TTL < old.expires_ms <= new.expires_ms
     else:
@@ -251,7 +255,7 @@ def _read_before_snapshot(
 # -- trimmed repeats
 
 
-def _bridge_trimmed_repeats(records: Mapping[VersionId, Record], until: Stamp) -> dict[VersionId, Record]:
+def _bridge_trimmed_repeats(records: Mapping[VersionId, Record], until: Timestamp) -> dict[VersionId, Record]:
     """Return a copy of ``records`` in which a read as of ``until`` finds no gap among repeats.
 
     The middle of a series of repeats is trimmed to save space. For five writes of B, at 1:00 to 5:00::
@@ -268,7 +272,7 @@ def _bridge_trimmed_repeats(records: Mapping[VersionId, Record], until: Stamp) -
     bridged = dict(records)
     for previous, repeat in _find_gaps(records):
         bridged[repeat.id] = repeat._replace(parents=(Parent(previous, had_value=repeat.value is not None),))
-        if previous.stamp <= until < repeat.id.stamp:
+        if previous.timestamp <= until < repeat.id.timestamp:
             # The copy takes over B1's position and parents. It keeps B4's ``id``, by which a revert later
             # fetches the full value from the store.
             parents = bridged[previous].parents if previous in bridged else ()
@@ -276,16 +280,16 @@ def _bridge_trimmed_repeats(records: Mapping[VersionId, Record], until: Stamp) -
     return bridged
 
 
-def _has_write_among_trimmed_repeats(records: Mapping[VersionId, Record], until: Stamp) -> bool:
+def _has_write_among_trimmed_repeats(records: Mapping[VersionId, Record], until: Timestamp) -> bool:
     """True if another write falls into the same gap as ``until``, which leaves the value unknown.
 
     For example, the records are B1, X and B4, and ``until`` lies between X and B4. The trimmed B3 may have
     been written before or after X, so the winner is unknown.
     """
-    newest = max((version for version in records if version.stamp <= until), default=None)
+    newest = max((version for version in records if version.timestamp <= until), default=None)
     if newest is None:
         return False
-    return any(previous < newest and until < repeat.id.stamp for previous, repeat in _find_gaps(records))
+    return any(previous < newest and until < repeat.id.timestamp for previous, repeat in _find_gaps(records))
 
 
 def _find_gaps(records: Mapping[VersionId, Record]) -> Iterator[tuple[VersionId, Record]]:

@@ -10,9 +10,9 @@ import struct
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from kvgossip.config import STAMP_MS_MAX
+from kvgossip.config import TIMESTAMP_MS_MAX
 from kvgossip.errors import EncodingError
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.history.record import Retention, VersionId
 from kvgossip.model.ids import Key, Kind
@@ -124,9 +124,9 @@ class VersionLimit:
         return self._distinct_count >= self.versions_max
 
     @property
-    def trimmed_before(self) -> Stamp:
+    def trimmed_before(self) -> Timestamp:
         """The timestamp before which all versions are beyond the limit."""
-        return min(self._kept).stamp if self.is_reached else STAMP_ZERO
+        return min(self._kept).timestamp if self.is_reached else TIMESTAMP_ZERO
 
     def has_counted(self, version: VersionId) -> bool:
         return self._last_counted is not None and version >= self._last_counted
@@ -178,6 +178,6 @@ def decode_policy(row_key: Key, entry: LwwRegister) -> Policy | None:
         keep_ms, versions_max, *times_ms = _BODY.unpack_from(entry.value.body)
     except struct.error:
         raise EncodingError("a history policy is truncated") from None
-    if not 0 < versions_max <= VERSIONS_MAX or max(keep_ms, *times_ms) > STAMP_MS_MAX:
+    if not 0 < versions_max <= VERSIONS_MAX or max(keep_ms, *times_ms) > TIMESTAMP_MS_MAX:
         raise EncodingError("a history policy is out of range")
     return Policy(Key(row_key[1:]), Retention(keep_ms, versions_max, policy_dot=entry.dot), *times_ms)

@@ -16,9 +16,9 @@ that they have changed, but GC removes the tombstones of a deleted set within mi
     row key = RECEIPT  kind  name
     value   = the time of the change in milliseconds
 
-Markers share ``Kind.RECEIPT`` with idempotency records, because older releases replicate and expire such rows
-without showing them to clients. The name of an idempotency record never starts with a kind byte, so the two
-cannot collide.
+Markers share ``Kind.IDEMPOTENCY`` with idempotency records, because older releases replicate and expire such
+rows without showing them to clients. The name of an idempotency record never starts with a kind byte, so the
+two cannot collide.
 """
 
 import struct
@@ -27,10 +27,10 @@ from typing import NamedTuple
 
 import msgpack
 
-from kvgossip.config import STAMP_MS_MAX
+from kvgossip.config import TIMESTAMP_MS_MAX
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import RECORD_SUFFIX_BYTES, Key, Kind, ReplicaId
 
@@ -55,7 +55,7 @@ class Source(IntEnum):
 class VersionId(NamedTuple):
     """The timestamp and dot of a write. For the versions of one key, this is last-write-wins order."""
 
-    stamp: Stamp
+    timestamp: Timestamp
     dot: Dot
 
 
@@ -88,7 +88,7 @@ class Record(NamedTuple):
     account: str = ""
     """With ``node``, the author: the client's account and the node that accepted the write."""
     parents: tuple[Parent, ...] = ()
-    unknown_parents_until: Stamp = STAMP_ZERO
+    unknown_parents_until: Timestamp = TIMESTAMP_ZERO
     """The write may also have replaced versions up to this timestamp that its node no longer knew about.
 
     A write to a ``kv`` key without a row cannot tell whether the key is new, or was deleted and its tombstone
@@ -104,7 +104,7 @@ class Record(NamedTuple):
     """True if a purge has emptied the body of ``value``."""
     repeat_of: VersionId | None = None
     """For a repeat, the first write in its series. If v1, v2 and v3 store the same value, that is v1."""
-    last_increment_stamp: Stamp = STAMP_ZERO
+    last_increment_timestamp: Timestamp = TIMESTAMP_ZERO
     """For a snapshot of a counter, the timestamp of the last increment. Release 0.4.0 does not set it.
 
     Most increments have no record. If a counter was last incremented at 12:05, this field tells a read as of
@@ -127,26 +127,26 @@ class Record(NamedTuple):
 
     @property
     def has_increments(self) -> bool:
-        return self.last_increment_stamp != STAMP_ZERO
+        return self.last_increment_timestamp != TIMESTAMP_ZERO
 
     @property
     def creates_counter(self) -> bool:
         """True for the snapshot of an increment whose node found the key missing or deleted."""
-        is_increment = self.last_increment_stamp == self.id.stamp
+        is_increment = self.last_increment_timestamp == self.id.timestamp
         return is_increment and self.has_author  # no other increment is recorded at once
 
     @property
-    def value_stamp(self) -> Stamp:
+    def value_timestamp(self) -> Timestamp:
         """When the value's bytes were written. For a snapshot, that is the time of its parent, the PUT."""
-        return self.parents[0].id.stamp if self.is_snapshot and self.parents else self.id.stamp
+        return self.parents[0].id.timestamp if self.is_snapshot and self.parents else self.id.timestamp
 
     def is_live(self, at_ms: int) -> bool:
         """True if this version has a value whose TTL has not run out by ``at_ms``."""
         return self.value is not None and not self.value.is_expired(at_ms)
 
-    def is_covered_by_purge(self, purged_before: Stamp) -> bool:
+    def is_covered_by_purge(self, purged_before: Timestamp) -> bool:
         """True if the value predates the purge. A later TTL change must not preserve a leaked secret."""
-        return self.value_stamp < purged_before
+        return self.value_timestamp < purged_before
 
     def purged(self) -> Record:
         """This record without the bytes of its value."""
@@ -164,8 +164,8 @@ _SEPARATOR = 0xFF
 
 
 def record_key(key: Key, version: VersionId, source: Source) -> Key:
-    stamp, (writer, counter) = version
-    return Key(_RECORD + key + _SUFFIX.pack(_SEPARATOR, stamp, writer, counter, source))
+    timestamp, (writer, counter) = version
+    return Key(_RECORD + key + _SUFFIX.pack(_SEPARATOR, timestamp, writer, counter, source))
 
 
 def record_bounds(key: Key) -> tuple[Key, Key]:
@@ -184,8 +184,8 @@ def key_of(row_key: Key) -> Key:
 
 
 def version_of(row_key: Key) -> tuple[VersionId, Source]:
-    _, stamp, writer, counter, source = _SUFFIX.unpack(row_key[-RECORD_SUFFIX_BYTES:])
-    return VersionId(stamp, Dot(writer, counter)), Source(source)
+    _, timestamp, writer, counter, source = _SUFFIX.unpack(row_key[-RECORD_SUFFIX_BYTES:])
+    return VersionId(timestamp, Dot(writer, counter)), Source(source)
 
 
 # -- row values
@@ -204,9 +204,9 @@ class _RecordHeader(NamedTuple):
     """None for a delete."""
     expires_ms: int
     is_purged: bool
-    parents: list[tuple[Stamp, ReplicaId, int, bool]]
+    parents: list[tuple[Timestamp, ReplicaId, int, bool]]
     """For each replaced version: its timestamp, writer and counter, and whether it had a value."""
-    unknown_parents_until: Stamp
+    unknown_parents_until: Timestamp
     record_count: int
     keep_ms: int
     versions_max: int
@@ -216,7 +216,7 @@ class _RecordHeader(NamedTuple):
 
 _FIELD_COUNT = len(_RecordHeader._fields)
 _OPTIONAL_FIELD_COUNT = 4
-"""``last_increment_stamp``, and then the timestamp, writer and counter of ``repeat_of``."""
+"""``last_increment_timestamp``, and then the timestamp, writer and counter of ``repeat_of``."""
 _RECORD_COUNT_FIELD = _RecordHeader._fields.index("record_count")
 
 
@@ -228,7 +228,7 @@ def encode_record(record: Record) -> bytes:
         content_type=None if value is None else value.content_type,
         expires_ms=0 if value is None else value.expires_ms,
         is_purged=record.is_purged,
-        parents=[(parent.id.stamp, *parent.id.dot, parent.had_value) for parent in record.parents],
+        parents=[(parent.id.timestamp, *parent.id.dot, parent.had_value) for parent in record.parents],
         unknown_parents_until=record.unknown_parents_until,
         record_count=record.record_count,
         keep_ms=retention.keep_ms,
@@ -248,7 +248,7 @@ def decode_record(row_key: Key, body: bytes) -> Record:
         fields = msgpack.unpackb(body[_PREFIX.size : value_offset], use_list=False)
         header = _RecordHeader._make(fields[:_FIELD_COUNT])
         optional = fields[_FIELD_COUNT : _FIELD_COUNT + _OPTIONAL_FIELD_COUNT]
-        last_increment_stamp, repeat_of = _parse_optional_fields(optional)
+        last_increment_timestamp, repeat_of = _parse_optional_fields(optional)
         is_valid = format_ == FORMAT and _is_valid(header, optional)
     except (struct.error, ValueError, TypeError, KeyError, AttributeError) as error:
         raise EncodingError(f"a history record is corrupt: {error}") from None
@@ -261,8 +261,8 @@ def decode_record(row_key: Key, body: bytes) -> Record:
         value = Value(body[value_offset:], header.content_type, header.expires_ms)
     policy_dot = Dot(header.policy_writer, header.policy_counter)
     parents = [
-        Parent(VersionId(stamp, Dot(writer, counter)), bool(had_value))
-        for stamp, writer, counter, had_value in header.parents
+        Parent(VersionId(timestamp, Dot(writer, counter)), bool(had_value))
+        for timestamp, writer, counter, had_value in header.parents
     ]
     return Record(
         version,
@@ -276,7 +276,7 @@ def decode_record(row_key: Key, body: bytes) -> Record:
         header.record_count,
         bool(header.is_purged),
         repeat_of,
-        last_increment_stamp,
+        last_increment_timestamp,
     )
 
 
@@ -292,21 +292,23 @@ def record_count_of(body: bytes) -> int:
 
 
 def _optional_fields(record: Record) -> tuple[int, ...]:
-    """Return ``last_increment_stamp`` and ``repeat_of`` as trailing fields, which records of 0.4.0 lack."""
+    """Return ``last_increment_timestamp`` and ``repeat_of`` as trailing fields, which 0.4.0 lacks."""
     if record.repeat_of is not None:
-        return (record.last_increment_stamp, record.repeat_of.stamp, *record.repeat_of.dot)
-    return (record.last_increment_stamp,) if record.last_increment_stamp else ()
+        return (record.last_increment_timestamp, record.repeat_of.timestamp, *record.repeat_of.dot)
+    return (record.last_increment_timestamp,) if record.last_increment_timestamp else ()
 
 
-def _parse_optional_fields(fields: tuple[int, ...]) -> tuple[Stamp, VersionId | None]:
+def _parse_optional_fields(fields: tuple[int, ...]) -> tuple[Timestamp, VersionId | None]:
     """The inverse of ``_optional_fields``."""
     if not fields:
-        return STAMP_ZERO, None
-    last_increment_stamp, *repeat_of = fields
+        return TIMESTAMP_ZERO, None
+    last_increment_timestamp, *repeat_of = fields
     if not repeat_of:
-        return Stamp(last_increment_stamp), None
-    stamp, writer, counter = repeat_of
-    return Stamp(last_increment_stamp), VersionId(Stamp(stamp), Dot(ReplicaId(writer), counter))
+        return Timestamp(last_increment_timestamp), None
+    timestamp, writer, counter = repeat_of
+    return Timestamp(last_increment_timestamp), VersionId(
+        Timestamp(timestamp), Dot(ReplicaId(writer), counter)
+    )
 
 
 def _is_valid(header: _RecordHeader, optional: tuple[int, ...]) -> bool:
@@ -319,12 +321,12 @@ def _is_valid(header: _RecordHeader, optional: tuple[int, ...]) -> bool:
         header.versions_max,
     ]
     numbers += (header.policy_writer, header.policy_counter, *optional)
-    for stamp, writer, counter, _ in header.parents:
-        numbers += (stamp, writer, counter)
+    for timestamp, writer, counter, _ in header.parents:
+        numbers += (timestamp, writer, counter)
     content_type = header.content_type
     return (
         all(type(number) is int and number >= 0 for number in numbers)
-        and max(header.expires_ms, header.keep_ms) <= STAMP_MS_MAX
+        and max(header.expires_ms, header.keep_ms) <= TIMESTAMP_MS_MAX
         and type(header.node) is str
         and type(header.account) is str
         and (content_type is None or (content_type.isascii() and content_type.isprintable()))
@@ -336,7 +338,7 @@ def _is_valid(header: _RecordHeader, optional: tuple[int, ...]) -> bool:
 
 def marker_key(key: Key) -> Key:
     """Return the row key of the marker for a set, a map or an ``mv`` key."""
-    return Key(bytes([Kind.RECEIPT]) + key)
+    return Key(bytes([Kind.IDEMPOTENCY]) + key)
 
 
 def marked_key(row_key: Key) -> Key:

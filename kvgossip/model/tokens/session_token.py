@@ -46,7 +46,7 @@ INTERVALS_MAX = 16
 """The limit per writer. Above it, intervals are joined where possible, and otherwise dropped."""
 _LABEL = b"session:"
 
-DotSpans = dict[ReplicaId, tuple[int, int]]
+type DotSpans = dict[ReplicaId, tuple[int, int]]
 """A summary of many dots: the lowest and the highest counter of each writer."""
 
 

@@ -24,7 +24,7 @@ import msgpack
 from xxhash import xxh3_64_intdigest
 
 from kvgossip.errors import TokenError
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.encoding.entries import encode_clock
@@ -73,7 +73,7 @@ class WatchToken:
     Events carry current values, which can be newer than ``clock``. A node that lacks any of these writes
     might send older data than the client already has.
     """
-    cutoff: Stamp = STAMP_ZERO
+    cutoff: Timestamp = TIMESTAMP_ZERO
     """In a watch of a set or map, the timestamp below which the client considers elements expired."""
     is_exact: bool = False
     """True if the client holds no value that expires by ``wall_ms``, so that no expiry need be repeated.
@@ -187,7 +187,7 @@ def decode_token(
         expires_ms,
         None if after is None else Key(after),
         None if required is None else _apply_delta(base, required),
-        cutoff=optional[0] if optional else STAMP_ZERO,
+        cutoff=optional[0] if optional else TIMESTAMP_ZERO,
         is_exact=is_exact and after is None,
     )
 

@@ -3,8 +3,8 @@
 *Bootstrap.* A node that is empty, or was restored from a backup, copies its cluster's data before it serves
 clients. It requests *syncs* (anti-entropy exchanges, which move the data), and finishes after one with a
 *source*: a peer that has data and is *complete*, that is, not bootstrapping itself. A peer's Hello says
-whether its cluster has data, and the health problems in its member record (``Member.troubles``) say whether
-it is complete.
+whether its cluster has data, and the health problems in its member record (``Member.health_problems``) say
+whether it is complete.
 
 *Catch-up.* A node that has restarted or was paused serves at once, but steers clients to other nodes until it
 has the writes that it missed.

@@ -40,7 +40,7 @@ SOURCE_TIMEOUT_MS = 30_000
 
 def reports_complete(peer: TrackedMember) -> bool:
     """Return True if the member record of ``peer``, which may be out of date, shows no bootstrap."""
-    return BOOTSTRAP_PROBLEMS.isdisjoint(peer.member.troubles)
+    return BOOTSTRAP_PROBLEMS.isdisjoint(peer.member.health_problems)
 
 
 def awaits_data(hello: Hello) -> bool:
@@ -227,7 +227,7 @@ class BootstrapPeers:
             if not reports_complete(peer):
                 self.has_bootstrapping_peer = True
                 self.doubt(address)
-                if DATA_INCOMPLETE in peer.member.troubles:  # it is copying, not just looking for data
+                if DATA_INCOMPLETE in peer.member.health_problems:  # it is copying, not just looking for data
                     self._record_copying(address, now_ms)
             elif not self.has_hello_from(peer):
                 continue  # no Hello yet, or another replica has taken over its address

@@ -139,7 +139,7 @@ class CatchUp(Component):
         if wait is None or peer is None or clock is None:
             return
         wait.absent.update(replica for replica in report.absent if replica in self._table.peers)
-        if report.is_catching_up or not _is_fit_source(peer):
+        if report.is_catching_up or not _is_healthy_source(peer):
             wait.clocks.setdefault(peer.member.replica, clock)
             if wait.source == peer.member.replica:
                 self._drop_source(wait, now_ms)
@@ -157,7 +157,7 @@ class CatchUp(Component):
 
     def _advance(self, wait: _Wait, now_ms: int) -> None:
         source = None if wait.source is None else self._table.peers.get(wait.source)
-        if wait.source is not None and (source is None or not _is_fit_source(source)):
+        if wait.source is not None and (source is None or not _is_healthy_source(source)):
             self._drop_source(wait, now_ms)
             source = None
         if self.may_be_needless:
@@ -230,5 +230,5 @@ class CatchUp(Component):
             self._effects.log("catch-up-ended", duration_ms=duration_ms)
 
 
-def _is_fit_source(peer: TrackedMember) -> bool:
-    return peer.is_live and not causes(peer.member.troubles, Reaction.MOVES_FOLLOWERS)
+def _is_healthy_source(peer: TrackedMember) -> bool:
+    return peer.is_live and not causes(peer.member.health_problems, Reaction.MOVES_FOLLOWERS)

@@ -188,7 +188,7 @@ class CopyProgress:
         return [
             peer.member.peer
             for peer in self._table.live()
-            if peer.member.troubles == (DATA_INCOMPLETE,) and peer.member.replica not in self._synced
+            if peer.member.health_problems == (DATA_INCOMPLETE,) and peer.member.replica not in self._synced
         ]
 
     # -- where a complete copy may be

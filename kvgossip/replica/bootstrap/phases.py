@@ -304,8 +304,8 @@ class Bootstrap(Component):
         give, so it qualifies only if this node has nothing to copy itself.
         """
         if self.phase is BootstrapPhase.COMPLETE or self.phase in _NO_DATA_FOUND:
-            return BOOTSTRAP_PROBLEMS.issuperset(other.troubles)
-        return not other.troubles
+            return BOOTSTRAP_PROBLEMS.issuperset(other.health_problems)
+        return not other.health_problems
 
     def next_deadline_ms(self) -> int | None:
         match self.phase:
@@ -483,10 +483,10 @@ class Bootstrap(Component):
     def announce(self) -> None:
         """Publish the current phase in the member record immediately."""
         local = self._table.local_member
-        other_problems = set(local.troubles) - BOOTSTRAP_PROBLEMS
+        other_problems = set(local.health_problems) - BOOTSTRAP_PROBLEMS
         health_problems = tuple(sorted(other_problems.union(self.health_problems)))
-        if health_problems != local.troubles:
-            self._table.set_local_member(replace(local, troubles=health_problems))
+        if health_problems != local.health_problems:
+            self._table.set_local_member(replace(local, health_problems=health_problems))
 
     def stage(self) -> None:
         """Add to the next commit the metadata that resumes the bootstrap after a restart, or delete it."""
@@ -507,7 +507,9 @@ class Bootstrap(Component):
                 self._group_commit.stage_meta(name, None)
 
     def check_invariants(self) -> None:
-        is_announced = {*self._table.local_member.troubles} & BOOTSTRAP_PROBLEMS == {*self.health_problems}
+        is_announced = {*self._table.local_member.health_problems} & BOOTSTRAP_PROBLEMS == {
+            *self.health_problems
+        }
         assert is_announced, "the bootstrap phase is not announced"
         serves_partial_data = (
             self.phase is BootstrapPhase.COPYING and self._copy.has_timed_out and self._peers.has_source

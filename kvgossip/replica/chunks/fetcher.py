@@ -45,7 +45,7 @@ SUSPENDED_MS = 600_000
 
 VersionId = tuple[Key, int]
 """A version of an entry: key and digest."""
-DigestOf = Callable[[Key, bytes], int]
+type DigestOf = Callable[[Key, bytes], int]
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,7 +42,7 @@ IDLE_MS = 75_000
 At the lowest bandwidth limit, a peer requests a chunk every 66 seconds.
 """
 
-_CacheId = tuple[Address, bool] | None
+type _CacheId = tuple[Address, bool] | None
 """A peer and whether its entries have several chunks, or None for the offered versions.
 
 Entries of one chunk have their own cache, so that many of them cannot evict a large one in mid-transfer.

@@ -231,7 +231,7 @@ class Restarted:
     saved_offset_ms: int
 
 
-ClockState = Unchecked | Accurate | Corrected | Jumped | Restarted
+type ClockState = Unchecked | Accurate | Corrected | Jumped | Restarted
 
 
 def after_clock_change(state: ClockState, moved_ms: int, *, is_jump: bool) -> ClockState:

@@ -16,7 +16,7 @@ PAUSE_MS_MAX = 8_000
 EXPLAINED_MS = 60_000
 """Once a probe has traced the delay to a queue, only a much longer delay causes another this soon."""
 
-ProbeId = int | Address
+type ProbeId = int | Address
 """A probe's sequence number, or its receiver if it has none."""
 
 

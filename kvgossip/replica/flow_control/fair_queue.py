@@ -19,7 +19,7 @@ from zlib import crc32
 
 from kvgossip.model.ids import Key
 
-Flow = tuple[int, ...]
+type Flow = tuple[int, ...]
 
 IN_ORDER_MS = 500
 QUANTUM_BYTES = 4 << 10

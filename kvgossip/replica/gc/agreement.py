@@ -1,12 +1,12 @@
 """Two-phase agreement among all members on the next GC horizon (``model/gc/horizon.py``).
 
 ``gc/coordinator.py`` decides when to start a round, and applies the result. Any member can lead a round.
-It sends two requests to every other member ("frontier" in the message names means GC horizon):
+It sends two requests to every other member:
 
     ClockAsk       the member responds (ClockTold) with its node clock, and with an HLC timestamp
                    that all of its future writes will exceed
-    FrontierDraft  carries the *proposal* (or draft), the union of those clocks; the member responds
-                   (FrontierCovered) once its own clock covers the proposal; while it is fetching
+    HorizonDraft   carries the *proposal* (or draft), the union of those clocks; the member responds
+                   (HorizonCovered) once its own clock covers the proposal; while it is fetching
                    the missing writes, it repeats ClockTold, which keeps the round alive
 
 The horizon is agreed when every member has responded to both, and the leader's own clock covers the proposal.
@@ -35,13 +35,13 @@ from typing import NamedTuple
 from msgspec import structs
 
 from kvgossip.config import FRAME_BYTES_MAX
-from kvgossip.model.causality.hlc import STAMP_MAX, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_MAX, Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_clock, encode_clock
 from kvgossip.model.ids import Address
 from kvgossip.replica.gc.delegate import GcDelegate, hash_group
 from kvgossip.replica.interface.outbox import Outbox
-from kvgossip.wire.messages import ClockAsk, ClockTold, FrontierCovered, FrontierDraft
+from kvgossip.wire.messages import ClockAsk, ClockTold, HorizonCovered, HorizonDraft
 
 CLOCK_BYTES_MAX = FRAME_BYTES_MAX * 3 // 4
 """A GC horizon contains a node clock and must fit in one network frame."""
@@ -52,7 +52,7 @@ Members start rounds less often than this, so the numbers do not outrun wall tim
 centuries.
 """
 
-Groups = Mapping[Address, tuple[Address, ...]]
+type Groups = Mapping[Address, tuple[Address, ...]]
 """The participants for which each delegate answers, besides itself."""
 
 
@@ -61,7 +61,7 @@ class GcReport:
     """A node's input to a round: its committed node clock and the last HLC timestamp that it has used."""
 
     clock: NodeClock
-    until: Stamp
+    until: Timestamp
     """All future writes of the node will have a later timestamp than this.
 
     Only tombstones up to this timestamp may be removed. A later tombstone might still have to win over a
@@ -81,7 +81,7 @@ class AgreedHorizon(NamedTuple):
     number: int
     seen: NodeClock
     """The union of the members' reported clocks. Every member has committed all of these writes."""
-    stable_stamp: Stamp
+    stable_timestamp: Timestamp
     """The minimum of the members' ``GcReport.until``: no member will write at or before this timestamp."""
     cleared_ms: int
     """The minimum of the members' ``GcReport.cleared_ms``."""
@@ -165,7 +165,7 @@ class GcAgreement:
         self._send_report(sender, with_clock=request.clock_hash != self._read_clock_hash())
         self.delegate.handle_request(sender, request)
 
-    def handle_draft(self, sender: Address, draft: FrontierDraft, *, is_catching_up: bool = False) -> None:
+    def handle_draft(self, sender: Address, draft: HorizonDraft, *, is_catching_up: bool = False) -> None:
         """Store a proposal, and confirm it as soon as this node has committed all of its writes.
 
         ``is_catching_up`` means that anti-entropy is repairing differences. Raises ``EncodingError`` if the
@@ -190,7 +190,7 @@ class GcAgreement:
         if proposal is not None and self._read_clock().includes(proposal):
             assert leader is not None  # a proposal is stored only if it comes from the leader
             self._joined.proposal = None
-            self._outbox.send(leader, FrontierCovered(self._joined.number))
+            self._outbox.send(leader, HorizonCovered(self._joined.number))
         self.leader.end_answered_phases()
 
     def handle_timer(self, now_ms: int, *, is_catching_up: bool = False) -> None:
@@ -236,7 +236,7 @@ class GcRound:
     groups: Groups
     awaited: set[Address]
     """The participants that have yet to respond in the current phase."""
-    request: ClockAsk | FrontierDraft
+    request: ClockAsk | HorizonDraft
     """What they are sent in the current phase."""
     started_ms: int
     expires_ms: int
@@ -246,14 +246,14 @@ class GcRound:
 
     # These combine the reports so far, and become the fields of the ``AgreedHorizon``.
     seen: NodeClock
-    until: Stamp
+    until: Timestamp
     cleared_ms: int
 
     @property
     def is_first_phase(self) -> bool:
         return isinstance(self.request, ClockAsk)
 
-    def responders(self, sender: Address, response: ClockTold | FrontierCovered) -> set[Address]:
+    def responders(self, sender: Address, response: ClockTold | HorizonCovered) -> set[Address]:
         """Return the awaited participants that a response of this round stands for."""
         if not response.group_hash:
             return self.awaited & {sender}
@@ -339,7 +339,7 @@ class GcLeader:
         # A member omits its clock if it equals the leader's, whose hash was in the request.
         clock = decode_clock(response.clock) if response.clock else round_.own_report.clock
         round_.seen = round_.seen.join(clock)
-        round_.until = min(round_.until, Stamp(min(response.until, STAMP_MAX)))
+        round_.until = min(round_.until, Timestamp(min(response.until, TIMESTAMP_MAX)))
         round_.cleared_ms = min(round_.cleared_ms, response.cleared_ms)
         round_.awaited -= responders
         self.unresponsive -= responders
@@ -348,7 +348,7 @@ class GcLeader:
             self._peers_to_sync.append(sender)
         self.end_answered_phases()
 
-    def handle_covered(self, sender: Address, covered: FrontierCovered) -> None:
+    def handle_covered(self, sender: Address, covered: HorizonCovered) -> None:
         round_ = self.round
         if round_ is not None and not round_.is_first_phase and covered.number == round_.number:
             round_.awaited -= round_.responders(sender, covered)
@@ -398,7 +398,7 @@ class GcLeader:
         if len(proposal) > CLOCK_BYTES_MAX:  # it would not fit in a frame
             self.abandon()
             return
-        round_.request = FrontierDraft(round_.number, proposal)
+        round_.request = HorizonDraft(round_.number, proposal)
         round_.awaited = set(round_.participants)
         self._send_requests(round_)
 

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from xxhash import xxh3_64_intdigest
 
 from kvgossip.config import Tuning
-from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp, stamp_at, stamp_ms
+from kvgossip.model.causality.hlc import TIMESTAMP_MAX, TIMESTAMP_ZERO, Timestamp, timestamp_at, timestamp_ms
 from kvgossip.model.gc.deadline import (
     GC_DEADLINE_MAX,
     TOMBSTONE_BIT,
@@ -125,7 +125,7 @@ def _has_failed(peer: TrackedMember) -> bool:
 
 def has_disk_problem(peer: TrackedMember) -> bool:
     """Return True if a member's health problems keep it from writing, which blocks GC."""
-    return causes(peer.member.troubles, Reaction.CANNOT_STORE)
+    return causes(peer.member.health_problems, Reaction.CANNOT_STORE)
 
 
 class GcCoordinator(Component):
@@ -207,18 +207,18 @@ class GcCoordinator(Component):
             case messages.ClockTold():
                 self.agreement.leader.handle_clock_response(sender, message, now.monotonic_ms)
                 self.agreement.delegate.handle_response(sender, message)
-            case messages.FrontierDraft():
+            case messages.HorizonDraft():
                 is_catching_up = self._is_catching_up(now.monotonic_ms)
                 self.agreement.handle_draft(sender, message, is_catching_up=is_catching_up)
                 self._record_other_leader(now.monotonic_ms)
-            case messages.FrontierCovered():
+            case messages.HorizonCovered():
                 self.agreement.leader.handle_covered(sender, message)
                 self.agreement.delegate.handle_response(sender, message)
-            case messages.FrontierShare():
+            case messages.HorizonShare():
                 self._handle_peer_horizon(sender, GcHorizon.decode(message.gc_horizon))
                 neighbors = self._table.layout.live.get(self._table.local_member.zone, ())
                 for peer in neighbors if message.is_for_zone else ():
-                    self._outbox.send(peer.address, messages.FrontierShare(message.gc_horizon))
+                    self._outbox.send(peer.address, messages.HorizonShare(message.gc_horizon))
 
     def handle_timer(self, now: Now) -> None:
         system_now = now  # uncorrected, as the peers' clock offsets require
@@ -281,7 +281,7 @@ class GcCoordinator(Component):
                 for replica, hold_ms in self.partial_rounds.hold_ms(self._round_interval_ms).items()
             },
             has_majority=self.partial_rounds.has_majority,
-            awaits_failed_ephemeral=self._stable_stamp_max() != STAMP_MAX,
+            awaits_failed_ephemeral=self._stable_timestamp_max() != TIMESTAMP_MAX,
         )
 
     def check_invariants(self) -> None:
@@ -310,7 +310,7 @@ class GcCoordinator(Component):
         grouped = {address for group in groups.values() for address in group}
         for address in live:
             if address not in grouped:
-                self._outbox.send(address, messages.FrontierShare(encoded, is_for_zone=address in groups))
+                self._outbox.send(address, messages.HorizonShare(encoded, is_for_zone=address in groups))
 
     def _handle_peer_horizon(self, sender: Address, gc_horizon: GcHorizon) -> None:
         """Record a peer's horizon, and sync with the peer if this node lacks some of its writes.
@@ -323,7 +323,7 @@ class GcCoordinator(Component):
         state.observe(gc_horizon)
         was_extended = is_new and state.latest.id != gc_horizon.id
         if was_extended:
-            self._outbox.send(sender, messages.FrontierShare(state.latest.encode()))
+            self._outbox.send(sender, messages.HorizonShare(state.latest.encode()))
         if is_new and state.is_behind:  # an exchange may repeat the horizon, which must not start another
             self._peers_ahead.append(sender)
 
@@ -369,16 +369,16 @@ class GcCoordinator(Component):
 
     def _build_horizon(self, agreed: AgreedHorizon) -> GcHorizon:
         """Build the GC horizon from the result of a round, adding ``expired_ms``."""
-        number, seen, stable_stamp, cleared_ms = agreed
+        number, seen, stable_timestamp, cleared_ms = agreed
         effective = self._horizon_state.effective
         if self._led_partial is not None:
             seen = effective.seen.join(self._led_partial.seen)
-            limit = Stamp(stamp_at(self._led_partial.before_ms) - 1)
-            stable_stamp = max(effective.stable_stamp, min(stable_stamp, limit))
+            limit = Timestamp(timestamp_at(self._led_partial.before_ms) - 1)
+            stable_timestamp = max(effective.stable_timestamp, min(stable_timestamp, limit))
         expired_ms = effective.expired_ms
         if self._group_commit.formats.has_extended_types:  # this node has stored a counter, set or map
-            expired_ms = max(expired_ms, stamp_ms(stable_stamp) - self._expiry_grace_ms)
-        return GcHorizon(number, seen, stable_stamp, expired_ms, min(cleared_ms, expired_ms))
+            expired_ms = max(expired_ms, timestamp_ms(stable_timestamp) - self._expiry_grace_ms)
+        return GcHorizon(number, seen, stable_timestamp, expired_ms, min(cleared_ms, expired_ms))
 
     def _next_number(self) -> int:
         """Return the number for a new round and its horizon.
@@ -420,7 +420,7 @@ class GcCoordinator(Component):
         """
         hlc = self._group_commit.hlc
         hlc.reset_if_ahead(now)
-        last, current = hlc.committed, stamp_at(now.wall_ms)
+        last, current = hlc.committed, timestamp_at(now.wall_ms)
         # Advancing the HLC costs a commit, so do it in only two cases. Either the committed timestamp came
         # from a fast clock and cannot be reported (see ``_build_report``), or a tombstone or a collectable
         # expiry lies between that timestamp and the present.
@@ -432,7 +432,7 @@ class GcCoordinator(Component):
 
         The reported timestamp is a promise that all future local writes will be later. An HLC that is ahead
         of the wall clock by more than the drift limit will be set back, which would break the promise. The
-        node then reports ``STAMP_ZERO``, which promises nothing.
+        node then reports ``TIMESTAMP_ZERO``, which promises nothing.
 
         An earlier timestamp holds tombstones back. Each member applies that limit itself, because the leader
         may be too new to know of a forgotten member.
@@ -441,19 +441,21 @@ class GcCoordinator(Component):
         last = group_commit.hlc.committed
         return GcReport(
             group_commit.committed_clock,
-            STAMP_ZERO if group_commit.hlc.is_ahead(last, self._now) else min(last, self._stable_stamp_max()),
+            TIMESTAMP_ZERO
+            if group_commit.hlc.is_ahead(last, self._now)
+            else min(last, self._stable_timestamp_max()),
             self._table.expected_fingerprint(),  # shows whether all nodes wait for the same members
             self._read_cleared_ms(),
         )
 
-    def _stable_stamp_max(self) -> Stamp:
+    def _stable_timestamp_max(self) -> Timestamp:
         """Return the latest timestamp that may be collected, given the ephemeral members that have failed."""
         held_from_ms = max(self._now.wall_ms - self._ephemeral_hold_ms, 0)
         for replica, since_ms in self._absent_members.gone_since_ms.items():
             peer = self._table.peers.get(replica)
             if since_ms >= held_from_ms and peer is not None and is_ephemeral(peer) and _has_failed(peer):
-                return max(self._horizon_state.effective.stable_stamp, stamp_at(held_from_ms))
-        return STAMP_MAX
+                return max(self._horizon_state.effective.stable_timestamp, timestamp_at(held_from_ms))
+        return TIMESTAMP_MAX
 
     # -- rounds without the members that are down
 
@@ -471,7 +473,10 @@ class GcCoordinator(Component):
         horizon = self._horizon_state.effective
         tombstones_from_ms = expiries_from_ms = 0
         if horizon.seen.includes(planned.seen):
-            tombstones_from_ms, expiries_from_ms = stamp_ms(horizon.stable_stamp) + 1, horizon.cleared_ms + 1
+            tombstones_from_ms, expiries_from_ms = (
+                timestamp_ms(horizon.stable_timestamp) + 1,
+                horizon.cleared_ms + 1,
+            )
         last_ms = planned.before_ms - 1
         last_expiry_ms = max(last_ms - self._expiry_grace_ms, 0)
         ranges = (
@@ -531,14 +536,16 @@ class GcCoordinator(Component):
             or self._new_dot_interval_count() > NEW_DOT_INTERVALS_MAX
         )
 
-    def _has_garbage_since(self, stamp: Stamp, wall_ms: int) -> bool:
-        """True if a tombstone was written, or expired data became collectable, since ``stamp``."""
-        current = stamp_at(wall_ms)
-        if stamp >= current:
+    def _has_garbage_since(self, timestamp: Timestamp, wall_ms: int) -> bool:
+        """True if a tombstone was written, or expired data became collectable, since ``timestamp``."""
+        current = timestamp_at(wall_ms)
+        if timestamp >= current:
             return False
-        if self._store.scan_gc_deadlines(tombstone_deadline(stamp), tombstone_deadline(current), rows_max=1):
+        if self._store.scan_gc_deadlines(
+            tombstone_deadline(timestamp), tombstone_deadline(current), rows_max=1
+        ):
             return True
-        return self._has_collectable_expiry(stamp_ms(stamp), wall_ms)
+        return self._has_collectable_expiry(timestamp_ms(timestamp), wall_ms)
 
     def _new_dot_interval_count(self) -> int:
         """Return how many more intervals the node clock has than the horizon.

@@ -46,7 +46,7 @@ class _ResetPoint(NamedTuple):
     total: int
 
 
-_Bucket = dict[_ShardId, _ResetPoint]
+type _Bucket = dict[_ShardId, _ResetPoint]
 """Ordered oldest first."""
 
 

@@ -19,7 +19,7 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_clock, encode_clock
 from kvgossip.model.ids import Address
 from kvgossip.replica.interface.outbox import Outbox
-from kvgossip.wire.messages import ClockAsk, ClockTold, FrontierCovered, FrontierDraft
+from kvgossip.wire.messages import ClockAsk, ClockTold, HorizonCovered, HorizonDraft
 
 DISAGREEING_MEMBERS = 0
 """Stands for the fingerprints of a group whose member lists differ. It makes the leader abandon the round."""
@@ -34,7 +34,7 @@ def hash_group(group: Sequence[str]) -> int:
 @dataclass(slots=True)
 class _Task:
     leader: Address
-    request: ClockAsk | FrontierDraft
+    request: ClockAsk | HorizonDraft
     awaited: set[Address]
     told: ClockTold | None = None
     """The responses since the task began, combined except for their clocks."""
@@ -50,7 +50,7 @@ class GcDelegate:
         self._peers_to_sync = peers_to_sync
         self._task: _Task | None = None
 
-    def handle_request(self, leader: Address, request: ClockAsk | FrontierDraft) -> None:
+    def handle_request(self, leader: Address, request: ClockAsk | HorizonDraft) -> None:
         """Pass on a request of the round that this node has joined."""
         if not request.group:
             return
@@ -61,10 +61,10 @@ class GcDelegate:
             self._report(task)
         for address in map(Address, request.group):
             # As from the leader, a proposal also goes to those that have confirmed it.
-            if address in task.awaited or isinstance(request, FrontierDraft):
+            if address in task.awaited or isinstance(request, HorizonDraft):
                 self._outbox.send(address, structs.replace(request, group=()))
 
-    def handle_response(self, sender: Address, response: ClockTold | FrontierCovered) -> None:
+    def handle_response(self, sender: Address, response: ClockTold | HorizonCovered) -> None:
         """Raises ``EncodingError`` if the response has a malformed clock."""
         task = self._task
         if task is None or response.number != task.request.number or sender not in task.awaited:
@@ -103,5 +103,5 @@ class GcDelegate:
                     None,
                 )
             self._outbox.send(task.leader, told)
-        if isinstance(task.request, FrontierDraft):
-            self._outbox.send(task.leader, FrontierCovered(task.request.number, group_hash, missing))
+        if isinstance(task.request, HorizonDraft):
+            self._outbox.send(task.leader, HorizonCovered(task.request.number, group_hash, missing))

@@ -59,9 +59,9 @@ class GcHorizonState(Component):
         """By data type and writer, the highest dot counter of a collected row."""
         self._collected_within = dict.fromkeys(Kind, self.effective.seen)
         """By data type, the last horizon under which rows may have gone that are not counted above."""
-        # Peers collect tombstones with timestamps up to ``stable_stamp``. If the HLC is ever set back, it
+        # Peers collect tombstones with timestamps up to ``stable_timestamp``. If the HLC is ever set back, it
         # should stay above them, or a new write could lose to such a tombstone on a node that still has it.
-        group_commit.hlc.set_gc_floor(self.latest.stable_stamp)
+        group_commit.hlc.set_gc_floor(self.latest.stable_timestamp)
         if stored is None and store.tree.root.row_count:
             # These rows come from release 0.1.0, and are missing from the GC index, where GC finds its work.
             group_commit.gc_index.start_rebuild()
@@ -151,8 +151,8 @@ class GcHorizonState(Component):
             self._group_commit.stage_meta(META_LATEST_GC_HORIZON, gc_horizon.encode())
             # Keep future local writes later than every tombstone that this horizon collects: ``raise_to``
             # advances the HLC now, and the floor applies if the HLC is set back after a wall clock error.
-            self._group_commit.hlc.set_gc_floor(gc_horizon.stable_stamp)
-            self._group_commit.hlc.raise_to(gc_horizon.stable_stamp)
+            self._group_commit.hlc.set_gc_floor(gc_horizon.stable_timestamp)
+            self._group_commit.hlc.raise_to(gc_horizon.stable_timestamp)
             self._adopt_if_covered()
             self.record_unchecked_rows()  # those that are not committed yet
 

@@ -25,7 +25,7 @@ from typing import Protocol
 
 from kvgossip.config import CLOCK_RANGES_MAX
 from kvgossip.errors import CorruptRowError, EncodingError
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry, sweep_entry
 from kvgossip.model.crdt.expiry import CollectionExpiry
@@ -81,7 +81,7 @@ class _ExpiredElementScan:
     """A cursor over an expired set or map, whose elements written before ``cutoff`` are removed."""
 
     collection: Key
-    cutoff: Stamp
+    cutoff: Timestamp
     start: Key
     """The row key at which the next step resumes."""
     end: Key
@@ -127,7 +127,7 @@ class GcScanner:
 
     def has_due_tombstones(self) -> bool:
         """Return True if some stored tombstone is old enough for the horizon in effect."""
-        last = tombstone_deadline(self._horizon_state.effective.stable_stamp)
+        last = tombstone_deadline(self._horizon_state.effective.stable_timestamp)
         return bool(self._store.scan_gc_deadlines(TOMBSTONE_BIT, last, rows_max=1))
 
     def queue_expired_values(self, until_ms: int) -> None:
@@ -141,7 +141,7 @@ class GcScanner:
         if horizon.expired_ms:
             last = shared_expiry_deadline(horizon.expired_ms)
             self._index_scans.append(_IndexScan(SHARED_EXPIRY_BIT, last, finds_collections=True))
-        self._index_scans.append(_IndexScan(TOMBSTONE_BIT, tombstone_deadline(horizon.stable_stamp)))
+        self._index_scans.append(_IndexScan(TOMBSTONE_BIT, tombstone_deadline(horizon.stable_timestamp)))
 
     def clear(self) -> None:
         self._index_scans.clear()

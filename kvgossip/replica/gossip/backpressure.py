@@ -17,7 +17,7 @@ STRAGGLER_MS = 100
 """A peer is a *straggler* if it takes this much longer to acknowledge than twice the fastest peer does."""
 _FREE_BYTES_MAX = BACKLOG_BYTES_MAX // 2
 
-PeerBacklog = tuple[int, int, int]
+type PeerBacklog = tuple[int, int, int]
 """A peer's allowance, the bytes that have yet to reach it, and how many milliseconds it takes to respond."""
 
 

@@ -19,7 +19,7 @@ REDRAW_MS = 1_000
 LONG_ROUTE_REDRAW_MS = 30_000
 """How much longer it keeps them on long routes, where a new target's allowance takes many seconds to grow."""
 
-Targets = list[tuple[BatchLink, int]]
+type Targets = list[tuple[BatchLink, int]]
 """The peers of a first round, each with the end of its arc."""
 
 

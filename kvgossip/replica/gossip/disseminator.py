@@ -220,7 +220,7 @@ class Disseminator(Component):
         unable_to_store = {
             member.peer
             for member in zone
-            if member.troubles and causes(member.troubles, Reaction.CANNOT_STORE)
+            if member.health_problems and causes(member.health_problems, Reaction.CANNOT_STORE)
         }
         successors = peers_after(local.peer, replicas.keys() - unable_to_store)
         self._rumors.set_targets(targets, successors if self._rumors.uses_ring else ())

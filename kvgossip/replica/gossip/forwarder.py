@@ -34,7 +34,7 @@ from kvgossip.replica.membership.zone_map import ZoneMap
 from kvgossip.replica.writes.pending_batch import MergeJob, RumorOrigin, StagedRow
 from kvgossip.wire.messages import InlineEntry, RumorPush
 
-_Update = tuple[Key, int, StagedRow | None]
+type _Update = tuple[Key, int, StagedRow | None]
 """A key, the digest of its version, and the row that was committed for the key."""
 
 

@@ -34,7 +34,7 @@ WINDOW_BYTES_MAX = 2 << 20
 BACKLOG_BYTES_MAX = 32 << 20
 """The most bytes that a sender keeps for peers that lack them."""
 
-ReadRow = Callable[[Key], InlineEntry | Offer | None]
+type ReadRow = Callable[[Key], InlineEntry | Offer | None]
 """Returns a key's committed entry in wire form, or None if it is missing or unreadable."""
 
 

@@ -38,8 +38,8 @@ BULKY_PUSHES_MAX = 4
 HANDOVER_BULKY_PUSHES_MAX = 16
 """The limit on a stopping node, which has to fill even a distant link."""
 
-_Entries = list[tuple[Rumor, InlineEntry]]
-_Offers = list[tuple[Rumor, Offer]]
+type _Entries = list[tuple[Rumor, InlineEntry]]
+type _Offers = list[tuple[Rumor, Offer]]
 
 
 class RumorSender:

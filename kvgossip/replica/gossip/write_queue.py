@@ -70,7 +70,7 @@ HELD_MS_MAX = 1_000
 HANDOVER_HELD_MS_MAX = 10_000
 """Longer than a stop takes."""
 
-ReadVersion = Callable[[Key], tuple[int, VersionLineage] | None]
+type ReadVersion = Callable[[Key], tuple[int, VersionLineage] | None]
 """Returns the digest and the lineage of a key's committed entry, or None if it is missing or unreadable."""
 
 

@@ -1,6 +1,6 @@
 """Publishes a node's load and health problems in its member record, and remembers its last backup.
 
-Health problems (``troubles``) are short labels such as ``disk-full``, and peers avoid a node that has any.
+Health problems are short labels such as ``disk-full``, and peers avoid a node that has any.
 The table in ``model/health.py`` says which are published. Stalled replication (``health/lag/stalls.py``) is
 logged here, but is not published, so that peers keep repairing this node.
 
@@ -96,13 +96,13 @@ class HealthReporter:
         tree = self._store.tree.root
         record = replace(
             local,
-            troubles=self._health_problems(vitals),
+            health_problems=self._health_problems(vitals),
             load=self._damp_load(local.load, self.read_load()),
             root=tree.sum,  # the root hash of the Merkle tree
             entries=tree.row_count,
             staleness_ms=_round_staleness(staleness_ms),
         )
-        if record.troubles != local.troubles:
+        if record.health_problems != local.health_problems:
             self._table.set_local_member(record)
         elif record != local:
             self._table.set_local_load(record)

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError, EncodingError
-from kvgossip.model.causality.hlc import STAMP_ZERO
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.mv_register import MvRegister
@@ -62,7 +62,7 @@ class Scrubber(Component):
         self.tree_check.step()
         self.census.step()
         # Rows from a snapshot or an earlier release may have timestamps that the HLC has never been shown.
-        hlc, latest = self._group_commit.hlc, self.census.latest_element_stamp
+        hlc, latest = self._group_commit.hlc, self.census.latest_element_timestamp
         if latest > hlc.latest_ahead and hlc.is_ahead(latest, now):
             hlc.record_ahead(latest)
         if self.tree_check.is_done and self.census.is_done:
@@ -203,7 +203,7 @@ class EntryCensus:
         self.is_done = False
         self.entry_counts: EntryCounts | None = None
         """The result of the last pass. None before the first, or if a corrupt row ended it."""
-        self.latest_element_stamp = STAMP_ZERO
+        self.latest_element_timestamp = TIMESTAMP_ZERO
 
     def restart(self) -> None:
         self._next_key = Key(b"")
@@ -218,7 +218,7 @@ class EntryCensus:
                 entry = decode_entry(row.key, row.data)
                 self._partial_counts = _count_entry(self._partial_counts, row.key, entry)
                 if is_element(row.key):
-                    self.latest_element_stamp = max(self.latest_element_stamp, entry.last_stamp)
+                    self.latest_element_timestamp = max(self.latest_element_timestamp, entry.last_timestamp)
         except (CorruptRowError, EncodingError) as error:
             self._finish(result=None)
             self._effects.log_corrupt_row(error)

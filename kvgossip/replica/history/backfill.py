@@ -16,8 +16,8 @@ Data without a history, such as a set, gets only a change marker (``model/histor
 
 from collections.abc import Callable
 
-from kvgossip.config import KEY_BYTES_MAX, STAMP_MS_MAX
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.config import KEY_BYTES_MAX, TIMESTAMP_MS_MAX
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.history.entry_versions import snapshot_of, value_ends_ms, writes_in
 from kvgossip.model.history.record import Record, Retention, decode_marker, encode_marker, marker_key
@@ -67,7 +67,7 @@ class HistoryBackfill:
         else:
             # The value was incremented or given a new TTL, and is now overwritten. Retention counts from the
             # overwrite: the PUT still shows its original expiry of 12:00, even if it was renewed past that.
-            overwritten_ms = stamp_ms(max(old.last_stamp, new.last_stamp))
+            overwritten_ms = timestamp_ms(max(old.last_timestamp, new.last_timestamp))
             if not _is_still_in_effect(snapshot, new, now.wall_ms):
                 discarded.append(snapshot)
             for record in discarded:
@@ -88,7 +88,7 @@ class HistoryBackfill:
         if not needs_marker:
             self._save_collected(key, entry, now)
         elif self._group_commit.disk_full_reason is None:
-            self._mark_changed(key, stamp_ms(entry.last_stamp), now)
+            self._mark_changed(key, timestamp_ms(entry.last_timestamp), now)
 
     def _save_collected(self, key: Key, entry: Entry, now: Now) -> None:
         retention = self._find_retention(key)
@@ -136,7 +136,7 @@ class HistoryBackfill:
         keep_ms = self._longest_retention_ms(name_of(key))
         if keep_ms is None or len(key) > KEY_BYTES_MAX:  # the whole key must fit in the marker's name
             return
-        expires_ms = min(changed_ms + keep_ms, STAMP_MS_MAX)
+        expires_ms = min(changed_ms + keep_ms, TIMESTAMP_MS_MAX)
         row = self._rows.find(marker_key(key))
         if expires_ms > now.wall_ms and changed_ms > decode_marker(row.value):
             self._rows.put(row, encode_marker(changed_ms, expires_ms=expires_ms), now)
@@ -149,7 +149,7 @@ class HistoryBackfill:
 
 def _has_expired(old: Entry, new: Entry, wall_ms: int) -> bool:
     """True if the value is gone although there is no newer write."""
-    return new.last_stamp == old.last_stamp and not new.live(wall_ms)
+    return new.last_timestamp == old.last_timestamp and not new.live(wall_ms)
 
 
 def _is_still_in_effect(snapshot: Record, new: Entry, wall_ms: int) -> bool:
@@ -162,5 +162,7 @@ def _is_still_in_effect(snapshot: Record, new: Entry, wall_ms: int) -> bool:
 
 def _ended_ms(write: Record, successor: Entry) -> int | None:
     """Return when ``write`` expired or was overwritten, whichever came first, or None if neither is known."""
-    overwritten_ms = stamp_ms(successor.last_stamp) if successor.last_stamp > write.id.stamp else None
+    overwritten_ms = (
+        timestamp_ms(successor.last_timestamp) if successor.last_timestamp > write.id.timestamp else None
+    )
     return min(filter(None, (value_ends_ms(write), overwritten_ms)), default=None)

@@ -9,9 +9,9 @@ A record's ``Source`` is part of its row key, so one version can have two rows: 
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from kvgossip.config import STAMP_MS_MAX
+from kvgossip.config import TIMESTAMP_MS_MAX
 from kvgossip.errors import EncodingError
-from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_MAX, TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
@@ -64,14 +64,14 @@ class HistoryRows:
         )
 
     def put(
-        self, row: HistoryRow, value: Value | None, now: Now, *, above: Stamp = STAMP_ZERO
+        self, row: HistoryRow, value: Value | None, now: Now, *, above: Timestamp = TIMESTAMP_ZERO
     ) -> LwwRegister | None:
         """Replace a row, or delete it if ``value`` is None. Return None if timestamps are exhausted.
 
         The new timestamp is later than both the row's and ``above``.
         """
-        stamp = self._next_stamp(row, now, above)
-        return self._stage(row, LwwRegister(self._group_commit.writer.next_dot(), stamp, value), now)
+        timestamp = self._next_timestamp(row, now, above)
+        return self._stage(row, LwwRegister(self._group_commit.writer.next_dot(), timestamp, value), now)
 
     def expire_at(self, row: HistoryRow, expires_ms: int, now: Now) -> None:
         """Change a record's expiry with a touch.
@@ -80,19 +80,19 @@ class HistoryRows:
         value back.
         """
         assert row.entry is not None
-        dot, stamp = self._group_commit.writer.next_dot(), self._next_stamp(row, now, STAMP_ZERO)
-        self._stage(row, row.entry.with_touch(dot, stamp, min(expires_ms, STAMP_MS_MAX)), now)
+        dot, timestamp = self._group_commit.writer.next_dot(), self._next_timestamp(row, now, TIMESTAMP_ZERO)
+        self._stage(row, row.entry.with_touch(dot, timestamp, min(expires_ms, TIMESTAMP_MS_MAX)), now)
 
-    def _next_stamp(self, row: HistoryRow, now: Now, above: Stamp) -> Stamp:
+    def _next_timestamp(self, row: HistoryRow, now: Now, above: Timestamp) -> Timestamp:
         return self._group_commit.hlc.next(
-            now, above=max(above, row.entry.last_stamp) if row.entry else above
+            now, above=max(above, row.entry.last_timestamp) if row.entry else above
         )
 
     def _stage(self, row: HistoryRow, entry: LwwRegister, now: Now) -> LwwRegister | None:
         """Add ``entry`` to the next commit as a local write. Return None if its timestamp is out of range."""
         group_commit = self._group_commit
-        stamp = entry.last_stamp
-        if stamp > STAMP_MAX:
+        timestamp = entry.last_timestamp
+        if timestamp > TIMESTAMP_MAX:
             return None
         summary = None
         if row.entry is not None:
@@ -109,7 +109,7 @@ class HistoryRows:
             is_local_write=True,
             old_size=len(row.data),
         )
-        group_commit.hlc.use(stamp, now)
+        group_commit.hlc.use(timestamp, now)
         group_commit.formats.mark_history()  # flags the data directory as containing history rows
         group_commit.writer.history_count += 1  # keeps this dot out of the count of client writes
         return entry
@@ -127,14 +127,14 @@ class HistoryRows:
         rows = [self.find(record_key(key, record.id, source)) for source in (Source.WRITE, record.source)]
         return any(row.entry is not None for row in rows)
 
-    def purged_before(self, key: Key) -> Stamp:
+    def purged_before(self, key: Key) -> Timestamp:
         """Return the timestamp before which the versions of ``key`` were purged."""
         marker = self.find(purge_key(key)).entry
-        return STAMP_ZERO if marker is None else marker.stamp
+        return TIMESTAMP_ZERO if marker is None else marker.timestamp
 
     def put_record(self, row: HistoryRow, record: Record, expires_ms: int, now: Now) -> None:
         """Store ``record`` in ``row``, which then expires at ``expires_ms`` (0 for never)."""
-        self.put(row, Value(encode_record(record), "", min(expires_ms, STAMP_MS_MAX)), now)
+        self.put(row, Value(encode_record(record), "", min(expires_ms, TIMESTAMP_MS_MAX)), now)
 
     def save(self, key: Key, record: Record, expires_ms: int, now: Now) -> None:
         """Create or overwrite a record, unless ``expires_ms`` has passed. A purged value is left out."""
@@ -216,9 +216,9 @@ class RecordScan:
         return self._limit is not None and self._limit.is_reached
 
     @property
-    def trimmed_before(self) -> Stamp:
+    def trimmed_before(self) -> Timestamp:
         """The timestamp before which the limit may have removed versions."""
-        return STAMP_ZERO if self._limit is None else self._limit.trimmed_before
+        return TIMESTAMP_ZERO if self._limit is None else self._limit.trimmed_before
 
     def next_page(self) -> Iterator[Record]:
         """Yield the visible records of the next page. Raises ``CorruptRowError``."""

@@ -6,7 +6,7 @@ The table holds the committed policies, so a policy applies on each node from th
 from collections.abc import Mapping
 
 from kvgossip.errors import CorruptRowError, EncodingError
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry
@@ -55,7 +55,7 @@ class PolicyTable(Component):
         if isinstance(change, Purge):
             row = self._rows.find(purge_key(change.key))
             # The marker has no content. It purges by its timestamp, which must exceed that of every version.
-            entry = self._rows.put(row, Value(b""), now, above=self._newest_stamp(change.key))
+            entry = self._rows.put(row, Value(b""), now, above=self._newest_timestamp(change.key))
         else:
             row, body = self._rows.find(policy_key(change.key)), self._encode_change(change, now)
             if body is None and row.value is None:
@@ -63,9 +63,9 @@ class PolicyTable(Component):
             entry = self._rows.put(row, None if body is None else Value(body), now)
         if entry is None:  # ``put`` found no later timestamp to write with
             return Rejected(
-                RejectReason.STAMPS_EXHAUSTED, "the key has the highest possible timestamp (year 3000)"
+                RejectReason.TIMESTAMPS_EXHAUSTED, "the key has the highest possible timestamp (year 3000)"
             )
-        return Written(entry.dot, entry.stamp, etag="", created=row.value is None, context=None)
+        return Written(entry.dot, entry.timestamp, etag="", created=row.value is None, context=None)
 
     def check_invariants(self) -> None:
         assert self._group_commit.formats.has_history or not self.policies.by_prefix, (
@@ -95,15 +95,15 @@ class PolicyTable(Component):
             previous_keep_ms=old.previous_keep_ms,
         )
 
-    def _newest_stamp(self, key: Key) -> Stamp:
+    def _newest_timestamp(self, key: Key) -> Timestamp:
         """The latest timestamp of a key and its records, which a fast clock may have put in the future."""
         data = self._group_commit.find(key)
         rows = self._store.scan(*record_bounds(key), rows_max=1, bytes_max=SCAN_BYTES, reverse=True)
-        stored = STAMP_ZERO if data is None else decode_entry(key, data).last_stamp
+        stored = TIMESTAMP_ZERO if data is None else decode_entry(key, data).last_timestamp
         if not rows:
             return stored
         newest_recorded, _ = version_of(rows[0].key)
-        return max(stored, newest_recorded.stamp)
+        return max(stored, newest_recorded.timestamp)
 
     def _update(self, rows: Mapping[Key, Entry | None]) -> None:
         """Apply changed policy rows to the table. A tombstone or None (a removed row) drops its policy."""

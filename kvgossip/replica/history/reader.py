@@ -14,7 +14,7 @@ from typing import NamedTuple
 from xxhash import xxh3_128_digest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.conflicts import find_losers
@@ -133,10 +133,10 @@ class HistoryReader:
         self._records[record.id] = record
 
 
-def purged_before(rows: RowSource, key: Key) -> Stamp:
+def purged_before(rows: RowSource, key: Key) -> Timestamp:
     """Return the timestamp before which the versions of ``key`` were purged."""
     marker = rows.get(purge_key(key))
-    return STAMP_ZERO if marker is None else marker.stamp
+    return TIMESTAMP_ZERO if marker is None else marker.timestamp
 
 
 def read_value(rows: RowSource, key: Key, version: Version, wall_ms: int) -> Value | None:
@@ -192,7 +192,7 @@ def _is_newer_than_entry(newest: Record, entry: Entry | None) -> bool:
 
     Either the record has replicated here ahead of its write, or GC has removed the key's tombstone.
     """
-    return entry is None or newest.value_stamp > entry.last_stamp
+    return entry is None or newest.value_timestamp > entry.last_timestamp
 
 
 def _state_of_loser(loser: Record, winner: Record) -> VersionState:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from kvgossip.errors import CorruptRowError, EncodingError
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at, stamp_ms
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp, timestamp_at, timestamp_ms
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -102,7 +102,7 @@ class HistoryRecorder:
         if write.value is None and group_commit.disk_full_reason is not None:
             # A record would use the space that this delete should free.
             return self._report_unrecorded(write, outcome, "the disk is full")
-        version_id = VersionId(outcome.stamp, outcome.dot)
+        version_id = VersionId(outcome.timestamp, outcome.dot)
         record = Record(version_id, Source.WRITE, write.value, policy.retention, self._node, write.account)
         try:
             old = None if old_data is None else decode_entry(write.key, old_data)
@@ -118,7 +118,7 @@ class HistoryRecorder:
         outcome = stage_touch(self._group_commit, touch, now)
         if policy is None or old_data is None or not isinstance(outcome, Written):
             return outcome
-        version_id = VersionId(outcome.stamp, outcome.dot)
+        version_id = VersionId(outcome.timestamp, outcome.dot)
         try:
             self._record_touch(touch, version_id, decode_entry(touch.key, old_data), policy, now)
         except (CorruptRowError, EncodingError) as error:
@@ -197,7 +197,7 @@ class HistoryRecorder:
         if new.value is None:
             return self._find_repeated_delete(key, parent)
         old_value = replaced[0].value if replaced else None
-        if old_value is None or not is_renewal(old_value, parent.stamp, new.value, new.id.stamp):
+        if old_value is None or not is_renewal(old_value, parent.timestamp, new.value, new.id.timestamp):
             return None
         stored = self._rows.find_record(key, parent, Source.WRITE)
         return parent if stored is None else stored.repeat_of or parent
@@ -236,10 +236,10 @@ class HistoryRecorder:
         set_at, retention = ttl_set_at(old), policy.retention
         # Clearing the TTL of a value that has none changes nothing. But if the value is older than its
         # history, only a record can show that there was no TTL to remove.
-        needs_proof = not touch.expires_ms and stamp_ms(set_at) < policy.complete_since_ms(now.wall_ms)
-        if is_renewal(old_value, set_at, new_value, version.stamp) and not needs_proof:
+        needs_proof = not touch.expires_ms and timestamp_ms(set_at) < policy.complete_since_ms(now.wall_ms)
+        if is_renewal(old_value, set_at, new_value, version.timestamp) and not needs_proof:
             return
-        keep_until_ms = stamp_ms(version.stamp) + retention.keep_ms
+        keep_until_ms = timestamp_ms(version.timestamp) + retention.keep_ms
         parents = writes_in(old, retention)  # the 10 in the module's example
         before_touch = snapshot_of(old, now.wall_ms, retention)  # the 12; None if nothing followed the PUT
         if before_touch is not None:
@@ -255,7 +255,7 @@ class HistoryRecorder:
             self._node,
             parents=tuple(Parent(parent.id, had_value=parent.value is not None) for parent in parents),
             # When the value became 12. A point-in-time read must not return the 12 for an earlier time.
-            last_increment_stamp=parents[-1].last_increment_stamp,
+            last_increment_timestamp=parents[-1].last_increment_timestamp,
         )
         self._save_snapshot(touch.key, after_touch, keep_until_ms, now)
 
@@ -270,7 +270,7 @@ class HistoryRecorder:
             # GC may have removed the tombstone of an earlier value, so look for the parent in the history.
             found = self._collected_parents.find(key, snapshot.id, policy, include_staged=has_staged_removal)
             parents = found.parents
-        keep_until_ms = stamp_ms(snapshot.id.stamp) + policy.retention.keep_ms
+        keep_until_ms = timestamp_ms(snapshot.id.timestamp) + policy.retention.keep_ms
         self._save_snapshot(key, snapshot._replace(node=self._node, parents=parents), keep_until_ms, now)
 
     def _save_snapshot(self, key: Key, snapshot: Record, keep_until_ms: int, now: Now) -> None:
@@ -305,7 +305,7 @@ def _retire_versions(
 
     Return the approximate number of records of the key, which saves reading these rows again.
     """
-    overwritten_ms, keep_ms = stamp_ms(successor.id.stamp), successor.retention.keep_ms
+    overwritten_ms, keep_ms = timestamp_ms(successor.id.timestamp), successor.retention.keep_ms
     versions = list(writes)
     if snapshot is not None:
         # A stored copy of this snapshot may lack increments that have arrived from peers since.
@@ -353,7 +353,7 @@ class Ancestry(NamedTuple):
     """What a write has replaced."""
 
     parents: tuple[Parent, ...] = ()
-    unknown_parents_until: Stamp = STAMP_ZERO
+    unknown_parents_until: Timestamp = TIMESTAMP_ZERO
     """As in ``Record``. It also covers the records that the search gave up on before it reached them."""
     record_count: int = 0
     """The approximate number of records that the key had before the write. It tells when to trim them."""
@@ -395,22 +395,22 @@ class CollectedParentFinder:
         parent = Parent(version, had_value=False)  # it was deleted or expired, or GC would have kept it
         return Ancestry((parent,), unknown_until, record_count)
 
-    def _vanished_until(self, written: VersionId, policy: Policy) -> Stamp:
+    def _vanished_until(self, written: VersionId, policy: Policy) -> Timestamp:
         """Return the timestamp up to which a version may have lost both its tombstone and its record.
 
         If GC has collected tombstones up to 11:00 and the history is complete since 9:00, that is 9:00. Even
         if the search finds a parent from 8:00, the true parent may be a vanished version from 8:30.
         """
-        tombstones_collected_until = self._horizon_state.latest.stable_stamp
+        tombstones_collected_until = self._horizon_state.latest.stable_timestamp
         # Before ``complete_since_ms``, history was disabled or its records may have expired.
-        records_missing_until = stamp_at(policy.complete_since_ms(stamp_ms(written.stamp)))
+        records_missing_until = timestamp_at(policy.complete_since_ms(timestamp_ms(written.timestamp)))
         return min(tombstones_collected_until, records_missing_until)
 
     def _search_staged(self, start: Key, end: Key) -> Key | None:
         staged = {row_key for row_key in self._group_commit.staged_keys() if start <= row_key < end}
         return self._first_applied(sorted(staged, reverse=True))
 
-    def _search_stored(self, start: Key, end: Key) -> tuple[Key | None, Stamp | None]:
+    def _search_stored(self, start: Key, end: Key) -> tuple[Key | None, Timestamp | None]:
         """Return the parent's row key, if found, and the timestamp at which the search gave up, if it did."""
         for rows_max in PARENT_SCAN_ROWS:
             rows = self._store.scan(start, end, rows_max=rows_max, bytes_max=SCAN_BYTES, reverse=True)
@@ -419,7 +419,7 @@ class CollectedParentFinder:
                 return found, None
             end = rows[-1].key
         oldest_examined, _ = version_of(end)
-        return None, oldest_examined.stamp
+        return None, oldest_examined.timestamp
 
     def _first_applied(self, row_keys: Iterable[Key]) -> Key | None:
         """Return the first of these records that describes a PUT or DELETE which this node has applied."""

@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple
 
-from kvgossip.config import STAMP_MS_MAX, Tuning
+from kvgossip.config import TIMESTAMP_MS_MAX, Tuning
 from kvgossip.errors import CorruptRowError, EncodingError
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_ms
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp, timestamp_ms
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry
@@ -299,7 +299,7 @@ class KeyCleaner:
             # A current version, such as an old sibling of a multi-value key, is not removable.
             if not is_within_limit and self._is_removable(row_key, current):
                 self._trim(self._rows.find(row_key, page), now)
-            elif purged_before != STAMP_ZERO or not _has_updated_ttl(encoded_row):
+            elif purged_before != TIMESTAMP_ZERO or not _has_updated_ttl(encoded_row):
                 # A record's TTL is updated when its version is replaced. After that, only a purge changes the
                 # record, so most records need no decoding.
                 self._expire_or_purge(self._rows.find(row_key, page), cursor, current, purged_before, now)
@@ -368,7 +368,7 @@ class KeyCleaner:
     # -- one record
 
     def _expire_or_purge(
-        self, row: HistoryRow, cursor: KeyCursor, current: Entry | None, purged_before: Stamp, now: Now
+        self, row: HistoryRow, cursor: KeyCursor, current: Entry | None, purged_before: Timestamp, now: Now
     ) -> None:
         """Bring a record up to date. Once history is disabled, even the current version's record expires."""
         assert row.value is not None
@@ -408,14 +408,14 @@ class KeyCleaner:
 
         "Now" is an HLC timestamp above the key's latest write, so a slow wall clock expires nothing early.
         """
-        latest = record.id.stamp if current is None else max(record.id.stamp, current.last_stamp)
-        end_ms = stamp_ms(self._group_commit.hlc.next(now, above=latest)) + record.retention.keep_ms
+        latest = record.id.timestamp if current is None else max(record.id.timestamp, current.last_timestamp)
+        end_ms = timestamp_ms(self._group_commit.hlc.next(now, above=latest)) + record.retention.keep_ms
         # ``min`` would not do, because a row without a TTL has an ``expires_ms`` of 0.
         will_have_expired_by_end = row_value.is_expired(end_ms)
         return row_value.expires_ms if will_have_expired_by_end else end_ms
 
 
-def _needs_purge(record: Record, purged_before: Stamp) -> bool:
+def _needs_purge(record: Record, purged_before: Timestamp) -> bool:
     # ``purged()`` changes nothing in a delete, or in a record that is already purged.
     return record.is_covered_by_purge(purged_before) and record.purged() != record
 
@@ -430,7 +430,9 @@ def _has_retention_begun(row: HistoryRow, record: Record) -> bool:
     assert row.value is not None
     if _has_updated_ttl(row.data):
         return True
-    return row.value.expires_ms != min(initial_expiry_ms(record), STAMP_MS_MAX)  # stored expiries are capped
+    return row.value.expires_ms != min(
+        initial_expiry_ms(record), TIMESTAMP_MS_MAX
+    )  # stored expiries are capped
 
 
 def _has_updated_ttl(encoded_row: bytes) -> bool:

@@ -147,7 +147,7 @@ class ChannelFrame:
     frame: bytes
 
 
-Notification = (
+type Notification = (
     Event
     | Visible
     | Replicated

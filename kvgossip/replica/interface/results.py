@@ -6,7 +6,7 @@ from typing import NamedTuple, NewType
 
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.replica.interface.status import ConvergenceReport, ReadQuorumReport, WriteAckReport
 
@@ -22,7 +22,7 @@ class Written(NamedTuple):
     """
 
     dot: Dot
-    stamp: Stamp
+    timestamp: Timestamp
     etag: str
     created: bool
     context: VersionVector | None
@@ -56,7 +56,7 @@ class RejectReason(Enum):
     """The node accepts no writes until it restarts, as after a commit with an unknown outcome."""
     OVERLOADED = "overloaded"
     """Too many bytes are already waiting for the disk."""
-    STAMPS_EXHAUSTED = "stamps-exhausted"
+    TIMESTAMPS_EXHAUSTED = "stamps-exhausted"
     """The entry already has the highest possible HLC timestamp, so no write can supersede it."""
     PRECONDITION_FAILED = "precondition-failed"
     NOT_A_NUMBER = "not-a-number"

@@ -187,7 +187,7 @@ class ClusterCheck(Component):
             or peer_process == self._merging_process
             or (peer_process == self._young_process and self._is_young)
         )
-        has_partial_copy = DATA_INCOMPLETE in member.troubles
+        has_partial_copy = DATA_INCOMPLETE in member.health_problems
         return structs.replace(
             hello,
             cluster=identity.id,

@@ -29,8 +29,8 @@ def as_zone_member(member: Member, *, is_live: bool = True) -> ZoneMember:
         member.peer,
         member.zone,
         is_live=is_live,
-        is_bootstrapped=not causes(member.troubles, Reaction.LACKS_COPY),
-        is_healthy=member.is_fit,
+        is_bootstrapped=not causes(member.health_problems, Reaction.LACKS_COPY),
+        is_healthy=member.is_healthy,
         is_inner=member.is_inner,
     )
 

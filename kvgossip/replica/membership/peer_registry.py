@@ -363,10 +363,10 @@ def has_full_disk(peers: PeerRegistry, address: Address) -> bool:
     """True if the member at ``address``, which may be this node, has announced that its disk is full."""
     table = peers.membership.table
     if address == table.local_member.peer:
-        return RejectReason.DISK_FULL.value in table.local_member.troubles
+        return RejectReason.DISK_FULL.value in table.local_member.health_problems
     replica = peers.address_book.replica_at(address)
     member = None if replica is None else table.find(replica)
-    return member is not None and RejectReason.DISK_FULL.value in member.troubles
+    return member is not None and RejectReason.DISK_FULL.value in member.health_problems
 
 
 def without_values(push: RumorPush) -> RumorPush | None:
@@ -425,7 +425,7 @@ def _attributes(member: Member) -> dict[str, str | int]:
         "software": member.software,
         "zone": member.zone,
         "features": member.features,
-        "troubles": ",".join(member.troubles),
+        "troubles": ",".join(member.health_problems),
         **{f"tags.{key}": repr(value) for key, value in member.tags if key != INNER_TAG[0]},
     }
     if (redis := member.redis) is not None:

@@ -24,7 +24,7 @@ ADVERTISED_MAX = 1_024
 TARGETS_PER_SEED_MAX = 256
 """How many addresses to which one seed has led are remembered. The oldest is evicted."""
 
-SeedNames = Mapping[Address, Sequence[Address]]
+type SeedNames = Mapping[Address, Sequence[Address]]
 """The addresses of each seed, by name."""
 
 

@@ -35,7 +35,7 @@ from kvgossip.wire.messages import InlineEntry
 LOGGED_KEY_BYTES_MAX = 80
 _KV, _MV = int(Kind.KV), int(Kind.MV)
 
-DecodedEntry = tuple[int, InlineEntry, Entry]
+type DecodedEntry = tuple[int, InlineEntry, Entry]
 """An entry's index in its message, its key and encoded bytes, and its decoded form.
 
 It is a plain tuple because one is built for every merged entry.
@@ -122,8 +122,10 @@ class EntryStager:
                 self._reject(job, entry.key, error)
 
         if fast_path_values:
-            stamps = [remote.last_stamp if remote.touch else remote.stamp for remote in fast_path_values]
-            group_commit.hlc.observe_all(stamps, now)
+            timestamps = [
+                remote.last_timestamp if remote.touch else remote.timestamp for remote in fast_path_values
+            ]
+            group_commit.hlc.observe_all(timestamps, now)
             dots = [remote.dot for remote in fast_path_values]
             self.uncontested.add(dots)
             dots += [remote.touch.dot for remote in fast_path_values if remote.touch]
@@ -184,7 +186,7 @@ class EntryStager:
         if merged is None:
             (job.duplicates if group_commit.has_applied(remote.dots()) else job.lost).append(index)
             self._duplicates.record_absorbed(job, key, remote, superseded)
-        group_commit.hlc.observe(remote.last_stamp, now)
+        group_commit.hlc.observe(remote.last_timestamp, now)
         group_commit.stage_dots(remote.known_dots())
         if index in job.superseded:  # having an entry's effect includes that of the writes it replaced
             group_commit.stage_clock(job.superseded[index])
@@ -215,13 +217,13 @@ class EntryStager:
         """Record an entry that replaces its whole row, unless a delete of its set or map hides it."""
         if (write := find_sole_write(entry)) is None:
             return
-        dot, stamp = write
+        dot, timestamp = write
         if is_element(key):
             try:
                 expiry = find_collection_expiry(self._group_commit, collection_of(key))
             except CorruptRowError, EncodingError:
                 return  # the element itself is still merged
-            if expiry is not None and stamp < expiry.permanent_cutoff:
+            if expiry is not None and timestamp < expiry.permanent_cutoff:
                 return
         self.uncontested.add((dot,))
         if superseded is not None:
@@ -286,10 +288,10 @@ def _merge_row(
     """
     # Only the summary of an LWW register has a timestamp. A local counter needs the full merge, because even
     # a later write does not supersede the increments that it has not seen.
-    if isinstance(remote, LwwRegister) and (summary is None or summary.stamp):
-        if summary is None or remote.stamp > summary.stamp:
+    if isinstance(remote, LwwRegister) and (summary is None or summary.timestamp):
+        if summary is None or remote.timestamp > summary.timestamp:
             return RowMerge(is_sender_outdated=False, new_entry=remote, new_data=remote_data)
-        if remote.stamp < summary.stamp:
+        if remote.timestamp < summary.timestamp:
             return RowMerge(is_sender_outdated=True)
 
     if local is None and summary is not None and (local_data := group_commit.find(key)) is not None:
@@ -390,7 +392,7 @@ class DuplicateRumors:
                 return False
         elif remote.value is None:
             summary = self._group_commit.find_summary(entry.key, prefetched={})
-            if summary is not None and summary.stamp == remote.stamp and summary.digest != digest:
+            if summary is not None and summary.timestamp == remote.timestamp and summary.digest != digest:
                 return False
         self._rumors.record_known_by(entry.key, digest, job.sender)
         return True

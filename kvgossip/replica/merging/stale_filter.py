@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterable
 from enum import Enum, auto
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp, stamp_at
+from kvgossip.model.causality.hlc import Timestamp, timestamp_at
 from kvgossip.model.crdt.counter import CounterEntry, Register
 from kvgossip.model.crdt.entry import Entry, merge_entries
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
@@ -420,18 +420,20 @@ def _is_presumed_canceled(
     for scanned_count, (key, data) in enumerate(elements):
         if scanned_count == SCANNED_ELEMENTS_MAX:
             return True  # the safer guess: it may keep expired elements, but never deletes live ones
-        for dot, stamp in _live_writes(decode_entry(key, data)):
-            if stamp < stamp_at(ttl.at_ms) and gc_horizon.seen.covers(dot):
+        for dot, timestamp in _live_writes(decode_entry(key, data)):
+            if timestamp < timestamp_at(ttl.at_ms) and gc_horizon.seen.covers(dot):
                 return True  # all nodes had this write from before the expiry, yet GC did not delete it
     return False
 
 
-def _live_writes(element: Entry) -> list[tuple[Dot, Stamp]]:
+def _live_writes(element: Entry) -> list[tuple[Dot, Timestamp]]:
     """An element is a multi-value register, plus a shard per writer if it was incremented."""
     counter = counter_or_empty(element)
-    writes = [(shard.dot, shard.stamp) for shard in counter.shards if not shard.is_reset]
+    writes = [(shard.dot, shard.timestamp) for shard in counter.shards if not shard.is_reset]
     if isinstance(counter.register, MvRegister):
         writes += [
-            (sibling.dot, sibling.stamp) for sibling in counter.register.siblings if sibling.value is not None
+            (sibling.dot, sibling.timestamp)
+            for sibling in counter.register.siblings
+            if sibling.value is not None
         ]
     return writes

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 from kvgossip.config import CLOCK_RANGES_MAX
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.intervals import Intervals, difference, union
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.counter import CounterEntry
@@ -63,12 +63,12 @@ class UncontestedWrites:
             del self._ranges[next(iter(self._ranges))]
 
 
-def find_sole_write(entry: Entry) -> tuple[Dot, Stamp] | None:
+def find_sole_write(entry: Entry) -> tuple[Dot, Timestamp] | None:
     """Return the one PUT or DELETE that decides an entry's value, or None if several writes do."""
     if isinstance(entry, CounterEntry):
         return None if entry.register is None or entry.has_increments else find_sole_write(entry.register)
     if isinstance(entry, LwwRegister):
-        return entry.dot, entry.stamp
+        return entry.dot, entry.timestamp
     if isinstance(entry, MvRegister) and len(entry.siblings) == 1:
-        return entry.siblings[0].dot, entry.siblings[0].stamp
+        return entry.siblings[0].dot, entry.siblings[0].timestamp
     return None

@@ -57,7 +57,9 @@ class SnapshotCanceler:
             return is_in_doubt and is_silent
 
         able = [
-            peer for peer in peers if peer.is_live and not causes(peer.member.troubles, Reaction.CANNOT_STORE)
+            peer
+            for peer in peers
+            if peer.is_live and not causes(peer.member.health_problems, Reaction.CANNOT_STORE)
         ]
         needed_count = missing_count - sum(not _is_joining(peer) and not has_failed(peer) for peer in able)
         joining = list(filter(_is_joining, able))
@@ -78,4 +80,4 @@ class SnapshotCanceler:
 
 
 def _is_joining(peer: TrackedMember) -> bool:
-    return causes(peer.member.troubles, Reaction.LACKS_COPY)
+    return causes(peer.member.health_problems, Reaction.LACKS_COPY)

@@ -82,13 +82,13 @@ def _find_rivals(view: View, put: Dot) -> list[ReplicaId]:
     own = next((sibling for sibling in register.siblings if sibling.dot == put), None)
     values = [sibling for sibling in register.siblings if sibling.value is not None]
     if view.key[0] == Kind.MAP and len(register.siblings) > 1 and values:
-        latest = max(values, key=lambda sibling: (sibling.stamp, sibling.dot))
+        latest = max(values, key=lambda sibling: (sibling.timestamp, sibling.dot))
         if latest is not own:
             return [latest.dot.writer]
     if own is None:
         return []  # a sibling is replaced only by a write that has seen it
     expiry = view.collection_expiry
-    if expiry is not None and own.stamp < expiry.permanent_cutoff:  # the set or map was deleted
+    if expiry is not None and own.timestamp < expiry.permanent_cutoff:  # the set or map was deleted
         return [expiry.dot.writer]
     if own.value is not None and own.value.expires_ms:  # another sibling would show once it has expired
         rivals += [sibling.dot.writer for sibling in values if sibling is not own]

@@ -151,7 +151,7 @@ class Scan:
                 self.bytes_read += stored_bytes(entry)
                 continue
             if isinstance(entry, LwwRegister):  # the common case, which needs a view only if it is live
-                dot, stamp, value, touch = entry
+                dot, timestamp, value, touch = entry
                 dots.append(dot)
                 if touch is not None:
                     dots.append(touch.dot)
@@ -160,7 +160,7 @@ class Scan:
                 self.bytes_read += len(value.body)
                 if 0 < value.expires_ms <= wall_ms or self._only_conflicts:
                     continue
-                view = new_tuple(View, (key, value, version, stamp, dot, entry, (), None))
+                view = new_tuple(View, (key, value, version, timestamp, dot, entry, (), None))
             else:
                 self.bytes_read += stored_bytes(entry)
                 dots += entry.dots()

@@ -21,7 +21,7 @@ from typing import NamedTuple, Protocol
 
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry, visible_element, visible_value
@@ -73,9 +73,9 @@ class View(NamedTuple):
     """The live value, if any. With several siblings, it is the latest one."""
     version: str
     """The ETag, equal on all nodes that hold the same entry. Empty if this node has no row for the key."""
-    stamp: Stamp
+    timestamp: Timestamp
     dot: Dot | None
-    """``stamp`` and ``dot`` identify the write that the read returns, or that removed the value."""
+    """``timestamp`` and ``dot`` identify the write that the read returns, or that removed the value."""
     entry: Entry | None
     siblings: tuple[Sibling, ...] = ()
     """The live values of an ``mv`` key, oldest first. Every front end shows them in this order."""
@@ -125,7 +125,9 @@ def read_view(rows: RowSource, key: Key, wall_ms: Callable[[], int]) -> View:
     entry, stored_version = rows.read(key) or (None, "")
     # Two fast paths, for ``kv`` and ``mv`` keys: without a TTL, the view is the same at any time.
     if isinstance(entry, LwwRegister) and (entry.value is None or not entry.value.expires_ms):
-        return new_tuple(View, (key, entry.value, stored_version, entry.stamp, entry.dot, entry, (), None))
+        return new_tuple(
+            View, (key, entry.value, stored_version, entry.timestamp, entry.dot, entry, (), None)
+        )
     if key[0] == _MV and isinstance(entry, MvRegister):
         expiring = [
             sibling for sibling in entry.siblings if sibling.value is not None and sibling.value.expires_ms
@@ -156,20 +158,20 @@ def view_of(
 ) -> View:
     """Return the view of a row. For an element, ``collection_expiry`` is the expiry of its set or map."""
     if isinstance(entry, LwwRegister):
-        dot, stamp, value, _ = entry
+        dot, timestamp, value, _ = entry
         if value is not None and 0 < value.expires_ms <= wall_ms:
             value = None
-        return View(key, value, stored_version, stamp, dot, entry, (), None)
+        return View(key, value, stored_version, timestamp, dot, entry, (), None)
     if entry is None:
-        return View(key, None, "", STAMP_ZERO, None, None, (), collection_expiry)
+        return View(key, None, "", TIMESTAMP_ZERO, None, None, (), collection_expiry)
     if isinstance(entry, CollectionExpiry):
         # This row holds only the TTL of a set or map, and has no value.
-        return View(key, value=None, version="", stamp=entry.stamp, dot=entry.expiry.dot, entry=entry)
+        return View(key, value=None, version="", timestamp=entry.timestamp, dot=entry.expiry.dot, entry=entry)
     if key[0] not in _PLAIN_KINDS and is_element(key):
         return _element_view(key, entry, stored_version, wall_ms, collection_expiry)
     if isinstance(entry, CounterEntry):
-        dot, stamp = entry.last_write
-        return View(key, entry.live(wall_ms), entry.version(stored_version, wall_ms), stamp, dot, entry)
+        dot, timestamp = entry.last_write
+        return View(key, entry.live(wall_ms), entry.version(stored_version, wall_ms), timestamp, dot, entry)
     return _multi_value_view(key, entry, stored_version, wall_ms)
 
 
@@ -184,7 +186,7 @@ def _element_view(
     version = entry.version(stored_version, wall_ms) if can_partly_expire else stored_version
     value = visible_element(entry, wall_ms, expiry=collection_expiry)
     last_dot = max(entry.value_dots(), default=None)
-    return View(key, value, version, entry.last_stamp, last_dot, entry, (), collection_expiry)
+    return View(key, value, version, entry.last_timestamp, last_dot, entry, (), collection_expiry)
 
 
 def _multi_value_view(key: Key, entry: MvRegister, stored_version: str, wall_ms: int) -> View:
@@ -194,12 +196,12 @@ def _multi_value_view(key: Key, entry: MvRegister, stored_version: str, wall_ms:
     live = entry.live(wall_ms)
     candidates = live or entry.siblings
     if not candidates:
-        return View(key, value=None, version=version, stamp=STAMP_ZERO, dot=None, entry=entry)
+        return View(key, value=None, version=version, timestamp=TIMESTAMP_ZERO, dot=None, entry=entry)
     if len(candidates) > 1:
-        candidates = tuple(sorted(candidates, key=lambda sibling: (sibling.stamp, sibling.dot)))
+        candidates = tuple(sorted(candidates, key=lambda sibling: (sibling.timestamp, sibling.dot)))
     latest = candidates[-1]
     value, siblings = (latest.value, candidates) if live else (None, ())
-    return View(key, value, version, latest.stamp, latest.dot, entry, siblings, None)
+    return View(key, value, version, latest.timestamp, latest.dot, entry, siblings, None)
 
 
 def _view_or_error(
@@ -237,8 +239,8 @@ def peek_element(key: Key, data: bytes, expiry: Expiry | None, wall_ms: int) -> 
         entry = decode_entry(key, data)
         view = view_of(key, entry, "", wall_ms, expiry)
         return view.value is not None, entry.value_dots()
-    dot, stamp, has_value = sibling
-    is_live = has_value and (expiry is None or stamp >= expiry.read_cutoff(wall_ms))
+    dot, timestamp, has_value = sibling
+    is_live = has_value and (expiry is None or timestamp >= expiry.read_cutoff(wall_ms))
     return is_live, (dot,)
 
 

@@ -351,7 +351,7 @@ class AntiEntropy(Component):
         if not roots_match and not self._approve_transfer(sender, request.row_count, now_ms):
             self._decline(sender, request)
         elif senders_latest_id < latest.id:  # the sender is unaware of it
-            self._outbox.send(sender, messages.FrontierShare(latest.encode()))
+            self._outbox.send(sender, messages.HorizonShare(latest.encode()))
             self._decline(sender, request)
         elif request.gc_horizon_id > horizon.id or senders_latest_id > latest.id:
             self._request_horizon(sender, now_ms)

@@ -56,7 +56,7 @@ class ClockReport(NamedTuple):
     """The members that the peer regards as down or departed, if the poll asks for them."""
 
 
-OnReport = Callable[[ClockReport, int], None]
+type OnReport = Callable[[ClockReport, int], None]
 """Receives every response to a poll, and the time."""
 
 

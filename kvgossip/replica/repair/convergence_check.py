@@ -221,7 +221,7 @@ class ConvergenceChecks(Component):
                 report = self._compare_clocks(check, check.poll, members, now_ms)
         end_ms = min(check.advanced_ms + STALL_MS, check.last_round_ms)
         # A node that is copying its data fails the check anyway, and ingests no snapshot while a check runs.
-        is_incomplete = HealthProblem.DATA_INCOMPLETE in self._table.local_member.troubles
+        is_incomplete = HealthProblem.DATA_INCOMPLETE in self._table.local_member.health_problems
         if not do_roots_differ or report.has_earlier_writes or is_incomplete or now_ms >= end_ms:
             self._effects.add(Done(check.ticket, report))
             return

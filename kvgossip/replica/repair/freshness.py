@@ -224,8 +224,8 @@ class Freshness(Component):
         """Choose one peer of this zone, for a quick proof, and one of any zone, each in rotation."""
         table, turn = self._table, self._round_count
         live = table.watched()
-        fit = [peer for peer in live if not causes(peer.member.troubles, Reaction.MOVES_FOLLOWERS)]
-        peers = fit or live
+        healthy = [peer for peer in live if not causes(peer.member.health_problems, Reaction.MOVES_FOLLOWERS)]
+        peers = healthy or live
         if not peers:
             return []
         near = [peer for peer in peers if not table.is_in_other_zone(peer)] or peers
@@ -234,4 +234,4 @@ class Freshness(Component):
 
 
 def _can_store(peer: TrackedMember) -> bool:
-    return not causes(peer.member.troubles, Reaction.CANNOT_STORE)
+    return not causes(peer.member.health_problems, Reaction.CANNOT_STORE)

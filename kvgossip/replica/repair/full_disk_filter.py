@@ -17,7 +17,7 @@ from kvgossip.model.ids import Address
 from kvgossip.replica.writes.admission import fits_full_disk
 from kvgossip.wire.messages import Compared, Fetched, Give, InlineEntry, Offer
 
-IsDiskFull = Callable[[Address], bool]
+type IsDiskFull = Callable[[Address], bool]
 """True if the member at an address, which may be this node, reports a full disk."""
 
 

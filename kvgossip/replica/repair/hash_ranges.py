@@ -52,7 +52,7 @@ The 7 is the most bytes that the key hash of a listed row takes below the root (
 
 ListedRow = int
 """A row as one integer, so that sets can compare many at once: key hash, salted digest and timestamp."""
-RowListing = dict[int, dict[int, int]]
+type RowListing = dict[int, dict[int, int]]
 """Maps key hash to salted digest to the row's HLC timestamp in milliseconds (0 if it has none).
 
 The inner dictionary has more than one item only if several keys share a hash.
@@ -235,8 +235,8 @@ class RangeView:
         return [
             key_hash << _HASH_SHIFT
             | (xxh3_64_intdigest(digest.to_bytes(16), salt) >> unused_bits) << _MS_BITS
-            | stamp >> LOGICAL_BITS
-            for key_hash, _, digest, stamp in rows
+            | timestamp >> LOGICAL_BITS
+            for key_hash, _, digest, timestamp in rows
         ]
 
     def _salted(self, fingerprints: Iterable[tuple[int, int]]) -> list[bytes]:

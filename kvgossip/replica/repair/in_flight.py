@@ -58,8 +58,8 @@ PROBES_MAX = 128
 OFFER_TIMEOUTS = 3
 """After this many timeouts without a chunk request, the peer has stopped fetching large entries."""
 
-KeysByHash = Mapping[int, Key]
-NO_KEYS: KeysByHash = {}
+type KeysByHash = Mapping[int, Key]
+NO_KEYS: KeysByHash = frozendict()
 
 
 @dataclass(slots=True)

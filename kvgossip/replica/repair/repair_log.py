@@ -47,7 +47,7 @@ class RepairTally:
         self.sent_count += len(message.entries) + len(message.offers)
 
 
-OnRepairEnded = Callable[[RepairTally, Outcome, int], None]
+type OnRepairEnded = Callable[[RepairTally, Outcome, int], None]
 """Called once per exchange and role, with the time at which the exchange ended."""
 
 

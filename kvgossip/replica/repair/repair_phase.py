@@ -62,7 +62,7 @@ class ExchangeSnapshot:
     """The last batch that had been committed. The comparison may miss the rows of later ones."""
 
 
-ReceivedEntries = tuple[tuple[InlineEntry, ...], tuple[Offer, ...]]
+type ReceivedEntries = tuple[tuple[InlineEntry, ...], tuple[Offer, ...]]
 """The inline entries and the offers of one response."""
 
 

@@ -17,7 +17,7 @@ from itertools import islice
 
 from kvgossip.config import Tuning
 from kvgossip.errors import RemoteError
-from kvgossip.model.encoding.entries import peek_stamp
+from kvgossip.model.encoding.entries import peek_timestamp
 from kvgossip.model.gc.resurrection import ROW_DELETED, ROW_OUTDATED, ROW_REPLACED
 from kvgossip.model.ids import Key, Kind, kind_of
 from kvgossip.replica.flow_control.repair_batch import exchange_message_limits
@@ -65,10 +65,10 @@ Each further read doubles it, so little work is wasted if only a few entries fit
 """
 _PUSH_SCAN_ROWS = 256
 
-ReadRows = Callable[[Sequence[Key]], list[InlineEntry | Offer | None]]
+type ReadRows = Callable[[Sequence[Key]], list[InlineEntry | Offer | None]]
 """Reads committed entries in their wire form. Raises ``CorruptRowError``."""
 HashKey = Callable[[Key], int]
-DropEntry = Callable[[InlineEntry | Offer], bool]
+type DropEntry = Callable[[InlineEntry | Offer], bool]
 """Removes an entry that a peer reports as deleted. Returns False if a changed row may still hold it."""
 
 
@@ -446,4 +446,4 @@ def _should_drop_before_fetch(item: InlineEntry | Offer) -> bool:
         # The type is unknown without the bytes. Dropping a counter is unnecessary but safe, because the fetch
         # brings its live part back.
         return True
-    return peek_stamp(item.key, item.data) != 0  # a counter has no LWW timestamp, which reads as 0
+    return peek_timestamp(item.key, item.data) != 0  # a counter has no LWW timestamp, which reads as 0

@@ -66,7 +66,7 @@ PATIENCE_MS = 5_000
 Under continuous writes, two nodes always differ, and could otherwise keep the slot between them for ever.
 """
 
-ReadClock = Callable[[], tuple[NodeClock, int]]
+type ReadClock = Callable[[], tuple[NodeClock, int]]
 """The committed node clock and its hash."""
 
 

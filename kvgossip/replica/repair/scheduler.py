@@ -43,15 +43,15 @@ FAILURE_RETRY_MS = 500
 BACKOFF_DOUBLINGS_MAX = 4
 """How many times consecutive failures with one peer double ``FAILURE_RETRY_MS``."""
 
-StartExchange = Callable[[Address, int], Exchange]
+type StartExchange = Callable[[Address, int], Exchange]
 """Opens an exchange, given the peer and the current time."""
-IsBusy = Callable[[int], bool]
+type IsBusy = Callable[[int], bool]
 """Given the current time, returns True while this node must not start an exchange.
 
 That is the case while a peer's exchange is pushing entries here, during a tombstone GC pass, and during a
 snapshot transfer.
 """
-OnSynced = Callable[[Address, int, Exchange | None], None]
+type OnSynced = Callable[[Address, int, Exchange | None], None]
 """Called when this node has all the data that a peer had at the given time, the start of an exchange.
 
 The exchange is passed if this node was the initiator.

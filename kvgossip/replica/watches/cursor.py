@@ -18,7 +18,7 @@ A scan or a reset may also be *held* while the node catches up with its peers (`
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.watches.changes import PENDING_KEYS_MAX, ChangeReason
@@ -153,7 +153,7 @@ class Watch:
     # -- outputs
 
     @property
-    def cutoff(self) -> Stamp:
+    def cutoff(self) -> Timestamp:
         """In a watch of a set or map, the client considers elements with lower timestamps expired."""
         return self._position.cutoff
 

@@ -23,7 +23,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from kvgossip.errors import CorruptRowError, EncodingError
-from kvgossip.model.causality.hlc import STAMP_ZERO
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.entry import Entry
@@ -48,7 +48,7 @@ FIRST_KEY = Key(b"")
 PAST_LAST_KEY = Key(b"\xff")
 """Sorts after every key, so a scan that starts here is already finished."""
 
-TokenEncoder = Callable[[ClusterSecret, WatchToken, GcHorizon, Checkpoints | None], str]
+type TokenEncoder = Callable[[ClusterSecret, WatchToken, GcHorizon, Checkpoints | None], str]
 
 
 class WatchStep(NamedTuple):
@@ -157,7 +157,7 @@ class ClientPosition:
 
         It tells the resuming node whether any value can have expired while the client was away.
         """
-        self.cutoff = STAMP_ZERO
+        self.cutoff = TIMESTAMP_ZERO
         """In a watch of a set or map, the client considers elements with lower timestamps expired."""
 
     def restart(self) -> None:

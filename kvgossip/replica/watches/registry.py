@@ -11,7 +11,7 @@ For any other target, the log just notes the new expiry time, which the next tok
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 
-from kvgossip.config import STAMP_MS_MAX, Tuning
+from kvgossip.config import TIMESTAMP_MS_MAX, Tuning
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
 from kvgossip.model.ids import Key
@@ -298,7 +298,7 @@ class WatchRegistry(Component):
         resumes, any expiry that it has missed is then assumed to concern it.
         """
         clock = self._group_commit.committed_clock
-        return WatchToken(target.scope, clock, self._wall_clock.wall_ms(now), expires_ms=STAMP_MS_MAX)
+        return WatchToken(target.scope, clock, self._wall_clock.wall_ms(now), expires_ms=TIMESTAMP_MS_MAX)
 
     def check_invariants(self) -> None:
         self._recent.check_invariants()

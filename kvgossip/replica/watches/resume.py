@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from enum import Enum, auto
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp, timestamp_at
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
@@ -137,7 +137,7 @@ class ResumePoint:
         if not self.seen_writes.covers(expiry.dot):
             return True
         # A delete or a renewal that arrives after a later TTL moves the cutoff, but leaves the row's dot.
-        has_earlier_writes = expiry.permanent_cutoff != STAMP_ZERO or len(expiry.ttl_history) > 1
+        has_earlier_writes = expiry.permanent_cutoff != TIMESTAMP_ZERO or len(expiry.ttl_history) > 1
         if _has_dot_of_delete(expiry) or not has_earlier_writes:
             return False
         return not self.seen_writes.includes(self._applied_writes)
@@ -227,8 +227,8 @@ class CutoffChange(Enum):
 
 
 def compare_cutoff(
-    source: WatchSource, collection: Key, client_cutoff: Stamp, wall_ms: int
-) -> tuple[CutoffChange, Stamp]:
+    source: WatchSource, collection: Key, client_cutoff: Timestamp, wall_ms: int
+) -> tuple[CutoffChange, Timestamp]:
     """Compare the stored cutoff of a set or map (``model/crdt/expiry.py``) with the client's.
 
     A TTL that arrives late can move the cutoff without changing any element's row, so no watch is notified.
@@ -236,7 +236,7 @@ def compare_cutoff(
     """
     expiry = source.shared_reads.collection_expiry(collection)
     if expiry is None:
-        return CutoffChange.NOTHING_TO_REPORT, STAMP_ZERO
+        return CutoffChange.NOTHING_TO_REPORT, TIMESTAMP_ZERO
     cutoff = expiry.read_cutoff(wall_ms)
     if cutoff < client_cutoff and not _is_garbage_collected(source, client_cutoff):
         return CutoffChange.EXPIRY_UNDONE, cutoff
@@ -258,6 +258,6 @@ def _has_dot_of_delete(expiry: Expiry) -> bool:
     return expiry.is_delete and expiry.at_ms == NO_TTL
 
 
-def _is_garbage_collected(source: WatchSource, cutoff: Stamp) -> bool:
+def _is_garbage_collected(source: WatchSource, cutoff: Timestamp) -> bool:
     """Return True if every node has removed the elements below ``cutoff``, so that none can return."""
-    return cutoff <= stamp_at(source.horizon_state.effective.cleared_ms)
+    return cutoff <= timestamp_at(source.horizon_state.effective.cleared_ms)

@@ -17,7 +17,7 @@ from kvgossip.model.ids import Key
 from kvgossip.store.element_index import ElementIndex, ElementIndexes, StagedRows
 from kvgossip.store.interface import StoredRow
 
-RowError = CorruptRowError | EncodingError
+type RowError = CorruptRowError | EncodingError
 """The errors for a row that the disk cannot read or that does not decode."""
 
 

@@ -18,8 +18,8 @@ transaction with the time of its WATCH, here 12:00::
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
-from kvgossip.config import STAMP_MS_MAX
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.config import TIMESTAMP_MS_MAX
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.gc.deadline import NEVER, SHARED_EXPIRY_BIT, TOMBSTONE_BIT
@@ -28,7 +28,7 @@ from kvgossip.replica.writes.pending_batch import StagedRow
 from kvgossip.store.interface import RowSummary
 
 NO_VALUE = 0
-END_OF_TIME = STAMP_MS_MAX
+END_OF_TIME = TIMESTAMP_MS_MAX
 
 
 @dataclass
@@ -97,4 +97,4 @@ def _deleted_expiry_of(tombstone: Entry, replaced: RowSummary | None) -> int:
 
 def _was_incremented_since(counter: CounterEntry, wall_ms: int) -> bool:
     """Even a deleted counter keeps its shards, each with the time of its last increment."""
-    return any(stamp_ms(shard.stamp) >= wall_ms for shard in counter.shards)
+    return any(timestamp_ms(shard.timestamp) >= wall_ms for shard in counter.shards)

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable
 
 from kvgossip.config import Tuning
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.digest import bytes_digest
 from kvgossip.model.encoding.entries import encode_clock
@@ -40,7 +40,7 @@ from kvgossip.store.merkle_tree import LeafCorrection
 
 META_AHEAD = "ahead"
 """``HlcSource.latest_ahead``. It is absent until a wrong clock has stamped a write."""
-META_STAMP = "stamp"
+META_TIMESTAMP = "stamp"
 """The name of the metadata record with the last HLC timestamp."""
 
 
@@ -59,11 +59,11 @@ class GroupCommit(StagingArea):
         self._has_omissions_record = store.get_meta(META_OMISSIONS) is not None
         savepoints = Savepoints(get_open_batch=lambda: self._open_batch, get_writer=lambda: self.writer)
         super().__init__(store, PendingBatch(self.committed_clock, self._omissions), savepoints)
-        stamp = store.get_meta(META_STAMP)
+        timestamp = store.get_meta(META_TIMESTAMP)
         self.hlc = HlcSource(
-            STAMP_ZERO if stamp is None else Stamp(int.from_bytes(stamp, "big")),
+            TIMESTAMP_ZERO if timestamp is None else Timestamp(int.from_bytes(timestamp, "big")),
             drift_ms_max=tuning.clock_drift_ms_max,
-            latest_ahead=Stamp(int.from_bytes(store.get_meta(META_AHEAD) or b"", "big")),
+            latest_ahead=Timestamp(int.from_bytes(store.get_meta(META_AHEAD) or b"", "big")),
         )
         self._saved_ahead = self.hlc.latest_ahead
         self.writer: DotIssuer = make_writer(self.committed_clock)
@@ -141,9 +141,9 @@ class GroupCommit(StagingArea):
         if pending.omissions is not self._omissions or not self._has_omissions_record:
             batch.meta[META_OMISSIONS] = encode_clock(pending.omissions)
         self.positions.begin_commit(batch.meta, has_rows=bool(changes))
-        pending.stamp = self.hlc.last
-        if pending.stamp != self.hlc.committed:
-            batch.meta[META_STAMP] = pending.stamp.to_bytes(8, "big")
+        pending.timestamp = self.hlc.last
+        if pending.timestamp != self.hlc.committed:
+            batch.meta[META_TIMESTAMP] = pending.timestamp.to_bytes(8, "big")
         if self.hlc.latest_ahead != self._saved_ahead:
             self._saved_ahead = self.hlc.latest_ahead
             batch.meta[META_AHEAD] = self._saved_ahead.to_bytes(8, "big")
@@ -172,7 +172,7 @@ class GroupCommit(StagingArea):
         self.committed_clock = pending.clock
         self.positions.finish_commit()
         self._omissions, self._has_omissions_record = pending.omissions, True
-        self.hlc.handle_committed(pending.stamp)
+        self.hlc.handle_committed(pending.timestamp)
         return pending
 
     @property
@@ -199,7 +199,7 @@ class GroupCommit(StagingArea):
         self.savepoints.clear()
         self._clock_record.force_full_write()
         self.formats.reload()
-        self._saved_ahead = STAMP_ZERO
+        self._saved_ahead = TIMESTAMP_ZERO
         self._open_batch = PendingBatch(self.committed_clock, self._omissions)
         self.open_batch_number += 1
         self.hlc.rollback()
@@ -238,10 +238,10 @@ class GroupCommit(StagingArea):
         """Add the staged dots to the node clock now. Otherwise, that work waits until ``clock`` is read."""
         self._open_batch.merge_dots()
 
-    def advance_hlc(self, stamp: Stamp) -> None:
-        """Raise the HLC to ``stamp`` and persist it, so that all later writes get a higher timestamp."""
-        self.hlc.raise_to(stamp)
-        self.stage_meta(META_STAMP, self.hlc.last.to_bytes(8, "big"))
+    def advance_hlc(self, timestamp: Timestamp) -> None:
+        """Raise the HLC to ``timestamp`` and persist it, so that all later writes get a higher timestamp."""
+        self.hlc.raise_to(timestamp)
+        self.stage_meta(META_TIMESTAMP, self.hlc.last.to_bytes(8, "big"))
 
     def stage_own_dot(self, dot: Dot) -> None:
         self._open_batch.dots.add(dot)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.gc.deadline import NEVER
@@ -35,7 +35,7 @@ class PendingBatch:
     """The node clock as it will be after this commit, apart from ``dots``."""
     omissions: NodeClock = NO_OMISSIONS
     """The dots of stored writes that ``clock`` may lack (``clock_omissions.py``)."""
-    stamp: Stamp = STAMP_ZERO
+    timestamp: Timestamp = TIMESTAMP_ZERO
     """The last HLC timestamp at the time when the commit began."""
     dots: set[Dot] = field(default_factory=set)
     """Dots not yet added to ``clock``, which is immutable and too costly to rebuild for each write."""

@@ -14,8 +14,8 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.digest import entry_digest, key_hash
-from kvgossip.model.encoding.entries import decode_entry, peek_stamp
-from kvgossip.model.encoding.registers import peek_persistent_stamp, peek_renewed_expiry
+from kvgossip.model.encoding.entries import decode_entry, peek_timestamp
+from kvgossip.model.encoding.registers import peek_persistent_timestamp, peek_renewed_expiry
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT, gc_deadline_of
 from kvgossip.model.ids import COLLECTIONS, Address, Key, Kind
 from kvgossip.named_tuples import new_tuple
@@ -27,10 +27,10 @@ from kvgossip.replica.writes.savepoints import Savepoints
 from kvgossip.store.interface import RowSummary, Store
 from kvgossip.wire.messages import InlineEntry
 
-PrefetchedRows = Mapping[Key, bytes | None]
+type PrefetchedRows = Mapping[Key, bytes | None]
 """Committed rows that were read in one batch. None means that the key has no row."""
-NO_PREFETCH: PrefetchedRows = {}
-RowSummaries = Mapping[Key, RowSummary | None]
+NO_PREFETCH: PrefetchedRows = frozendict()
+type RowSummaries = Mapping[Key, RowSummary | None]
 """The summaries of committed rows that were read in one batch."""
 SCAN_ROWS_FIRST = 4
 """The size of a scan's first page. Most scans end early, so pages start small and grow to ``SCAN_ROWS``."""
@@ -98,7 +98,7 @@ class StagingArea:
         if row is not None:
             if row.data is None or row.digest is None:
                 return None
-            return RowSummary(row.digest, peek_stamp(key, row.data), row.gc_deadline)
+            return RowSummary(row.digest, peek_timestamp(key, row.data), row.gc_deadline)
         if key in prefetched:
             return prefetched[key]
         (summary,) = self._store.get_summaries([(self.hash_of(key), key)])
@@ -110,14 +110,14 @@ class StagingArea:
         if data is None or entry is None:
             return None
         digest, _, gc_deadline = self.summary_of(key, entry, self.digest_of(key, data))
-        return RowSummary(digest, peek_stamp(key, data), gc_deadline)
+        return RowSummary(digest, peek_timestamp(key, data), gc_deadline)
 
     def summary_of(self, key: Key, entry: Entry, digest: int) -> RowSummary:
         """Build the summary of an entry that has already been read. Cheaper than ``find_summary``."""
         if not self.gc_index.is_complete:
             # The row may not be indexed yet, so its stored deadline cannot be derived from the entry.
-            return self.find_summary(key, {}) or RowSummary(digest, entry.stamp)
-        return new_tuple(RowSummary, (digest, entry.stamp, gc_deadline_of(entry)))
+            return self.find_summary(key, {}) or RowSummary(digest, entry.timestamp)
+        return new_tuple(RowSummary, (digest, entry.timestamp, gc_deadline_of(entry)))
 
     def prefetch(self, keys: Sequence[Key]) -> PrefetchedRows:
         """Read the committed rows of all unstaged ``keys`` in one batch, which is cheaper than ``find``.
@@ -163,8 +163,8 @@ class StagingArea:
         for key, data in self.prefetch_while_small(unstaged).items():
             if data is None:
                 summaries[key] = None
-            elif key[0] == _KV and (stamp := peek_persistent_stamp(data)):
-                summaries[key] = new_tuple(RowSummary, (entry_digest(seed, key, data), stamp, NEVER))
+            elif key[0] == _KV and (timestamp := peek_persistent_timestamp(data)):
+                summaries[key] = new_tuple(RowSummary, (entry_digest(seed, key, data), timestamp, NEVER))
         if len(summaries) < len(unstaged):
             summaries.update(self.prefetch_summaries([key for key in unstaged if key not in summaries]))
         return summaries
@@ -297,7 +297,7 @@ class StagingArea:
         if summary is None:
             old_digest, old_gc_deadline = None, NEVER
         # A timestamp of 0 means unknown, as for a counter. Only a full merge can then tell which entry wins.
-        elif 0 < summary.stamp < entry.stamp:
+        elif 0 < summary.timestamp < entry.timestamp:
             old_digest, old_gc_deadline = summary.digest, summary.gc_deadline
         else:
             return None
@@ -330,7 +330,7 @@ class StagingArea:
         if old_data is None or (old_expires_ms := peek_renewed_expiry(old_data, data)) <= wall_ms:
             return None
         old_digest = entry_digest(self.digest_seed, key, old_data)
-        summary = new_tuple(RowSummary, (old_digest, entry.stamp, old_expires_ms))
+        summary = new_tuple(RowSummary, (old_digest, entry.timestamp, old_expires_ms))
         return self.stage_entry(
             key, entry, data, replaced=summary, source=source, is_local_write=source is None, is_ttl_only=True
         )

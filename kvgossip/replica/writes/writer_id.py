@@ -29,7 +29,14 @@ from random import Random
 
 from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import START_WALL_MS_MAX, Dot, first_counter
-from kvgossip.model.causality.hlc import LOGICAL_BITS, STAMP_ZERO, Stamp, next_stamp, observe_stamp, stamp_ms
+from kvgossip.model.causality.hlc import (
+    LOGICAL_BITS,
+    TIMESTAMP_ZERO,
+    Timestamp,
+    next_timestamp,
+    observe_timestamp,
+    timestamp_ms,
+)
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.named_tuples import new_tuple
@@ -182,90 +189,92 @@ class HlcSource:
     writes must stay later than those tombstones. If the floor is itself ahead, the HLC is reset to zero.
     """
 
-    def __init__(self, committed: Stamp, *, drift_ms_max: int, latest_ahead: Stamp = STAMP_ZERO) -> None:
+    def __init__(
+        self, committed: Timestamp, *, drift_ms_max: int, latest_ahead: Timestamp = TIMESTAMP_ZERO
+    ) -> None:
         self._drift_ms_max = drift_ms_max
         self.committed = committed
         """The persisted timestamp. All later writes get a higher one, unless the HLC is reset."""
         self.last = committed
         """The timestamp including staged writes."""
-        self._gc_floor = STAMP_ZERO
+        self._gc_floor = TIMESTAMP_ZERO
         self.reset_count = 0
         self.ahead_count = 0
         """How many remote timestamps were beyond the drift limit."""
         self.latest_ahead = latest_ahead
         """The latest timestamp that was ahead. No stored row is later than both this and ``last``."""
-        self.latest_stamps: dict[Key, Stamp] = {}
+        self.latest_timestamps: dict[Key, Timestamp] = {}
         """Caches the latest timestamp in some sets and maps, until the next timestamp that is ahead."""
 
-    def record_ahead(self, stamp: Stamp) -> None:
-        self.latest_ahead = max(self.latest_ahead, stamp)
-        self.latest_stamps.clear()
+    def record_ahead(self, timestamp: Timestamp) -> None:
+        self.latest_ahead = max(self.latest_ahead, timestamp)
+        self.latest_timestamps.clear()
 
-    def is_ahead(self, stamp: Stamp, now: Now) -> bool:
-        return stamp_ms(stamp) > now.wall_ms + self._drift_ms_max
+    def is_ahead(self, timestamp: Timestamp, now: Now) -> bool:
+        return timestamp_ms(timestamp) > now.wall_ms + self._drift_ms_max
 
     # -- local writes
 
-    def next(self, now: Now, *, above: Stamp) -> Stamp:
+    def next(self, now: Now, *, above: Timestamp) -> Timestamp:
         """Return a timestamp for a local write that replaces an entry with the timestamp ``above``.
 
         This does not advance the HLC, as the write may still be rejected. Call ``use`` once it is staged.
         """
         if self.last >> LOGICAL_BITS > now.wall_ms + self._drift_ms_max:  # ``is_ahead``, inlined for speed
             self.reset_if_ahead(now)
-        return next_stamp(self.last, wall_ms=now.wall_ms, above=above)
+        return next_timestamp(self.last, wall_ms=now.wall_ms, above=above)
 
-    def use(self, stamp: Stamp, now: Now) -> None:
+    def use(self, timestamp: Timestamp, now: Now) -> None:
         """Advance the HLC to the timestamp of a staged write, unless that is beyond the drift limit.
 
         A write that replaces an entry dated next year must be dated next year too, in order to win. Writes to
         other keys must not inherit that date.
         """
-        if stamp >> LOGICAL_BITS > now.wall_ms + self._drift_ms_max:  # ``is_ahead``, inlined for speed
-            self.record_ahead(stamp)
-        elif stamp > self.last:
-            self.last = stamp
+        if timestamp >> LOGICAL_BITS > now.wall_ms + self._drift_ms_max:  # ``is_ahead``, inlined for speed
+            self.record_ahead(timestamp)
+        elif timestamp > self.last:
+            self.last = timestamp
 
     # -- remote timestamps
 
-    def observe(self, remote: Stamp, now: Now) -> None:
+    def observe(self, remote: Timestamp, now: Now) -> None:
         """Advance the HLC to a remote timestamp, unless it is beyond the drift limit."""
         if self.is_ahead(remote, now):
             self.ahead_count += 1
             self.record_ahead(remote)
-        self.last = observe_stamp(self.last, remote, wall_ms=now.wall_ms, drift_ms_max=self._drift_ms_max)
+        self.last = observe_timestamp(self.last, remote, wall_ms=now.wall_ms, drift_ms_max=self._drift_ms_max)
 
-    def observe_all(self, remote: Sequence[Stamp], now: Now) -> None:
+    def observe_all(self, remote: Sequence[Timestamp], now: Now) -> None:
         """Observe several timestamps. Only the latest matters, unless it is beyond the drift limit."""
-        latest = max(remote, default=STAMP_ZERO)
+        latest = max(remote, default=TIMESTAMP_ZERO)
         if self.is_ahead(latest, now):
-            for stamp in remote:
-                self.observe(stamp, now)
+            for timestamp in remote:
+                self.observe(timestamp, now)
         else:
             self.observe(latest, now)
 
-    def set_gc_floor(self, until: Stamp) -> None:
+    def set_gc_floor(self, until: Timestamp) -> None:
         """Record that other nodes have collected tombstones up to ``until``.
 
         A write with an earlier timestamp could lose to such a tombstone on a node that still has it.
         """
         self._gc_floor = until
 
-    def raise_to(self, stamp: Stamp) -> None:
-        """Ensure that all later writes get a timestamp above ``stamp``."""
-        self.last = max(stamp, self.last)
+    def raise_to(self, timestamp: Timestamp) -> None:
+        """Ensure that all later writes get a timestamp above ``timestamp``."""
+        self.last = max(timestamp, self.last)
 
     def reset_if_ahead(self, now: Now) -> None:
         """Reset the HLC if it is beyond the drift limit, which shows that the wall clock was wrong."""
         if self.is_ahead(self.last, now):
             self.record_ahead(self.last)
-            self.last = STAMP_ZERO if self.is_ahead(self._gc_floor, now) else self._gc_floor
+            self.last = TIMESTAMP_ZERO if self.is_ahead(self._gc_floor, now) else self._gc_floor
             self.reset_count += 1
 
     # -- the commit
 
-    def handle_committed(self, stamp: Stamp) -> None:
-        self.committed = stamp
+    def handle_committed(self, timestamp: Timestamp) -> None:
+        self.committed = timestamp
 
     def rollback(self) -> None:
         """Revert to the committed timestamp after the staged writes were discarded."""

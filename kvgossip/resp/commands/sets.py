@@ -17,7 +17,7 @@ from kvgossip.service.keyspace.keyspace import Keyspace, Steps
 from kvgossip.service.keyspace.naming import require_writable
 
 COMMANDS = CommandTable()
-_Operation = Callable[[Keyspace, Sequence[Key]], Steps[list[bytes]]]
+type _Operation = Callable[[Keyspace, Sequence[Key]], Steps[list[bytes]]]
 _BAD_KEY_COUNT = "ERR numkeys should be greater than 0"
 _BAD_POP_COUNT = "ERR value is out of range, must be positive"
 _BAD_LIMIT = "ERR LIMIT can't be negative"

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
-from kvgossip.config import STAMP_MS_MAX, VALUE_BYTES_MAX
+from kvgossip.config import TIMESTAMP_MS_MAX, VALUE_BYTES_MAX
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.permissions import Action
 from kvgossip.replica.writes.operations import Write
@@ -314,5 +314,5 @@ def _parse_expiry(keyspace: Keyspace, command: str, option: bytes, time: bytes) 
     unit_ms, is_relative = _EXPIRY_OPTIONS[option]
     since_ms = keyspace.wall_ms if is_relative else 0
     return min(
-        expiry_ms(time, command, unit_ms=unit_ms, since_ms=since_ms, must_be_positive=True), STAMP_MS_MAX
+        expiry_ms(time, command, unit_ms=unit_ms, since_ms=since_ms, must_be_positive=True), TIMESTAMP_MS_MAX
     )

@@ -1,6 +1,6 @@
 """Decides which member this node names as the master, and moves Sentinel clients when that changes.
 
-With ``--redis-master self``, a fit node names itself, and an unfit one names the zone's master
+With ``--redis-master self``, a healthy node names itself, and an unhealthy one names the zone's master
 (``model/master_election.py``). With ``shared``, every node names the zone's master.
 
 Clients move in two ways, and most know only one of them: they follow an announcement, or they discover again
@@ -48,7 +48,7 @@ from kvgossip.runtime.streams.member_feed import MemberEventKind
 DEFAULT_SERVICE = b"mymaster"
 POLL_S = 1.0
 """No event announces a change of the verdict, so it is polled."""
-UNFIT_POLL_S = 0.2
+UNHEALTHY_POLL_S = 0.2
 HOLD_POLL_S = 0.01
 HOLD_S = 0.5
 """How long commands wait for the catch-up after a clock step. They wait longer only for a first response."""
@@ -214,9 +214,9 @@ class FailoverCoordinator:
         return not self.is_serving
 
     def _reachable(self, member: Member, client: Client, service: bytes) -> tuple[Member, Endpoint] | None:
-        """Return ``member`` and its address. Unless the master is shared, any fit member can stand in."""
+        """Return ``member`` and its address. Unless the master is shared, any healthy member can stand in."""
         substitutes = [] if self.is_shared else sorted(self.peers)
-        for each in (member, *filter(_is_fit, map(self.peers.__getitem__, substitutes))):
+        for each in (member, *filter(_is_healthy, map(self.peers.__getitem__, substitutes))):
             if (address := self.address_of(each, client, service)) is not None:
                 return each, address
         return None
@@ -276,7 +276,7 @@ class FailoverCoordinator:
         if self.is_holding:
             return HOLD_POLL_S
         is_settled = self._election.role is not RedisRole.UNFIT and self._stepped_s is None
-        return POLL_S if is_settled else UNFIT_POLL_S
+        return POLL_S if is_settled else UNHEALTHY_POLL_S
 
     def _handle_pause(self, pause: Pause) -> None:
         if pause.is_clock_step:
@@ -318,7 +318,7 @@ class FailoverCoordinator:
         local, *others = node.replica.members(node.now())
         self._local = local.member
         self._zone = [status for status in others if status.member.zone == local.member.zone]
-        master = self._elect(self._zone, is_fit=finding is None)
+        master = self._elect(self._zone, is_healthy=finding is None)
         self.named = self._local if finding is None and not self.is_shared else master
         if self.named is self._local and not self.is_serving:
             self._begin_serving()
@@ -326,7 +326,7 @@ class FailoverCoordinator:
         self.why_declining = "knows no master of its zone" if finding is None else finding.detail
         return master
 
-    def _elect(self, zone: list[MemberStatus], *, is_fit: bool) -> Member | None:
+    def _elect(self, zone: list[MemberStatus], *, is_healthy: bool) -> Member | None:
         local, election = self._local, self._election
         live = [status for status in zone if self._is_live(status) and status.member.peer != local.peer]
         previous = self.peers
@@ -345,10 +345,10 @@ class FailoverCoordinator:
             generations={status.member.replica: status.member.generation for status in zone},
         )
         # A stopping master keeps its clients until it has handed its writes over, but a standby withdraws.
-        is_fit = is_fit and (election.role.is_master or STOPPING not in local.troubles)
+        is_healthy = is_healthy and (election.role.is_master or STOPPING not in local.health_problems)
         preference = _preference(replace(local, redis=self._offer))
         master = election.update(
-            local.replica, preference, view, self._node.now().monotonic_ms, is_fit=is_fit
+            local.replica, preference, view, self._node.now().monotonic_ms, is_healthy=is_healthy
         )
         self._publish()
         return None if master is None else self.peers.get(master, local)
@@ -369,12 +369,12 @@ class FailoverCoordinator:
         """Find the members that may have had clients although this node did not name them."""
         for replica, member in previous.items():
             names_itself = member.redis is not None and not member.redis.is_shared
-            if (names_itself or not self.is_shared) and _is_fit(member):
+            if (names_itself or not self.is_shared) and _is_healthy(member):
                 self._failed[replica] = member
         self._failed = {
             replica: member
             for replica, member in self._failed.items()
-            if not _is_fit(self.peers.get(replica))
+            if not _is_healthy(self.peers.get(replica))
         }
 
     def _announce_changes(self, master: Member | None) -> None:
@@ -478,7 +478,7 @@ def _is_handshake(data: bytes) -> bool:
     return bool(names) and _HANDSHAKE_COMMANDS.issuperset(names)
 
 
-def _is_fit(member: Member | None) -> bool:
+def _is_healthy(member: Member | None) -> bool:
     return member is not None and member.redis is not None and member.redis.role is not RedisRole.UNFIT
 
 

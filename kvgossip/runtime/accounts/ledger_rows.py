@@ -1,9 +1,9 @@
 """Stores the ledger of replicated accounts (``security/auth/ledger.py``) as rows.
 
 Each change is one row, which is never deleted. Its key is the hash of its value, the *body*, so any node may
-write any change, and a second write of it is harmless. The rows borrow ``Kind.RECEIPT``, which older releases
-replicate and no client can address. A node applies a row as its commit ends, before it acknowledges that
-write to a peer, so an acknowledgment proves enforcement.
+write any change, and a second write of it is harmless. The rows borrow ``Kind.IDEMPOTENCY``, which older
+releases replicate and no client can address. A node applies a row as its commit ends, before it acknowledges
+that write to a peer, so an acknowledgment proves enforcement.
 
 A change may also be *held*: it is in the ledger, and so is enforced, although it is not stored yet.
 ``ledger_sync.py`` exchanges such changes with peers, and keeps trying to store them.
@@ -19,7 +19,7 @@ import msgspec
 
 from kvgossip.errors import KvGossipError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry
@@ -164,7 +164,7 @@ class LedgerRows:
         for key, data in rows:
             try:
                 body, entry = _decode_row(key, data)
-                change = msgspec.structs.replace(_decode_change(body), time_ms=stamp_ms(entry.stamp))
+                change = msgspec.structs.replace(_decode_change(body), time_ms=timestamp_ms(entry.timestamp))
             except _UNREADABLE:
                 self.is_damaged = True
                 continue

@@ -25,7 +25,7 @@ from kvgossip.runtime.addresses.endpoint import Endpoint
 CONFIRMATIONS_MAX = 3
 """The number of peers that must resolve this node's name correctly before verification stops."""
 
-RemoteLookup = Callable[[Endpoint, str], Awaitable[list[str] | None]]
+type RemoteLookup = Callable[[Endpoint, str], Awaitable[list[str] | None]]
 """Resolves a host name on the peer at the given endpoint. Returns None if there is no result."""
 
 

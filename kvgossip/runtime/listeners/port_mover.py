@@ -9,7 +9,7 @@ from kvgossip.runtime.addresses.address_monitor import AddressMonitor, FollowedA
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.transport.websocket import bind
 
-MoveListener = Callable[[socket.socket], Awaitable[None]]
+type MoveListener = Callable[[socket.socket], Awaitable[None]]
 """Takes over a listening socket, and closes the previous one."""
 
 

@@ -43,7 +43,7 @@ class EndReason(StrEnum):
     """The subscriber has disconnected."""
 
 
-Hook = Callable[[MemberEvent], None]
+type Hook = Callable[[MemberEvent], None]
 
 _KINDS = {
     "member-joined": MemberEventKind.JOIN,

@@ -10,7 +10,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -63,7 +63,9 @@ class NxConflicts:
             # was made. An ``expires_ms`` of 0 means no expiry.
             is_nx = entry.value is not None and entry.value.content_type == NX_CONTENT_TYPE
             has_lost = (
-                is_nx and entry.dot.writer != dot.writer and not 0 < expires_ms <= stamp_ms(entry.stamp)
+                is_nx
+                and entry.dot.writer != dot.writer
+                and not 0 < expires_ms <= timestamp_ms(entry.timestamp)
             )
         elif isinstance(entry, MvRegister) and any(sibling.dot == dot for sibling in entry.siblings):
             # A map field: reads return the latest sibling, so the write has lost if that is another one.

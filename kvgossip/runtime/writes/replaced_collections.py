@@ -17,7 +17,7 @@ a SET replace elements that were written after it. Those are acknowledged writes
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from kvgossip.model.causality.hlc import Stamp, stamp_ms
+from kvgossip.model.causality.hlc import Timestamp, timestamp_ms
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.database_names import string_key_of
 from kvgossip.model.ids import COLLECTIONS, Key, collection_of, is_element
@@ -84,12 +84,12 @@ class ReplacedCollections:
             return
         if string.is_tombstone and self._is_any_clock_far_behind(set_at):
             return
-        is_set_stored = string.last_stamp >= set_at  # its commit may have failed
+        is_set_stored = string.last_timestamp >= set_at  # its commit may have failed
         if is_set_stored and _is_older_value(transaction.rows.get(element), set_at):
             transaction.write([Write(element, None)])
 
-    def _is_any_clock_far_behind(self, stamp: Stamp) -> bool:
-        """Return True if a member may ignore ``stamp`` as too far ahead, and date later writes before it.
+    def _is_any_clock_far_behind(self, timestamp: Timestamp) -> bool:
+        """Return True if a member may ignore ``timestamp`` as too far ahead, and date later writes before it.
 
         A node's HLC follows a peer's timestamp only if that is at most ``drift_ms_max`` ahead of its wall
         clock. A slower member could thus write a new element that looks older than the SET.
@@ -101,12 +101,12 @@ class ReplacedCollections:
         )
         slowest_clock_ms = now.wall_ms + lowest_offset_ms
         # The timestamp can be ahead of this node's wall clock, so compare with the later of the two.
-        local_ms = max(stamp_ms(stamp), now.wall_ms)
+        local_ms = max(timestamp_ms(timestamp), now.wall_ms)
         return local_ms > slowest_clock_ms + self._drift_ms_max
 
 
-def _is_older_value(entry: Entry | None, stamp: Stamp) -> bool:
-    return entry is not None and not entry.is_tombstone and entry.last_stamp < stamp
+def _is_older_value(entry: Entry | None, timestamp: Timestamp) -> bool:
+    return entry is not None and not entry.is_tombstone and entry.last_timestamp < timestamp
 
 
 def _string_key(element: Key) -> Key:

@@ -41,7 +41,7 @@ _CONNECTION_ERRORS = (
 """The errors that concern only the connection being accepted (accept(2))."""
 _log = logging.getLogger(__name__)
 
-ProtocolFactory = Callable[[], asyncio.Protocol]
+type ProtocolFactory = Callable[[], asyncio.Protocol]
 
 RECORD_BYTES = 16 << 10
 """The most plaintext that one TLS record holds."""

@@ -28,7 +28,7 @@ from kvgossip.security.tls.certificate_authority import der_certificates, find_e
 CANDIDATES_MAX = 256
 """The most certificates that are tried as issuers in one chain, which bounds the signature checks."""
 
-CertificatePath = tuple[x509.Certificate, ...]
+type CertificatePath = tuple[x509.Certificate, ...]
 _MALFORMED_EXTENSION = (ValueError, TypeError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
 
 

@@ -14,7 +14,7 @@ import re
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from typing import NamedTuple
 
-from kvgossip.config import STAMP_MS_MAX
+from kvgossip.config import TIMESTAMP_MS_MAX
 from kvgossip.duration import DAY, SECOND, lacks_unit, parse_duration_ms
 
 RFC_3339 = re.compile(r"\d{4}-\d\d-\d\d[Tt ]\d\d:\d\d(:\d\d(\.\d{1,9})?)?([Zz]|[+ -]\d\d:\d\d)", re.ASCII)
@@ -103,7 +103,7 @@ def _parse_ago_ms(text: str) -> int | None:
 
 
 def _clamp(at_ms: int) -> int:
-    return min(max(at_ms, 0), STAMP_MS_MAX)
+    return min(max(at_ms, 0), TIMESTAMP_MS_MAX)
 
 
 # -- versions

@@ -13,7 +13,7 @@ be "unknown".
 Only an original record names its author. One that is *reconstructed* afterwards from the key's row has none.
 """
 
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp, timestamp_at
 from kvgossip.model.history.point_in_time import UnknownReason, versions_at
 from kvgossip.model.history.policy import Policy
 from kvgossip.model.history.record import Parent, Record, Source
@@ -22,12 +22,12 @@ from kvgossip.service.history.policies import find_policy
 from kvgossip.service.history.versions import KeyHistory
 
 
-def last_stamp_of_ms(at_ms: int) -> Stamp:
-    return Stamp(stamp_at(at_ms + 1) - 1)
+def last_timestamp_of_ms(at_ms: int) -> Timestamp:
+    return Timestamp(timestamp_at(at_ms + 1) - 1)
 
 
 def records_at(caller: Caller, history: KeyHistory, at_ms: int) -> list[Record] | UnknownReason:
-    scan, wall_ms, cutoff = history.reader.scan, caller.wall_ms(), last_stamp_of_ms(at_ms)
+    scan, wall_ms, cutoff = history.reader.scan, caller.wall_ms(), last_timestamp_of_ms(at_ms)
     policy = find_policy(caller, history.current.key)
     if policy is None or at_ms < policy.since_ms:
         return UnknownReason.RECORD_MISSING  # history is off, or was off then
@@ -38,7 +38,7 @@ def records_at(caller: Caller, history: KeyHistory, at_ms: int) -> list[Record] 
         cutoff,
         is_multi_value=history.is_multi_value,
         is_trimmed=scan.is_limit_reached,
-        complete_since=stamp_at(policy.complete_since_ms(wall_ms)),
+        complete_since=timestamp_at(policy.complete_since_ms(wall_ms)),
     )
     if isinstance(records, UnknownReason):
         return records
@@ -48,14 +48,16 @@ def records_at(caller: Caller, history: KeyHistory, at_ms: int) -> list[Record] 
     return UnknownReason.RECORD_MISSING
 
 
-def last_known_change(history: KeyHistory) -> Stamp:
+def last_known_change(history: KeyHistory) -> Timestamp:
     """Return the timestamp of a key's last change, according to its row and its records."""
     entry = history.current.entry
     if entry is None:
-        return max((record.id.stamp for record in history.records), default=STAMP_ZERO)
+        return max((record.id.timestamp for record in history.records), default=TIMESTAMP_ZERO)
     # An original record can replicate ahead of its write, and so announce a change that the row still lacks.
     # A reconstructed one only copies a state that some node's row already had.
-    return max([entry.last_stamp, *(record.id.stamp for record in history.records if record.has_author)])
+    return max(
+        [entry.last_timestamp, *(record.id.timestamp for record in history.records if record.has_author)]
+    )
 
 
 def has_vanished(history: KeyHistory, wall_ms: int) -> bool:
@@ -68,7 +70,7 @@ def has_vanished(history: KeyHistory, wall_ms: int) -> bool:
     return writes_value and newest.is_live(wall_ms)
 
 
-def _has_lasted_until(cutoff: Stamp, candidate: Record, history: KeyHistory, policy: Policy) -> bool:
+def _has_lasted_until(cutoff: Timestamp, candidate: Record, history: KeyHistory, policy: Policy) -> bool:
     """True unless an unrecorded write may have replaced ``candidate`` by the target time, ``cutoff``."""
     if _was_seen_after(cutoff, candidate, history):
         return True
@@ -82,22 +84,22 @@ def _has_lasted_until(cutoff: Stamp, candidate: Record, history: KeyHistory, pol
     return _has_lost_conflict(candidate, history, policy)
 
 
-def _was_seen_after(cutoff: Stamp, candidate: Record, history: KeyHistory) -> bool:
+def _was_seen_after(cutoff: Timestamp, candidate: Record, history: KeyHistory) -> bool:
     """True if there is direct evidence that the key still had the value after ``cutoff``."""
     # If a value was renewed from 10:00 to 12:00, ``versions_at`` answers for 11:00 with the record of 12:00.
-    is_recorded_later = candidate.id.stamp > cutoff
+    is_recorded_later = candidate.id.timestamp > cutoff
     is_still_stored = candidate.id.dot in history.current.dots()
     was_live_when_replaced = any(parent.had_value for parent in _mentions_as_parent(candidate, history))
     return is_recorded_later or is_still_stored or was_live_when_replaced
 
 
-def _next_reconstructed_write(candidate: Record, history: KeyHistory) -> Stamp | None:
+def _next_reconstructed_write(candidate: Record, history: KeyHistory) -> Timestamp | None:
     """Return the time of the next PUT or DELETE that has only a reconstructed record (``Source.LATE``).
 
     Its parents are unknown, so it is taken to be the write that replaced ``candidate``.
     """
     reconstructed = [record.id for record in history.records if record.source is Source.LATE]
-    return min((version.stamp for version in reconstructed if version > candidate.id), default=None)
+    return min((version.timestamp for version in reconstructed if version > candidate.id), default=None)
 
 
 def _has_lost_conflict(candidate: Record, history: KeyHistory, policy: Policy) -> bool:
@@ -107,7 +109,7 @@ def _has_lost_conflict(candidate: Record, history: KeyHistory, policy: Policy) -
     if _mentions_as_parent(candidate, history):
         return False  # the next write knew of it, and found it already gone, as at 12:00 in the example
     # A value from before history was enabled may have been deleted while it was off.
-    return candidate.id.stamp >= stamp_at(policy.since_ms)
+    return candidate.id.timestamp >= timestamp_at(policy.since_ms)
 
 
 def _mentions_as_parent(candidate: Record, history: KeyHistory) -> list[Parent]:

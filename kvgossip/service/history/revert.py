@@ -24,7 +24,7 @@ from time import monotonic
 from typing import NamedTuple
 
 from kvgossip.errors import KvGossipError
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.history.record import (
     decode_marker,
@@ -59,7 +59,7 @@ from kvgossip.service.history.parsing import (
     is_version,
     parse_time_ms,
 )
-from kvgossip.service.history.past_state import last_stamp_of_ms
+from kvgossip.service.history.past_state import last_timestamp_of_ms
 from kvgossip.service.history.revert_plan import (
     RevertAction,
     RevertResult,
@@ -356,11 +356,11 @@ class RevertPage:
         return None if key is None else keys.position
 
     async def _report_keys_without_records(self, scan: Scan, result: RevertResult) -> Key | None:
-        cutoff = last_stamp_of_ms(self._to_ms)
+        cutoff = last_timestamp_of_ms(self._to_ms)
         while not scan.is_done:
             self._check_may_continue()
             for key, data in scan.raw_step(self._caller.node.replica.rows, STEP_ROWS):
-                if decode_entry(key, data).last_stamp > cutoff and not self._has_records(key):
+                if decode_entry(key, data).last_timestamp > cutoff and not self._has_records(key):
                     step = await self._plan_without_records(key)
                     if step.action is not RevertAction.UNCHANGED:
                         result.steps.append(step)
@@ -423,10 +423,10 @@ def _read_changed(caller: Caller, scan: Scan, since_ms: int) -> list[Key]:
     for row_key, data in scan.raw_step(caller.node.replica.rows, STEP_ROWS):
         entry = decode_entry(row_key, data)
         # Change markers share this kind with idempotency records.
-        if row_key[0] == Kind.RECEIPT:
+        if row_key[0] == Kind.IDEMPOTENCY:
             if decode_marker(as_register(entry).value) > since_ms:
                 changed.append(marked_key(row_key))
-        elif stamp_ms(entry.last_stamp) > since_ms:
+        elif timestamp_ms(entry.last_timestamp) > since_ms:
             # The row is either an element, or holds the TTL of the whole collection.
             collection = collection_of(row_key) if is_element(row_key) else row_key
             changed.append(collection)

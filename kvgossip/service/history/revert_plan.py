@@ -17,7 +17,7 @@ from enum import Enum
 from typing import Any, NamedTuple
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.point_in_time import UnknownReason
 from kvgossip.model.history.record import Record
@@ -30,7 +30,12 @@ from kvgossip.service import operations
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.history.parsing import format_time
-from kvgossip.service.history.past_state import has_vanished, last_known_change, last_stamp_of_ms, records_at
+from kvgossip.service.history.past_state import (
+    has_vanished,
+    last_known_change,
+    last_timestamp_of_ms,
+    records_at,
+)
 from kvgossip.service.history.versions import KeyHistory, value_of
 from kvgossip.service.validation import expiry_after
 
@@ -84,7 +89,7 @@ def plan_version(caller: Caller, history: KeyHistory, version: Version, ttl: str
 
 def plan_time(caller: Caller, history: KeyHistory, at_ms: int) -> RevertStep:
     """Plan to restore the key's state as of ``at_ms``. Raises ``CorruptRowError``."""
-    key, wall_ms, cutoff = history.current.key, caller.wall_ms(), last_stamp_of_ms(at_ms)
+    key, wall_ms, cutoff = history.current.key, caller.wall_ms(), last_timestamp_of_ms(at_ms)
     if last_known_change(history) <= cutoff:
         # If an unrecorded delete has removed the key, that may have been before or after the target time.
         is_unknown = has_vanished(history, wall_ms)
@@ -131,10 +136,10 @@ def _is_only_renewed_since(version: Version) -> bool:
     return version.record.is_snapshot and version.state is VersionState.CURRENT
 
 
-def _plan_delete(history: KeyHistory, cutoff: Stamp) -> RevertStep:
+def _plan_delete(history: KeyHistory, cutoff: Timestamp) -> RevertStep:
     """Plan for a key that had no value at the target time, ``cutoff``."""
     view = history.current
-    later = [record for record in reversed(history.records) if record.id.stamp > cutoff]  # oldest first
+    later = [record for record in reversed(history.records) if record.id.timestamp > cutoff]  # oldest first
     if view.value is not None and later and later[0].creates_counter:
         # The counter looks new, but may include older increments from a node that recorded nothing.
         return RevertStep(view.key, RevertAction.INCREMENTED)

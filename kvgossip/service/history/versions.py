@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from time import monotonic
 from typing import NamedTuple
 
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.record import Record, key_of, record_bounds, record_bounds_for_prefix
 from kvgossip.model.ids import Key, Kind
@@ -63,7 +63,7 @@ class VersionFilter(NamedTuple):
         return [
             version
             for version in versions
-            if stamp_ms(version.record.id.stamp) >= self.since_ms
+            if timestamp_ms(version.record.id.timestamp) >= self.since_ms
             if version.state is VersionState.LOST or not self.only_conflicts
         ]
 

@@ -30,7 +30,7 @@ from kvgossip.service.watch import HEARTBEAT_S, Watcher, WatchEvent
 EMPTY_CHECK_COST_MAX = 1_000
 """A hash or set with more tombstones than this is not reported as deleted when it loses its last element."""
 _ELEMENT_EVENTS = {Kind.MAP: ("hset", "hdel"), Kind.SET: ("sadd", "srem")}
-_Notifications = dict[tuple[DatabaseKey, str], None]
+type _Notifications = dict[tuple[DatabaseKey, str], None]
 """An ordered set of (key, Redis event name) pairs."""
 
 

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from xxhash import xxh3_128
 
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import element_bounds
 from kvgossip.replica.reads.scan import STEP_ROWS, Scan
@@ -32,7 +32,7 @@ from kvgossip.service.keyspace.naming import stored_key, string_key
 class KeyFingerprint(NamedTuple):
     digest: bytes
     """A hash of the dots of all live values."""
-    last_deleted: Stamp
+    last_deleted: Timestamp
     """The timestamp of the latest removed element or expired value. Tombstone GC can lower it."""
     size: int
     """The bytes in the storage keys and values of all live rows, for MEMORY USAGE. WATCH ignores it."""
@@ -54,7 +54,7 @@ class KeyFingerprint(NamedTuple):
 
 def read_fingerprint(keyspace: Keyspace, name: bytes) -> Steps[KeyFingerprint]:
     digest = xxh3_128()
-    last_deleted = STAMP_ZERO
+    last_deleted = TIMESTAMP_ZERO
     size = 0
 
     def add(view: View) -> None:
@@ -63,7 +63,7 @@ def read_fingerprint(keyspace: Keyspace, name: bytes) -> Steps[KeyFingerprint]:
             digest.update(b"%b%r" % (view.key, view.dots()))
             size += len(view.key) + len(view.value.body)
         elif view.entry is not None:
-            last_deleted = max(last_deleted, view.entry.stamp)
+            last_deleted = max(last_deleted, view.entry.timestamp)
 
     string = keyspace.read(string_key(keyspace, name))
     deletes = keyspace.caller.node.replica.group_commit.deletions.observe(string.key)

@@ -6,7 +6,7 @@ DEL and EXPIRE also apply to the hidden types, which would otherwise appear in p
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from kvgossip.config import STAMP_MS_MAX
+from kvgossip.config import TIMESTAMP_MS_MAX
 from kvgossip.model.ids import Key, Kind, element_bounds, kind_of
 from kvgossip.model.permissions import Action
 from kvgossip.replica.reads.scan import STEP_BYTES
@@ -126,7 +126,7 @@ def expire(keyspace: Keyspace, key: Key, at_ms: int) -> Steps[None]:
     if at_ms <= keyspace.wall_ms:
         yield from delete(keyspace, redis_name_of(keyspace, key))
     else:
-        _set_expiry(keyspace, key, min(at_ms, STAMP_MS_MAX))
+        _set_expiry(keyspace, key, min(at_ms, TIMESTAMP_MS_MAX))
 
 
 def persist(keyspace: Keyspace, key: Key) -> None:
@@ -175,7 +175,7 @@ def replace_with_elements(keyspace: Keyspace, name: bytes, writes: list[Write]) 
     # Older elements of the target may still arrive from peers. Log the time of the delete, which is that of
     # the string's tombstone, so that the node then removes them too.
     tombstone = keyspace.read(string_key(keyspace, name, Action.WRITE))
-    staging.record_replacement(keyspace, tombstone.key, tombstone.stamp)
+    staging.record_replacement(keyspace, tombstone.key, tombstone.timestamp)
     yield from collections.write_all(keyspace, writes)
 
 

@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.entry import visible_value
 from kvgossip.model.crdt.expiry import CollectionExpiry
@@ -45,7 +45,7 @@ class UncommittedWrites:
     """The key, dot and expiry time of each set-if-absent write, to detect a conflict with a peer's."""
     atomic_names: set[bytes] = field(default_factory=set)
     """The names that atomic commands have written. Another client's paused read of them must restart."""
-    replacements: list[list[tuple[Key, Stamp]]] = field(default_factory=list)
+    replacements: list[list[tuple[Key, Timestamp]]] = field(default_factory=list)
     """For each open savepoint, the arguments of the postponed ``staging.record_replacement`` calls."""
 
 

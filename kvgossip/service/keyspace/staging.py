@@ -7,7 +7,7 @@ failed EXEC or script can be rolled back without affecting the others.
 from collections.abc import Sequence
 
 from kvgossip.errors import KvGossipError
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.ids import Key
 from kvgossip.replica.interface.results import Rejected, RejectReason, Written
 from kvgossip.replica.writes.operations import Change
@@ -65,7 +65,7 @@ def check_accepts_values(keyspace: Keyspace) -> None:
         raise rejection_error(keyspace.caller, Key(b""), rejection)
 
 
-def record_replacement(keyspace: Keyspace, key: Key, stamp: Stamp) -> None:
+def record_replacement(keyspace: Keyspace, key: Key, timestamp: Timestamp) -> None:
     """Log a write, such as SET, that replaces any hash or set of the same name.
 
     Older fields of that hash may still arrive from other nodes. The node uses the log to delete them
@@ -74,9 +74,9 @@ def record_replacement(keyspace: Keyspace, key: Key, stamp: Stamp) -> None:
     assert keyspace.transaction is not None, "only a transaction can write"
     by_savepoint = keyspace.uncommitted.replacements
     if by_savepoint:  # the log has no rollback, so wait until ``all_or_nothing`` has succeeded
-        by_savepoint[-1].append((key, stamp))
+        by_savepoint[-1].append((key, timestamp))
     else:
-        keyspace.caller.node.replaced_collections.log.append(key, stamp, keyspace.transaction)
+        keyspace.caller.node.replaced_collections.log.append(key, timestamp, keyspace.transaction)
 
 
 def all_or_nothing[T](keyspace: Keyspace, steps: Steps[T]) -> Steps[T]:
@@ -105,8 +105,8 @@ def all_or_nothing[T](keyspace: Keyspace, steps: Steps[T]) -> Steps[T]:
     finally:
         transaction.savepoints.release_savepoint()
         replacements = uncommitted.replacements.pop()
-    for key, stamp in replacements:
-        record_replacement(keyspace, key, stamp)
+    for key, timestamp in replacements:
+        record_replacement(keyspace, key, timestamp)
         yield
     return result
 

@@ -72,7 +72,7 @@ def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
     if value.content_type == NX_CONTENT_TYPE:
         keyspace.uncommitted.nx_writes.append((write.key, written.dot, value.expires_ms))
     else:
-        staging.record_replacement(keyspace, write.key, written.stamp)
+        staging.record_replacement(keyspace, write.key, written.timestamp)
     if keyspace.is_incomplete and not written.created:
         # The old string may have hidden a collection, which stays hidden. For a new string, ``put`` has
         # already rejected any collection that this node must not delete.

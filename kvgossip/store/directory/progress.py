@@ -10,7 +10,7 @@ class Step(NamedTuple):
     """True if the step must be logged however little time it takes."""
 
 
-ReportStep = Callable[[Step], None]
+type ReportStep = Callable[[Step], None]
 
 
 def ignore_step(step: Step) -> None:

@@ -8,7 +8,7 @@ from kvgossip.model.ids import Key
 from kvgossip.store.interface import CommitBatch
 from kvgossip.store.sqlite.store import SqliteStore
 
-DigestSeed = int | Callable[[SqliteStore], int]
+type DigestSeed = int | Callable[[SqliteStore], int]
 """The seed of the Merkle tree, or a function that finds it in the metadata."""
 
 BATCH_ROWS = 1_024

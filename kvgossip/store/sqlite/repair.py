@@ -41,7 +41,7 @@ from kvgossip.store.sqlite.page_scan import find_rows
 from kvgossip.store.sqlite.tables import APPLICATION_ID, FORMAT, SIGN, State, summary_crc
 from kvgossip.store.sqlite.view import KEY_END, checked
 
-MendRecords = Callable[[dict[str, bytes]], dict[str, bytes]]
+type MendRecords = Callable[[dict[str, bytes]], dict[str, bytes]]
 """Makes the metadata safe to start from, if some of its records may be lost."""
 
 LOST_KEYS_LISTED_MAX = 1_000

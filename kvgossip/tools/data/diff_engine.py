@@ -87,7 +87,7 @@ def compare(
 # -- the sources
 
 
-Content = frozenset[Value]
+type Content = frozenset[Value]
 """The values of a key, each with a digest in place of its body."""
 
 

@@ -44,7 +44,7 @@ RETRY_DELAY_S = 1.0
 
 
 Values = tuple[Value, ...]
-KeyValues = tuple[Key, Values]
+type KeyValues = tuple[Key, Values]
 
 
 @dataclass(slots=True)
@@ -238,7 +238,7 @@ def write_changes(client: Client, changes: Sequence[KeyChange]) -> dict[Key, str
 # -- the TTLs of collections
 
 
-CollectionTtls = Mapping[Key, int]
+type CollectionTtls = Mapping[Key, int]
 """The expiry time, in Unix milliseconds, of each set or map that has one."""
 
 

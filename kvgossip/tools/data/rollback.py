@@ -21,7 +21,7 @@ from typing import IO
 from kvgossip.client import listings
 from kvgossip.client.http.urls import query_of
 from kvgossip.formats.text import pluralize
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.mv_register import MvRegister
@@ -223,8 +223,8 @@ class PurgedValues:
 
 def _oldest_value_ms(entry: Entry) -> int:
     if isinstance(entry, MvRegister):
-        return min(stamp_ms(sibling.stamp) for sibling in entry.siblings if sibling.value is not None)
-    return stamp_ms(entry.stamp)
+        return min(timestamp_ms(sibling.timestamp) for sibling in entry.siblings if sibling.value is not None)
+    return timestamp_ms(entry.timestamp)
 
 
 def _read_purges(client: Client, kind: Kind, prefix: str) -> Iterator[tuple[Key, int]]:

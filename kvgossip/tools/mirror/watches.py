@@ -76,9 +76,9 @@ class Watches:
         time.sleep(max(0.0, self._next_delivery_s - time.monotonic()))
         self._next_delivery_s = time.monotonic() + DELIVERY_INTERVAL_S
         keys = set()
-        for key, event, stamp in [first, *(self._queue.get() for _ in range(self._queue.qsize()))]:
+        for key, event, timestamp in [first, *(self._queue.get() for _ in range(self._queue.qsize()))]:
             if is_collection_key(key):
-                self._add_collection(key, event, cutoff=stamp)
+                self._add_collection(key, event, cutoff=timestamp)
             else:
                 keys.add(key)
         return sorted(keys)

@@ -9,7 +9,7 @@ For example, a ``Nack`` for probe 7 is ``[5, 7]``. Type numbers are never reused
 has the empty value of its type as its default. Such fields are not sent while they are empty and last, and
 messages from earlier releases, which lack them, still decode.
 
-The class names of messages appear in simulator traces, and are fixed.
+The class names of messages appear in simulator traces.
 ``*Ask`` is a request, and ``*Answer`` or ``*Told`` is its response.
 
 A response echoes the ``sequence`` or ``number`` of its request. A ``clock`` is an encoded node clock, and a
@@ -25,7 +25,7 @@ from kvgossip.wire.messages.replication import *
 
 MemberMessage = Ping | Ack | PingReq | Nack | MemberSyn | MemberAck | MemberAck2 | MemberNews
 ChannelMessage = ChannelPush | ChannelProbe | ChannelAck
-GcMessage = ClockAsk | ClockTold | FrontierDraft | FrontierCovered | FrontierShare
+GcMessage = ClockAsk | ClockTold | HorizonDraft | HorizonCovered | HorizonShare
 ExchangeRequest = DeltaOpen | Compare | Fetch | Give | ClockShare
 ExchangeResponse = DeltaOpened | Compared | Fetched | Given | ClockShared
 ExchangeMessage = ExchangeOpen | ExchangeOpened | ExchangeRequest | ExchangeResponse | ExchangeOver

@@ -172,17 +172,17 @@ class WriterAnswer(QueryHandling, tag=63):
     members: U64
 
 
-# -- agreement on the GC horizon (called the frontier in message names) ----------------------------------
+# -- agreement on the GC horizon ------------------------------------------------------------------------
 
 
 class ClockAsk(GcAgreementHandling, tag=64):
     """Requests a member's committed node clock, unless its hash equals ``clock_hash``.
 
     This is the first step in agreeing on a GC horizon. The requester proposes the union of all members'
-    clocks (``FrontierDraft``), waits until every member has applied those writes (``FrontierCovered``), and
-    then announces the new horizon (``FrontierShare``).
+    clocks (``HorizonDraft``), waits until every member has applied those writes (``HorizonCovered``), and
+    then announces the new horizon (``HorizonShare``).
 
-    With a ``group``, here and in ``FrontierDraft``, the receiver also asks those members of its zone. It
+    With a ``group``, here and in ``HorizonDraft``, the receiver also asks those members of its zone. It
     combines their responses into a second one of its own, which has the ``group_hash`` of that list, and
     covers all of them but the ``missing`` (``replica/gc/delegate.py``).
     """
@@ -211,7 +211,7 @@ class ClockTold(GcAgreementHandling, tag=65):
     missing: Items[AddressText] = ()
 
 
-class FrontierDraft(GcAgreementHandling, tag=66):
+class HorizonDraft(GcAgreementHandling, tag=66):
     """Proposes a GC horizon. The receiver responds once its committed node clock covers ``clock``."""
 
     number: U32
@@ -219,15 +219,15 @@ class FrontierDraft(GcAgreementHandling, tag=66):
     group: Items[AddressText] = ()
 
 
-class FrontierCovered(GcAgreementHandling, tag=67):
-    """The response to ``FrontierDraft``."""
+class HorizonCovered(GcAgreementHandling, tag=67):
+    """The response to ``HorizonDraft``."""
 
     number: U32
     group_hash: U64 = 0
     missing: Items[AddressText] = ()
 
 
-class FrontierShare(GcAgreementHandling, tag=68):
+class HorizonShare(GcAgreementHandling, tag=68):
     """Announces the sender's current GC horizon, in encoded form."""
 
     gc_horizon: bytes

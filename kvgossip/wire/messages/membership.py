@@ -288,7 +288,7 @@ _REDIS_OFFER = array_of(
 
 
 class _FlatRecord(Positional):
-    """A ``MemberRecord`` as it is sent: the fields of ``Member``, with the claim and ``gone_ms`` among them."""
+    """A ``MemberRecord`` as it is sent: the fields of ``Member``, mixed with the claim and ``gone_ms``."""
 
     replica: ReplicaId
     generation: Generation
@@ -300,7 +300,7 @@ class _FlatRecord(Positional):
     zone: Zone
     features: U16
     tags: Annotated[tuple[_TagPair, ...], Meta(max_length=TAGS_MAX)]
-    troubles: Problems
+    health_problems: Problems
     load: Annotated[Load, array_of(Load, Metric, Metric, Metric, Metric, Metric)]
     root: U128
     incarnation: _Incarnation

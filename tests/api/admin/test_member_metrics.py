@@ -23,7 +23,10 @@ def test_members_with_one_name_and_address_have_their_own_series(monkeypatch: py
             replace(other, state="down", replaced_by=ReplicaId(1)),
         ]
         members = [
-            replace(status, member=replace(local.member, replica=ReplicaId(number), troubles=("disk-full",)))
+            replace(
+                status,
+                member=replace(local.member, replica=ReplicaId(number), health_problems=("disk-full",)),
+            )
             for number, status in enumerate(others, start=1)
         ]
         monkeypatch.setattr(type(replica), "members", lambda *_: [local, *members])

@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from kvgossip.config import STAMP_MS_MAX
+from kvgossip.config import TIMESTAMP_MS_MAX
 from kvgossip.model.history.policy import Policies
 from kvgossip.service.history import policies, revert, revert_plan
 from kvgossip.service.history.parsing import format_time, parse_time_ms
@@ -327,7 +327,7 @@ def test_revert_first_syncs_with_reachable_members(monkeypatch):
         ("1970-01-01T00:00:01", None),
         ("1970-13-01T00:00:01Z", None),
         ("0001-01-01T00:00:00+23:00", 0),
-        ("9999-12-31T23:59:59-01:00", STAMP_MS_MAX),
+        ("9999-12-31T23:59:59-01:00", TIMESTAMP_MS_MAX),
         ("", None),
     ],
 )

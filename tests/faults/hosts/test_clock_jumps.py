@@ -136,7 +136,7 @@ def check_offset(node: NodeProcess, hours: int) -> None:
     """Check that the jump took effect: the stamp of a new key follows the clock, also when that went back."""
     response = put(node, f"new{time.time_ns()}", "v")
     assert response.status == 201
-    assert abs(stamp_ms(response) / 1_000 - time.time() - hours * 3_600) < 60
+    assert abs(timestamp_ms(response) / 1_000 - time.time() - hours * 3_600) < 60
 
 
 def write_and_replicate(writer: NodeProcess, reader: NodeProcess, value: str) -> int:
@@ -145,10 +145,10 @@ def write_and_replicate(writer: NodeProcess, reader: NodeProcess, value: str) ->
     assert response.status in (201, 204)
     assert get(writer, "k").body == value.encode()
     until(partial(serves, reader, value), f"{reader.name} serves {value!r}")
-    return stamp_ms(response)
+    return timestamp_ms(response)
 
 
-def stamp_ms(response: Response) -> int:
+def timestamp_ms(response: Response) -> int:
     return int(response.headers["kv-stamp"].partition(".")[0])
 
 

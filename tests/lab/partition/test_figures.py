@@ -18,7 +18,7 @@ from kvgossip.lab.partition.result import BenchmarkResult, figures_of
 from kvgossip.lab.partition.sides import Sides
 from kvgossip.lab.partition.workload import PlannedWrite, Workload, json_record
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.ids import ReplicaId
 
 TUNING = {"mechanism": "rumors", "fanout": 3, "own_fanout": 32, "exchange_interval_ms": 10_000}
@@ -30,7 +30,7 @@ def run_of(samples: list[HealSample]) -> RunMeasurements:
     workload = Workload("bench/", 3, Random(0), json_record)
     for number, (side, index) in enumerate([(0, 0), (0, 1), (1, 1), (1, 2)], start=1):
         write = PlannedWrite(side, workload.name_at(index), b"value%d" % side)
-        workload.record(write, Dot(ReplicaId(side + 1), number), Stamp(number))
+        workload.record(write, Dot(ReplicaId(side + 1), number), Timestamp(number))
     run = RunMeasurements(
         workload,
         Sides(([0, 1], [2, 3, 4])),

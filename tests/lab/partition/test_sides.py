@@ -80,9 +80,9 @@ def test_a_write_that_crossed_before_it_was_overwritten_lost_no_conflict(monkeyp
         key = make_key(operation.name.kind, operation.name.key.encode())
         if (earlier := node.replica.rows.get(key)) is not None:
             overwritten.update(earlier.dots())
-        dot, stamp = await write(node, operation)
+        dot, timestamp = await write(node, operation)
         acknowledged.append((node, key, dot))
-        return dot, stamp
+        return dot, timestamp
 
     monkeypatch.setattr(SimulatedNode, "write", record)
     target = SimulatedTarget(2, None, 1, Tuning(), split=Split(is_one_way=True))

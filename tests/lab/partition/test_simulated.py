@@ -97,9 +97,9 @@ def test_the_lost_writes_are_the_acknowledged_ones_that_no_node_holds(sizes, mon
     write, acknowledged = SimulatedNode.write, []
 
     async def record(node, operation):
-        dot, stamp = await write(node, operation)
+        dot, timestamp = await write(node, operation)
         acknowledged.append((node, make_key(operation.name.kind, operation.name.key.encode()), dot))
-        return dot, stamp
+        return dot, timestamp
 
     monkeypatch.setattr(SimulatedNode, "write", record)
     run = simulate(SimulatedTarget(len(sizes), None, 1, Tuning(), split=Split(sizes)), PLAN, 1)

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.hlc import timestamp_at
 from kvgossip.model.crdt.counter import CounterEntry, Register
 from kvgossip.model.crdt.entry import merge_entries, visible_value
 from kvgossip.model.crdt.increment import increment_counter
@@ -31,7 +31,7 @@ class Node:
 class Change:
     op: str
     value: int | str
-    stamp: int
+    timestamp: int
     seen: frozenset[int]
 
 
@@ -48,8 +48,8 @@ class World:
         if op == "add" and visible is not None and parse_integer(visible) is None:
             return
         node.count += self.rng.randint(1, 3)
-        stamp = len(self.changes) + 1
-        event = WriteEvent(Dot(ReplicaId(node.writer), node.count), stamp, NOW_MS)
+        timestamp = len(self.changes) + 1
+        event = WriteEvent(Dot(ReplicaId(node.writer), node.count), timestamp, NOW_MS)
         body = None if op == "delete" else Value(str(value).encode())
         if op == "add":
             node.entry = increment_counter(node.entry, int(value), 0, event)
@@ -58,7 +58,7 @@ class World:
         else:
             node.entry = write_lww(node.entry, body, event)
         node.seen.add(len(self.changes))
-        self.changes.append(Change(op, value, stamp, frozenset(node.seen)))
+        self.changes.append(Change(op, value, timestamp, frozenset(node.seen)))
 
     def merge_into(self, target: Node, source: Node) -> None:
         if source.entry is not None:
@@ -71,7 +71,7 @@ class World:
         adds = [int(c.value) for i, c in enumerate(self.changes) if c.op == "add" and i not in observed]
         if self.is_field:
             resets = [c for i, c in enumerate(self.changes) if c.op == "put" and i not in observed]
-        last = max(resets, key=lambda change: change.stamp, default=None)
+        last = max(resets, key=lambda change: change.timestamp, default=None)
         base = None if last is None or last.op == "delete" else last.value
         if isinstance(base, str) or not adds:
             return None if base is None else str(base)
@@ -106,7 +106,7 @@ R1, R2 = ReplicaId(1), ReplicaId(2)
 
 
 def write_at(writer: ReplicaId, count: int, ms: int) -> WriteEvent:
-    return WriteEvent(Dot(writer, count), stamp_at(ms), ms)
+    return WriteEvent(Dot(writer, count), timestamp_at(ms), ms)
 
 
 def read(entry: Register | CounterEntry, ms: int) -> bytes | None:
@@ -126,7 +126,7 @@ def test_expiry_also_removes_concurrent_increments() -> None:
 
 
 def test_touch_extends_the_ttl_of_concurrent_increments() -> None:
-    register = LwwRegister(Dot(R1, 1), stamp_at(1), Value(b"5", "", 70))
+    register = LwwRegister(Dot(R1, 1), timestamp_at(1), Value(b"5", "", 70))
     local = increment_counter(register, 2, 0, write_at(R1, 2, 20))
     remote = touch_entry(register, 500, write_at(R2, 1, 30))
     merged = merge_entries(local, remote)
@@ -136,7 +136,7 @@ def test_touch_extends_the_ttl_of_concurrent_increments() -> None:
 
 
 def test_touch_loses_to_a_delete_but_wins_over_an_expired_copy() -> None:
-    text = LwwRegister(Dot(R1, 1), stamp_at(1), Value(b"ada", "", 70))
+    text = LwwRegister(Dot(R1, 1), timestamp_at(1), Value(b"ada", "", 70))
     touched = touch_entry(text, 500, write_at(R2, 1, 30))
     assert isinstance(touched, LwwRegister)
     deleted = write_lww(text, None, write_at(R1, 2, 20))

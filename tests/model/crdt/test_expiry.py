@@ -7,7 +7,7 @@ import pytest
 
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.hlc import timestamp_at
 from kvgossip.model.crdt.counter import CounterEntry, merge_put_ttl
 from kvgossip.model.crdt.counter_shards import EXPIRED_SNAPSHOTS_MAX, CounterShard, ShardAtExpiry
 from kvgossip.model.crdt.entry import merge_entries, sweep_entry, visible_value
@@ -27,7 +27,7 @@ def arbitrary_counter(rng):
     for _ in range(rng.randint(0, 3)):
         first, last = sorted(rng.choices(range(5), k=2))
         periods.append(TtlPeriod(first, last, Dot(rng.randint(1, 2), 1), rng.randrange(2), rng.randrange(2)))
-    history_start = rng.choice(periods).last_stamp if periods else 0
+    history_start = rng.choice(periods).last_timestamp if periods else 0
     kept = maximal_periods(periods, history_start=history_start)
     expiry = Expiry(Dot(1, 1), rng.randint(4, 5), rng.randrange(2), rng.randrange(3), kept, history_start)
     expired = tuple(ShardAtExpiry(last, rng.randrange(2), 0) for last in (3, 2, 1) if rng.randrange(2))
@@ -37,8 +37,10 @@ def arbitrary_counter(rng):
 
 def old_format_counter(rng, writer):
     """Return a counter without a TTL history, which ``writer`` incremented at time 1."""
-    expiry = Expiry(Dot(writer, 1), stamp_at(1), rng.choice([NO_TTL, 3, 8]), stamp_at(rng.randrange(2)))
-    return CounterEntry(None, (CounterShard(writer, 1, 5, stamp_at(1), 0, 0, ()),), expiry)
+    expiry = Expiry(
+        Dot(writer, 1), timestamp_at(1), rng.choice([NO_TTL, 3, 8]), timestamp_at(rng.randrange(2))
+    )
+    return CounterEntry(None, (CounterShard(writer, 1, 5, timestamp_at(1), 0, 0, ()),), expiry)
 
 
 def reachable_states(rng, *, starts_in_old_format):
@@ -47,7 +49,7 @@ def reachable_states(rng, *, starts_in_old_format):
     for now_ms in range(2, 26):
         writer = rng.randint(1, 3)
         entry, other = entries[writer], entries[rng.randint(1, 3)]
-        write = WriteEvent(Dot(writer, now_ms), stamp_at(now_ms), now_ms)
+        write = WriteEvent(Dot(writer, now_ms), timestamp_at(now_ms), now_ms)
         expires_ms = rng.choice([0, now_ms + 2, now_ms + 6])
         action = rng.choice(["merge", "touch", "put", "increment"])
         if action == "merge" and other is not None:
@@ -108,7 +110,9 @@ def test_rate_limiter_keeps_a_constant_size():
     entry, sizes = None, []
     for window in range(1, 50):
         now_ms = 100 * window
-        writes = [WriteEvent(Dot(node, window), stamp_at(now_ms + node), now_ms + node) for node in (1, 2)]
+        writes = [
+            WriteEvent(Dot(node, window), timestamp_at(now_ms + node), now_ms + node) for node in (1, 2)
+        ]
         entry = merge_entries(*(increment_counter(entry, 1, now_ms + 50, write) for write in writes))
         assert number(entry, now_ms + 10) == 2
         sizes.append(len(encode_entry(entry)))
@@ -116,7 +120,7 @@ def test_rate_limiter_keeps_a_constant_size():
 
 
 def write_at(writer, now_ms):
-    return WriteEvent(Dot(writer, now_ms), stamp_at(now_ms), now_ms)
+    return WriteEvent(Dot(writer, now_ms), timestamp_at(now_ms), now_ms)
 
 
 @pytest.mark.parametrize(("windows", "renewed", "expected"), [(3, 1, 3), (9, 1, 9), (9, 6, 4), (9, 5, 9)])
@@ -140,21 +144,21 @@ def test_backward_clock_step_does_not_revive_an_expired_total():
 
 
 def test_gc_ignores_an_expiry_that_a_renewal_can_still_undo():
-    first = next_expiry(None, Dot(1, 1), stamp_at(10), 20, wall_ms=10)
-    second = next_expiry(first, Dot(1, 2), stamp_at(30), 99, wall_ms=30)
+    first = next_expiry(None, Dot(1, 1), timestamp_at(10), 20, wall_ms=10)
+    second = next_expiry(first, Dot(1, 2), timestamp_at(30), 99, wall_ms=30)
     assert second.gc_cutoff(19) == 0
-    assert second.gc_cutoff(20) == second.read_cutoff(30) == stamp_at(20)
+    assert second.gc_cutoff(20) == second.read_cutoff(30) == timestamp_at(20)
 
 
 def test_put_starts_a_shared_expiry_only_if_it_has_a_ttl():
-    put = TtlPeriod(stamp_at(100), stamp_at(100), Dot(1, 1), NO_TTL)
+    put = TtlPeriod(timestamp_at(100), timestamp_at(100), Dot(1, 1), NO_TTL)
     assert merge_put_ttl(None, put) is None
     assert merge_put_ttl(None, put._replace(at_ms=500)).at_ms == 500
 
 
 def test_write_that_set_both_ttls_does_not_backdate_the_shared_period():
-    shared = next_expiry(None, Dot(1, 2), stamp_at(200), 500, wall_ms=200)
-    touched_put = TtlPeriod(stamp_at(100), shared.stamp, shared.dot, shared.at_ms)
+    shared = next_expiry(None, Dot(1, 2), timestamp_at(200), 500, wall_ms=200)
+    touched_put = TtlPeriod(timestamp_at(100), shared.timestamp, shared.dot, shared.at_ms)
     assert merge_put_ttl(shared, touched_put) is shared
     concurrent = touched_put._replace(dot=Dot(2, 1))
     assert merge_put_ttl(shared, concurrent).ttl_history == (concurrent,)

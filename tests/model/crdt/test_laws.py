@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry, merge_entries
 from kvgossip.model.crdt.expiry import Expiry
@@ -21,7 +21,7 @@ from tests.model.strategies import COLLECTION_EXPIRY, ENTRIES, KEYS, LAWS, mutat
 
 kinds = pytest.mark.parametrize("kind", list(ENTRIES), ids=lambda kind: getattr(kind, "name", kind))
 register_kinds = pytest.mark.parametrize(
-    "kind", [Kind.MV, Kind.SET, Kind.RECEIPT], ids=lambda kind: kind.name
+    "kind", [Kind.MV, Kind.SET, Kind.IDEMPOTENCY], ids=lambda kind: kind.name
 )
 
 
@@ -118,13 +118,13 @@ def test_writes_deleted_before_a_cutoff_stay_deleted(kind: Kind, data: st.DataOb
         getattr(entry, "register", None), LwwRegister
     ):
         return
-    cleared = entry.delete_before(Stamp(2))
+    cleared = entry.delete_before(Timestamp(2))
     assert (cleared is entry) == (cleared == entry)
-    assert cleared.delete_before(Stamp(2)) is cleared
+    assert cleared.delete_before(Timestamp(2)) is cleared
     assert cleared.known_dots() == entry.known_dots()
     assert merge_entries(cleared, entry) is cleared
     assert merge_entries(entry, cleared) == cleared
-    assert seen_by_readers(cleared, 0) == seen_by_readers(cleared.delete_before(Stamp(2)), 0)
+    assert seen_by_readers(cleared, 0) == seen_by_readers(cleared.delete_before(Timestamp(2)), 0)
 
 
 @kinds

@@ -1,7 +1,7 @@
 """``kv``: which of two writes wins, on every node and in either order of arrival."""
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp, stamp_at
+from kvgossip.model.causality.hlc import Timestamp, timestamp_at
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId
@@ -10,10 +10,10 @@ WALL_MS = 1_700_000_000_000
 
 
 def test_the_greater_stamp_wins() -> None:
-    earlier = LwwRegister(Dot(ReplicaId(2), 7), stamp_at(WALL_MS), Value(b"z"))
+    earlier = LwwRegister(Dot(ReplicaId(2), 7), timestamp_at(WALL_MS), Value(b"z"))
     for later in (
-        LwwRegister(Dot(ReplicaId(1), 1), Stamp(stamp_at(WALL_MS) + 1), Value(b"a")),
-        LwwRegister(Dot(ReplicaId(1), 1), stamp_at(WALL_MS + 1), None),
+        LwwRegister(Dot(ReplicaId(1), 1), Timestamp(timestamp_at(WALL_MS) + 1), Value(b"a")),
+        LwwRegister(Dot(ReplicaId(1), 1), timestamp_at(WALL_MS + 1), None),
     ):
         assert earlier.merge(later) is later
         assert later.merge(earlier) is later
@@ -21,16 +21,16 @@ def test_the_greater_stamp_wins() -> None:
 
 def test_equal_stamps_are_decided_by_replica_then_tombstone_then_value() -> None:
     """Compared by stamp alone the merge would not commute once a node reissues a stamp."""
-    stamp = stamp_at(WALL_MS)
+    timestamp = timestamp_at(WALL_MS)
     rising = [
-        LwwRegister(Dot(ReplicaId(1), 9), stamp, None),
-        LwwRegister(Dot(ReplicaId(2), 1), stamp, Value(b"a")),
-        LwwRegister(Dot(ReplicaId(2), 1), stamp, Value(b"a", "text/plain")),
-        LwwRegister(Dot(ReplicaId(2), 1), stamp, Value(b"a", "text/plain", 5)),
-        LwwRegister(Dot(ReplicaId(2), 1), stamp, Value(b"b")),
-        LwwRegister(Dot(ReplicaId(2), 1), stamp, None),
-        LwwRegister(Dot(ReplicaId(2), 2), stamp, None),
-        LwwRegister(Dot(ReplicaId(1), 1), Stamp(stamp + 1), Value(b"")),
+        LwwRegister(Dot(ReplicaId(1), 9), timestamp, None),
+        LwwRegister(Dot(ReplicaId(2), 1), timestamp, Value(b"a")),
+        LwwRegister(Dot(ReplicaId(2), 1), timestamp, Value(b"a", "text/plain")),
+        LwwRegister(Dot(ReplicaId(2), 1), timestamp, Value(b"a", "text/plain", 5)),
+        LwwRegister(Dot(ReplicaId(2), 1), timestamp, Value(b"b")),
+        LwwRegister(Dot(ReplicaId(2), 1), timestamp, None),
+        LwwRegister(Dot(ReplicaId(2), 2), timestamp, None),
+        LwwRegister(Dot(ReplicaId(1), 1), Timestamp(timestamp + 1), Value(b"")),
     ]
     for i, low in enumerate(rising):
         for high in rising[i + 1 :]:

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.mv_register import (
     CONTEXT_CLOUD_MAX,
@@ -26,7 +26,7 @@ EMPTY = VersionVector()
 
 
 def sibling(replica: ReplicaId, counter: int, body: bytes | None = b"v") -> Sibling:
-    return Sibling(Dot(replica, counter), Stamp(counter), None if body is None else Value(body))
+    return Sibling(Dot(replica, counter), Timestamp(counter), None if body is None else Value(body))
 
 
 def put(
@@ -150,7 +150,7 @@ def test_intentional_rewrite_is_not_a_duplicate() -> None:
     assert find_duplicate_write(entry, VersionVector.up_to([Dot(B, 4)]), Value(b"same")) is None, (
         "it knows more"
     )
-    expiring, _ = write_mv(None, None, Sibling(Dot(A, 1), Stamp(1), Value(b"s", "", 50)))
+    expiring, _ = write_mv(None, None, Sibling(Dot(A, 1), Timestamp(1), Value(b"s", "", 50)))
     assert find_duplicate_write(expiring, None, Value(b"s", "", 50)) is None, "its TTL restarts"
 
 
@@ -177,18 +177,18 @@ def test_equal_values_are_read_and_replaced_as_one() -> None:
 def test_value_replaces_an_equal_one_that_expires_no_later(
     existing: int, written: int, replaces: bool
 ) -> None:
-    entry, _ = write_mv(None, None, Sibling(Dot(A, 1), Stamp(1), Value(b"s", "", existing)))
-    after, _ = write_mv(entry, None, Sibling(Dot(A, 2), Stamp(2), Value(b"s", "", written)))
+    entry, _ = write_mv(None, None, Sibling(Dot(A, 1), Timestamp(1), Value(b"s", "", existing)))
+    after, _ = write_mv(entry, None, Sibling(Dot(A, 2), Timestamp(2), Value(b"s", "", written)))
     assert len(after.siblings) == (1 if replaces else 2)
     assert [s.value for s in after.live(0)] == [Value(b"s", "", written if replaces else existing)]
 
 
 def test_version_changes_when_one_of_two_values_expires() -> None:
-    entry, _ = write_mv(None, None, Sibling(Dot(A, 1), Stamp(1), Value(b"goes", "", 50)))
+    entry, _ = write_mv(None, None, Sibling(Dot(A, 1), Timestamp(1), Value(b"goes", "", 50)))
     entry = put(entry, None, A, 2)
     assert entry.version("v", 49) == "v"
     assert entry.version("v", 50) == "v-1"
-    alone, _ = write_mv(None, None, Sibling(Dot(A, 1), Stamp(1), Value(b"goes", "", 50)))
+    alone, _ = write_mv(None, None, Sibling(Dot(A, 1), Timestamp(1), Value(b"goes", "", 50)))
     assert alone.version("v", 50) == "v", "as a release that knows no such versions told it"
 
 
@@ -234,7 +234,7 @@ class World:
             self.counters[replica] += 2  # another key has the dot in between
             dot = Dot(replica, self.counters[replica])
             self.entries[replica], client.context = write_mv(
-                stored, client.context, Sibling(dot, Stamp(1), value)
+                stored, client.context, Sibling(dot, Timestamp(1), value)
             )
             self.dots[dot] = body or b"deleted %d" % len(self.dots)
         name = body or self.dots[dot]

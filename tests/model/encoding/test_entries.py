@@ -4,17 +4,17 @@ import tracemalloc
 
 import pytest
 
-from kvgossip.config import KEY_BYTES_MAX, STAMP_MS_MAX
+from kvgossip.config import KEY_BYTES_MAX, TIMESTAMP_MS_MAX
 from kvgossip.errors import EncodingError, KeyNameError, LimitError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.intervals import Intervals
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
-from kvgossip.model.encoding.entries import decode_clock, decode_entry, encode_entry, peek_stamp
+from kvgossip.model.encoding.entries import decode_clock, decode_entry, encode_entry, peek_timestamp
 from kvgossip.model.ids import (
     Key,
     Kind,
@@ -35,7 +35,7 @@ from tests.model.strategies import KEYS
 
 R1, R2 = ReplicaId(1), ReplicaId(2)
 DOT = Dot(R1, 1)
-STAMP = Stamp(1 << 16)
+STAMP = Timestamp(1 << 16)
 KV = LwwRegister(DOT, STAMP, Value(b"body", "text/plain", 9))
 PUT = Sibling(DOT, STAMP, Value(b"a"))
 DELETE = Sibling(Dot(R1, 2), STAMP, None)
@@ -78,9 +78,9 @@ def test_content_type_that_could_split_a_header_is_rejected() -> None:
 
 
 def test_expiry_beyond_the_year_3000_is_rejected() -> None:
-    latest = LwwRegister(DOT, STAMP, Value(b"", "", STAMP_MS_MAX))
+    latest = LwwRegister(DOT, STAMP, Value(b"", "", TIMESTAMP_MS_MAX))
     assert decode_entry(KEYS[Kind.KV], encode_entry(latest)) == latest
-    assert_rejected(LwwRegister(DOT, STAMP, Value(b"", "", STAMP_MS_MAX + 1)), Kind.KV, "expiry")
+    assert_rejected(LwwRegister(DOT, STAMP, Value(b"", "", TIMESTAMP_MS_MAX + 1)), Kind.KV, "expiry")
 
 
 def test_expiry_of_zero_has_one_encoding() -> None:
@@ -166,8 +166,8 @@ def test_inflated_counts_and_lengths_allocate_no_memory() -> None:
 
 def test_the_stamp_of_a_kv_entry_is_read_without_decoding_it() -> None:
     for entry in (KV, LwwRegister(DOT, STAMP, None)):
-        assert peek_stamp(KEYS[Kind.KV], encode_entry(entry)) == STAMP
-    assert peek_stamp(KEYS[Kind.MV], encode_entry(MV)) == 0, "no stamp alone decides between siblings"
+        assert peek_timestamp(KEYS[Kind.KV], encode_entry(entry)) == STAMP
+    assert peek_timestamp(KEYS[Kind.MV], encode_entry(MV)) == 0, "no stamp alone decides between siblings"
 
 
 # -- keys --------------------------------------------------------------------------------------------------
@@ -232,11 +232,19 @@ def test_element_out_of_bounds_is_rejected() -> None:
 
 @pytest.mark.parametrize(
     ("offset", "field"),
-    [(1, b"\xff"), (26, b"\xff" * 8), (34, bytes(8)), (42, bytes(8)), (50, (STAMP_MS_MAX + 1).to_bytes(8))],
+    [
+        (1, b"\xff"),
+        (26, b"\xff" * 8),
+        (34, bytes(8)),
+        (42, bytes(8)),
+        (50, (TIMESTAMP_MS_MAX + 1).to_bytes(8)),
+    ],
     ids=["flags", "timestamp", "writer", "counter", "expiry"],
 )
 def test_touch_with_an_invalid_field_is_rejected(offset: int, field: bytes) -> None:
-    entry = LwwRegister(DOT, STAMP, Value(b"body", "text/plain")).with_touch(Dot(R2, 1), STAMP, STAMP_MS_MAX)
+    entry = LwwRegister(DOT, STAMP, Value(b"body", "text/plain")).with_touch(
+        Dot(R2, 1), STAMP, TIMESTAMP_MS_MAX
+    )
     key, data = make_key(Kind.KV, b"a"), encode_entry(entry)
     assert decode_entry(key, data) == entry
     with pytest.raises(EncodingError):

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_identity import ClusterSecret
@@ -32,7 +32,7 @@ from kvgossip.model.tokens.causal_context import decode_context, encode_context
 
 R1, R2 = ReplicaId(0x0102030405060708), ReplicaId(0xFFFEFDFCFBFAF9F8)
 DOT = Dot(R1, 300)
-STAMP = Stamp((1_700_000_000_000 << 16) | 7)
+STAMP = Timestamp((1_700_000_000_000 << 16) | 7)
 SECRET = ClusterSecret.derive("golden", b"a secret of sixteen bytes")
 KEY = make_key(Kind.MV, b"a/key")
 VECTOR = VersionVector.up_to([Dot(R1, 301), Dot(R2, 2)])
@@ -61,7 +61,7 @@ ENTRIES: dict[str, tuple[Kind, Entry]] = {
 }
 CLOUD = VECTOR.with_interval(R1, 400, 402).with_interval(ReplicaId(3), 7, 7)
 ENTRIES["mv with a cloud"] = (Kind.MV, MvRegister(CLOUD, (Sibling(DOT, STAMP, Value(b"one")),)))
-EXPIRY = Expiry(Dot(R2, 9), STAMP, 1_800_000_000_000, Stamp(5))
+EXPIRY = Expiry(Dot(R2, 9), STAMP, 1_800_000_000_000, Timestamp(5))
 SHARDS = (CounterShard(R1, 300, 17, STAMP, 299, 0), CounterShard(R2, 5, -3, STAMP, 5, -3))
 FIVE = LwwRegister(DOT, STAMP, Value(b"5"))
 ENTRIES |= {
@@ -183,9 +183,9 @@ def test_collection_expiry_and_gc_horizon_encodings_are_stable() -> None:
 
 
 def test_ttl_history_and_expired_totals_have_stable_encodings() -> None:
-    period = TtlPeriod(Stamp(7), Stamp(8), Dot(ReplicaId(2), 9), 10, Stamp(6))
-    expiry = Expiry(period.dot, Stamp(8), 10, Stamp(1), (period,), Stamp(3))
-    shard = CounterShard(ReplicaId(2), 5, 7, Stamp(8), 1, 2, (ShardAtExpiry(4, -1, Stamp(3)),))
+    period = TtlPeriod(Timestamp(7), Timestamp(8), Dot(ReplicaId(2), 9), 10, Timestamp(6))
+    expiry = Expiry(period.dot, Timestamp(8), 10, Timestamp(1), (period,), Timestamp(3))
+    shard = CounterShard(ReplicaId(2), 5, 7, Timestamp(8), 1, 2, (ShardAtExpiry(4, -1, Timestamp(3)),))
     expiry_hex = (
         "0000000000000008 0000000000000002 0000000000000009 000000000000000a 0000000000000001"
         "0000000000000003 00000001"

@@ -1,7 +1,7 @@
 """The GC deadlines of values, siblings and tombstones."""
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.hlc import timestamp_at
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
@@ -13,15 +13,15 @@ R1 = ReplicaId(1)
 
 
 def siblings(*values: Value | None) -> MvRegister:
-    items = [Sibling(Dot(R1, i), stamp_at(i * 100), value) for i, value in enumerate(values, 1)]
+    items = [Sibling(Dot(R1, i), timestamp_at(i * 100), value) for i, value in enumerate(values, 1)]
     return MvRegister(VersionVector.up_to([Dot(R1, len(values))]), tuple(items))
 
 
 def test_deadline_is_the_expiry_time_or_the_tombstones_timestamp() -> None:
-    stamp = stamp_at(700)
-    assert gc_deadline_of(LwwRegister(Dot(R1, 1), stamp, Value(b"v"))) == NEVER
-    assert gc_deadline_of(LwwRegister(Dot(R1, 1), stamp, Value(b"v", "", 900))) == 900
-    assert gc_deadline_of(LwwRegister(Dot(R1, 1), stamp, None)) == TOMBSTONE_BIT | 700
+    timestamp = timestamp_at(700)
+    assert gc_deadline_of(LwwRegister(Dot(R1, 1), timestamp, Value(b"v"))) == NEVER
+    assert gc_deadline_of(LwwRegister(Dot(R1, 1), timestamp, Value(b"v", "", 900))) == 900
+    assert gc_deadline_of(LwwRegister(Dot(R1, 1), timestamp, None)) == TOMBSTONE_BIT | 700
 
 
 def test_deadline_of_siblings_is_their_earliest_expiry() -> None:
@@ -32,5 +32,5 @@ def test_deadline_of_siblings_is_their_earliest_expiry() -> None:
 
 def test_tombstone_deadlines_sort_after_all_expiry_times() -> None:
     last = (1 << 48) - 1
-    assert gc_deadline_of(LwwRegister(Dot(R1, 1), stamp_at(0), Value(b"v", "", last))) < TOMBSTONE_BIT
-    assert gc_deadline_of(LwwRegister(Dot(R1, 1), stamp_at(last), None)) < 1 << 64
+    assert gc_deadline_of(LwwRegister(Dot(R1, 1), timestamp_at(0), Value(b"v", "", last))) < TOMBSTONE_BIT
+    assert gc_deadline_of(LwwRegister(Dot(R1, 1), timestamp_at(last), None)) < 1 << 64

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_MAX, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_MAX, Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -15,10 +15,10 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.gc.horizon import HORIZON_NUMBER_MAX, INITIAL_HORIZON, NO_HORIZON, GcHorizon
 from kvgossip.model.ids import ReplicaId
-from tests.model.strategies import LAWS, clocks, mutated, stamps
+from tests.model.strategies import LAWS, clocks, mutated, timestamps
 
 R1, R2 = ReplicaId(1), ReplicaId(2)
-horizons = st.builds(GcHorizon, st.integers(1, 3), clocks, stamps)
+horizons = st.builds(GcHorizon, st.integers(1, 3), clocks, timestamps)
 
 
 def seen(*dots: Dot) -> NodeClock:
@@ -43,14 +43,14 @@ def test_decoding_is_total_and_accepts_canonical_bytes_only(data: st.DataObject)
 
 
 def test_horizon_encoding_is_stable() -> None:
-    gc_horizon = GcHorizon(2, seen(Dot(R1, 1), Dot(R1, 2)), Stamp(5))
+    gc_horizon = GcHorizon(2, seen(Dot(R1, 1), Dot(R1, 2)), Timestamp(5))
     assert gc_horizon.encode().hex() == f"0100000002{5:016x}{encode_clock(gc_horizon.seen).hex()}"
 
 
-@pytest.mark.parametrize(("number", "until"), [(0, 0), (1, STAMP_MAX + 1)])
+@pytest.mark.parametrize(("number", "until"), [(0, 0), (1, TIMESTAMP_MAX + 1)])
 def test_horizon_with_number_0_or_an_invalid_timestamp_is_rejected(number: int, until: int) -> None:
     with pytest.raises(EncodingError):
-        GcHorizon.decode(GcHorizon(number, stable_stamp=Stamp(until)).encode())
+        GcHorizon.decode(GcHorizon(number, stable_timestamp=Timestamp(until)).encode())
 
 
 @LAWS
@@ -64,24 +64,24 @@ def test_ids_are_unique_and_increase_with_the_horizon_number(first: GcHorizon, s
 
 
 def test_tombstone_is_collectable_once_its_dot_and_timestamp_are_within_the_horizon() -> None:
-    gc_horizon = GcHorizon(2, seen(Dot(R1, 1)), stable_stamp=Stamp(9))
-    assert gc_horizon.can_collect(LwwRegister(Dot(R1, 1), Stamp(9), None))
-    assert not gc_horizon.can_collect(LwwRegister(Dot(R1, 1), Stamp(9), Value(b"v")))
-    assert not gc_horizon.can_collect(LwwRegister(Dot(R1, 1), Stamp(10), None)), (
+    gc_horizon = GcHorizon(2, seen(Dot(R1, 1)), stable_timestamp=Timestamp(9))
+    assert gc_horizon.can_collect(LwwRegister(Dot(R1, 1), Timestamp(9), None))
+    assert not gc_horizon.can_collect(LwwRegister(Dot(R1, 1), Timestamp(9), Value(b"v")))
+    assert not gc_horizon.can_collect(LwwRegister(Dot(R1, 1), Timestamp(10), None)), (
         "a later write might lose to nothing"
     )
-    assert not gc_horizon.can_collect(LwwRegister(Dot(R1, 2), Stamp(9), None)), "somebody has not had it"
+    assert not gc_horizon.can_collect(LwwRegister(Dot(R1, 2), Timestamp(9), None)), "somebody has not had it"
 
 
 def test_mv_tombstone_needs_its_version_vector_within_the_horizon() -> None:
-    deleted = Sibling(Dot(R1, 2), Stamp(1), None)
+    deleted = Sibling(Dot(R1, 2), Timestamp(1), None)
     entry = MvRegister(VersionVector.up_to([Dot(R1, 2), Dot(R2, 3)]), (deleted,))
-    assert GcHorizon(2, seen(Dot(R1, 2), Dot(R2, 3)), stable_stamp=Stamp(9)).can_collect(entry)
-    assert not GcHorizon(2, seen(Dot(R1, 2)), stable_stamp=Stamp(9)).can_collect(entry)
+    assert GcHorizon(2, seen(Dot(R1, 2), Dot(R2, 3)), stable_timestamp=Timestamp(9)).can_collect(entry)
+    assert not GcHorizon(2, seen(Dot(R1, 2)), stable_timestamp=Timestamp(9)).can_collect(entry)
 
 
 def test_initial_horizon_collects_nothing_and_requires_nothing() -> None:
-    assert not INITIAL_HORIZON.can_collect(LwwRegister(Dot(R1, 1), Stamp(1), None))
+    assert not INITIAL_HORIZON.can_collect(LwwRegister(Dot(R1, 1), Timestamp(1), None))
     assert NodeClock().includes(INITIAL_HORIZON.seen)
 
 

@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.counter import CounterEntry, with_shared_ttl
 from kvgossip.model.crdt.entry import Entry, merge_entries
@@ -19,13 +19,14 @@ R1, R2 = ReplicaId(1), ReplicaId(2)
 OLD, NEW = Dot(R1, 1), Dot(R2, 1)
 
 
-def value(dot: Dot, stamp: int = 1) -> LwwRegister:
-    return LwwRegister(dot, Stamp(stamp), Value(b"v"))
+def value(dot: Dot, timestamp: int = 1) -> LwwRegister:
+    return LwwRegister(dot, Timestamp(timestamp), Value(b"v"))
 
 
 def siblings(*dots: Dot, superseded: tuple[Dot, ...] = ()) -> MvRegister:
     return MvRegister(
-        VersionVector.up_to([*dots, *superseded]), tuple(Sibling(dot, Stamp(1), Value(b"v")) for dot in dots)
+        VersionVector.up_to([*dots, *superseded]),
+        tuple(Sibling(dot, Timestamp(1), Value(b"v")) for dot in dots),
     )
 
 
@@ -76,7 +77,7 @@ def test_generated_tombstone_deletes_the_write_in_any_merge(kind: Kind, data: st
 
 
 def test_register_inside_a_counter_is_deleted_only_if_its_value_is_gone() -> None:
-    counter = with_shared_ttl(LwwRegister(OLD, Stamp(1), Value(b"1", "", 500)))
+    counter = with_shared_ttl(LwwRegister(OLD, Timestamp(1), Value(b"1", "", 500)))
     assert find_deleted_dots(None, counter, lambda dot: True) == {OLD}
     assert not find_deleted_dots(counter, counter, lambda dot: True)
     assert not find_deleted_dots(None, with_tombstones(counter, {OLD}), lambda dot: True)

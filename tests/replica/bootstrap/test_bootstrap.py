@@ -166,7 +166,7 @@ def test_empty_node_serves_only_after_copying_all_data(has_seeds: bool) -> None:
     assert is_complete(n2)
     assert events(n2) == ["catching-up", "caught-up"]
     run([n1, n2], 100)
-    assert [member.member.troubles for member in n1.replica.members(n1.now)] == [(), ()]
+    assert [member.member.health_problems for member in n1.replica.members(n1.now)] == [(), ()]
     assert is_ready(n2.crash_and_restart(start=4, seeds=("n1",)))
 
 
@@ -279,7 +279,7 @@ def test_node_without_a_source_serves_partial_data_and_reports_it() -> None:
     waited_ms = run_until(lambda: is_ready(n2), [n2], 2 * SOURCE_TIMEOUT_MS)
     assert waited_ms >= SOURCE_TIMEOUT_MS - 1_000
     assert not is_complete(n2)
-    assert n2.replica.troubles == (DATA_INCOMPLETE,)
+    assert n2.replica.health_problems == (DATA_INCOMPLETE,)
     assert events(n2) == ["catching-up", "copy-incomplete"]
     run_until(lambda: not is_ready(n2), [n1, n2], 10_000)
     run_until(lambda: is_complete(n2), [n1, n2], 20_000)

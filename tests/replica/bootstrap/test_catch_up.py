@@ -50,7 +50,7 @@ def test_a_restarted_node_catches_up_until_it_has_the_writes_that_it_missed() ->
     n2 = restart(n2)
     run([n1, n2], 2 * CONTACT_MS, drops=carries_data)
     assert n2.replica.catch_up.cause is HealthProblem.CATCHING_UP
-    assert n2.replica.troubles == (), "peers would stop repairing it"
+    assert n2.replica.health_problems == (), "peers would stop repairing it"
     for _ in range(1_000):
         run([n1, n2], 10)
         assert is_catching_up(n2) == bool(n2.bodies(kv("login")))

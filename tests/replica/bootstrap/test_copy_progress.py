@@ -16,7 +16,9 @@ REPLICAS = {B: ReplicaId(2), C: ReplicaId(3)}
 class Copy:
     def __init__(self, silent_seeds: tuple[str, ...] = ()) -> None:
         members = {
-            replica: Mock(is_live=True, member=Mock(peer=peer, replica=replica, troubles=(DATA_INCOMPLETE,)))
+            replica: Mock(
+                is_live=True, member=Mock(peer=peer, replica=replica, health_problems=(DATA_INCOMPLETE,))
+            )
             for peer, replica in REPLICAS.items()
         }
         self.peers = Mock(

@@ -4,7 +4,7 @@ from functools import partial
 
 from kvgossip.config import CHUNK_BYTES, Tuning
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import entry_digest
@@ -37,7 +37,7 @@ class Source:
         self.write_count += 1
         dot = Dot(ReplicaId(1), self.write_count)
         self.rows[key] = encode_entry(
-            LwwRegister(stamp=Stamp(self.write_count), dot=dot, value=Value(bytes(size)))
+            LwwRegister(timestamp=Timestamp(self.write_count), dot=dot, value=Value(bytes(size)))
         )
         return self.rows[key]
 

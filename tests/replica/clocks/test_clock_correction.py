@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from kvgossip.errors import CommitRefusedError
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key
@@ -34,15 +34,17 @@ def test_clock_ten_years_ahead_of_three_peers_is_corrected_and_logged() -> None:
     assert any(event.name == "clock-wrong" for event in skewed.events)
     assert all(other.replica.status().clock_correction_ms == 0 for other in others)
     after = skewed.write(kv("b"), b"now")
-    assert stamp_ms(after.stamp) < WALL_MS + 60_000, "the HLC from the future was reset"
+    assert timestamp_ms(after.timestamp) < WALL_MS + 60_000, "the HLC from the future was reset"
     assert skewed.replica.status().counters["stamps_given_up"] == 1
     # A node that has seen the write from the future can still supersede it.
     assert others[0].bodies(kv("a")) == [b"from the future"]
     superseding = others[0].write(kv("a"), b"of today")
-    assert superseding.stamp > before.stamp
+    assert superseding.timestamp > before.timestamp
     run([skewed, *others], 500)
     assert skewed.bodies(kv("a")) == [b"of today"]
-    assert stamp_ms(others[1].write(kv("c"), b"1").stamp) < WALL_MS + 60_000, "no peer's HLC moved ahead"
+    assert timestamp_ms(others[1].write(kv("c"), b"1").timestamp) < WALL_MS + 60_000, (
+        "no peer's HLC moved ahead"
+    )
 
 
 def test_two_nodes_do_not_correct_each_other() -> None:

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.digest import bytes_digest
 from kvgossip.model.encoding.entries import encode_clock
@@ -39,7 +39,7 @@ class Participant:
     def __post_init__(self) -> None:
         self.agreement = GcAgreement(
             self.outbox,
-            lambda: GcReport(self.clock, Stamp(self.until), self.members),
+            lambda: GcReport(self.clock, Timestamp(self.until), self.members),
             lambda: self.clock,
             lambda: bytes_digest(1, encode_clock(self.clock)),
         )
@@ -58,9 +58,9 @@ class Participant:
                 self.agreement.handle_clock_request(sender, message)
             case messages.ClockTold():
                 self.agreement.leader.handle_clock_response(sender, message, self.now_ms)
-            case messages.FrontierDraft():
+            case messages.HorizonDraft():
                 self.agreement.handle_draft(sender, message, is_catching_up=self.is_catching_up)
-            case messages.FrontierCovered():
+            case messages.HorizonCovered():
                 self.agreement.leader.handle_covered(sender, message)
 
 
@@ -102,7 +102,7 @@ def test_every_member_must_cover_the_union_of_all_clocks() -> None:
     deliver(members)
     agreed = leader.agreement.leader.take_agreed()
     assert agreed is not None
-    assert (agreed.number, agreed.stable_stamp) == (2, 4)
+    assert (agreed.number, agreed.stable_timestamp) == (2, 4)
     assert agreed.seen == NodeClock().with_dots([Dot(R1, 1), Dot(R2, 1)])
     assert not leader.agreement.leader.is_running
 
@@ -230,7 +230,7 @@ def test_later_horizon_includes_the_earlier_one_with_concurrent_leaders(seed: in
 def test_stale_and_unsolicited_responses_are_ignored() -> None:
     members = make_members((Dot(R1, 1),), (Dot(R1, 1),))
     leader = start_round(members)
-    leader.agreement.leader.handle_covered(Address("n2"), messages.FrontierCovered(2))
+    leader.agreement.leader.handle_covered(Address("n2"), messages.HorizonCovered(2))
     leader.agreement.leader.handle_clock_response(
         Address("n2"), messages.ClockTold(1, MEMBERS_FINGERPRINT, 10, b""), 0
     )
@@ -256,7 +256,7 @@ def test_a_member_answers_only_the_first_leader_of_the_latest_round() -> None:
 
 @pytest.mark.parametrize(
     "stale",
-    [messages.ClockTold(1, MEMBERS_FINGERPRINT, 10, b""), messages.FrontierCovered(2)],
+    [messages.ClockTold(1, MEMBERS_FINGERPRINT, 10, b""), messages.HorizonCovered(2)],
     ids=["report for an earlier round", "confirmation before the proposal"],
 )
 def test_a_stale_response_does_not_leave_a_members_writes_out_of_the_horizon(stale) -> None:
@@ -272,7 +272,7 @@ def test_a_confirmation_of_an_earlier_round_does_not_stand_for_a_member_that_lac
     leader, other = members = make_members((Dot(R1, 1),), ())
     start_round(members)
     deliver(members)
-    leader.receive(other.address, messages.FrontierCovered(1))
+    leader.receive(other.address, messages.HorizonCovered(1))
     assert leader.agreement.leader.take_agreed() is None
 
 

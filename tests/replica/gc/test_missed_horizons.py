@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.errors import CommitRefusedError, StoreError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.hlc import timestamp_at
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
@@ -38,7 +38,7 @@ def test_a_responder_that_is_behind_declines_a_peer_that_lacks_its_latest_horizo
     n1.take_messages()
     known_id = GcHorizon(2, MISSING).id if is_behind else 0
     n1.receive(n2, messages.ExchangeOpen(1, 2, 3, 1, 4, INITIAL_HORIZON.id, is_behind, known_id))
-    assert n1.take_messages() == [messages.FrontierShare(latest.encode()), messages.ExchangeOver(1, True)]
+    assert n1.take_messages() == [messages.HorizonShare(latest.encode()), messages.ExchangeOver(1, True)]
 
 
 def test_a_responder_asks_for_a_later_horizon_that_the_initiator_is_behind() -> None:
@@ -127,7 +127,7 @@ def test_a_deleted_value_that_is_still_being_committed_when_the_horizon_arrives_
         n2.commit = lambda: None
         n2.receive(n1, rumor)
 
-    drops = once_before(messages.FrontierShare, n2, stall_the_disk)
+    drops = once_before(messages.HorizonShare, n2, stall_the_disk)
     run([n1, n2], 1_000, drops=drops)
     assert drops.has_acted
     n2.commit = commit
@@ -243,7 +243,7 @@ def is_replication(send: Send) -> bool:
 
 def collect_alone(node: ManualReplica, number: int) -> GcHorizon:
     """Let a horizon with only this node's writes take effect, as if it had forgotten its peers."""
-    horizon = GcHorizon(number, node.replica.group_commit.committed_clock, stamp_at(node.now.wall_ms))
+    horizon = GcHorizon(number, node.replica.group_commit.committed_clock, timestamp_at(node.now.wall_ms))
     node.replica.horizon_state.observe(horizon)
     node.advance(1)
     node.commit()
@@ -265,7 +265,7 @@ def test_deleted_keys_do_not_return_if_their_recreated_tombstones_are_collected_
     horizon = collect_alone(n2, 3)
     run([n1, n2], 3_000, drops=is_replication)
     assert all(n1.replica.rows.get(key) is None and n2.bodies(key) for key in keys)
-    n1.receive(n2, messages.FrontierShare(horizon.encode()))
+    n1.receive(n2, messages.HorizonShare(horizon.encode()))
     run([n1, n2], 40_000, drops=is_gossip)
     assert not [key for key in keys if n1.bodies(key) or n2.bodies(key)]
     assert not [node for node in (n1, n2) if node.replica.gc_coordinator.status().is_behind]
@@ -279,7 +279,7 @@ def test_nodes_that_cannot_catch_up_with_each_other_pause_between_exchanges() ->
     horizon = GcHorizon(
         5, n1.replica.group_commit.committed_clock.join(n2.replica.group_commit.committed_clock)
     )
-    n1.receive(n2, messages.FrontierShare(horizon.encode()))
+    n1.receive(n2, messages.HorizonShare(horizon.encode()))
     opened = []
 
     def drops(send: Send) -> bool:
@@ -297,7 +297,7 @@ def test_a_clock_is_stored_with_its_horizon_although_the_commit_of_that_has_fail
     n1.advance(1)
     horizon = collect_alone(n1, 2)
     run([n1, n2], 1_500, drops=is_replication)
-    n2.receive(n1, messages.FrontierShare(horizon.encode()))
+    n2.receive(n1, messages.HorizonShare(horizon.encode()))
     n2.replica.handle_commit_failed(n2.commits.pop(0), CommitRefusedError("once"), n2.now)
     n2.pump()
     n2.commit = lambda: None
@@ -314,6 +314,6 @@ def test_a_node_catches_up_with_a_peer_that_lacks_the_horizon_and_can_no_longer_
     n2.put(kv("other"), b"v")
     n2.replica.handle_commit_failed(n2.commits.pop(0), StoreError("I/O error"), n2.now)
     n2.pump()
-    n1.receive(n2, messages.FrontierShare(GcHorizon(5, n2.replica.group_commit.committed_clock).encode()))
+    n1.receive(n2, messages.HorizonShare(GcHorizon(5, n2.replica.group_commit.committed_clock).encode()))
     run([n1, n2], 1_000, drops=is_gossip)
     assert n1.bodies(kv("k")) == [b"v"]

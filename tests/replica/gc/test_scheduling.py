@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_at, stamp_ms
+from kvgossip.model.causality.hlc import timestamp_at, timestamp_ms
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import ReplicaId
 from kvgossip.replica.gc import coordinator
@@ -24,7 +24,7 @@ def two_nodes() -> list[ManualReplica]:
 
 def adopt_horizon(node: ManualReplica) -> None:
     """Commit a horizon that covers all writes so far, without running the collector."""
-    horizon = GcHorizon(2, node.replica.group_commit.committed_clock, stamp_at(node.now.wall_ms + 1))
+    horizon = GcHorizon(2, node.replica.group_commit.committed_clock, timestamp_at(node.now.wall_ms + 1))
     node.replica.horizon_state.observe(horizon)
     node.write(kv("commit"), b"1")
 
@@ -71,7 +71,7 @@ def test_idle_node_replaces_a_committed_timestamp_from_a_fast_clock() -> None:
     node.write(kv("a"), b"1")
     node.wall_ms = WALL_MS
     run([node], INTERVAL_MS)
-    assert WALL_MS <= stamp_ms(node.replica.group_commit.hlc.committed) <= node.now.wall_ms
+    assert WALL_MS <= timestamp_ms(node.replica.group_commit.hlc.committed) <= node.now.wall_ms
 
 
 # -- the horizon

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp, stamp_at
+from kvgossip.model.causality.hlc import Timestamp, timestamp_at
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.counter_shards import CounterShard
@@ -167,9 +167,9 @@ def test_writes_of_a_forgotten_node_survive_a_removed_ttl() -> None:
 
 
 def test_recreated_counter_does_not_inherit_the_ttl_of_a_collected_one() -> None:
-    old = Expiry(Dot(ReplicaId(1), 1), stamp_at(1_000), 90_000, Stamp(0))
-    gc_horizon = GcHorizon(2, NodeClock().with_dots([old.dot]), stamp_at(2_000))
-    recreated = CounterEntry(None, (CounterShard(ReplicaId(2), 1, 5, stamp_at(3_000), 0, 0),), None)
+    old = Expiry(Dot(ReplicaId(1), 1), timestamp_at(1_000), 90_000, Timestamp(0))
+    gc_horizon = GcHorizon(2, NodeClock().with_dots([old.dot]), timestamp_at(2_000))
+    recreated = CounterEntry(None, (CounterShard(ReplicaId(2), 1, 5, timestamp_at(3_000), 0, 0),), None)
     remote = recreated.merge(CounterEntry(None, (), old))
     assert remote.live(90_000) is None
     assert remote.merge(revoke_outdated_expiry(recreated, remote, gc_horizon)).live(90_000) == recreated.live(
@@ -190,7 +190,9 @@ def test_busy_writers_evict_their_own_reset_points_first(monkeypatch: pytest.Mon
     isolated, busy = ReplicaId(1), ReplicaId(2)
 
     def counter(writer: ReplicaId, last: int, total: int, reset: int, baseline_total: int) -> CounterEntry:
-        return CounterEntry(None, (CounterShard(writer, last, total, Stamp(1), reset, baseline_total),), None)
+        return CounterEntry(
+            None, (CounterShard(writer, last, total, Timestamp(1), reset, baseline_total),), None
+        )
 
     records = counter_resets.CounterResets(group_commit)
     records.record(KEY, counter(isolated, 7, 1_000, 7, 1_000))

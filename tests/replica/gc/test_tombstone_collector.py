@@ -17,7 +17,7 @@ from kvgossip.replica.writes.operations import Touch, Write
 from kvgossip.store.interface import StoredRow
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec, messages
-from kvgossip.wire.messages import FrontierShare
+from kvgossip.wire.messages import HorizonShare
 from tests.replica.gc.fast_gc import EACH_KIND, FAST_GC, fast_gc_node, is_collected, three_node_cluster
 from tests.replica.manual_replica import (
     SECRET,
@@ -459,7 +459,7 @@ def test_corrupt_horizon_record_fails_startup() -> None:
 def test_maximum_horizon_number_from_a_peer_does_no_harm() -> None:
     n1, faulty = fast_gc_node("n1"), fast_gc_node("n2", "n1", start=2)
     run([n1, faulty], 3_000)
-    n1.receive(faulty, FrontierShare(GcHorizon(HORIZON_NUMBER_MAX).encode()))
+    n1.receive(faulty, HorizonShare(GcHorizon(HORIZON_NUMBER_MAX).encode()))
     run([n1, faulty], 500)
     faulty.replica.leave(faulty.now)
     run([n1, faulty], 1_500)

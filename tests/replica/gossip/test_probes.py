@@ -29,9 +29,9 @@ def write(nodes: list[ManualReplica], goal: AckGoal, *, wait_ms: int = 1_000):
     return run_until_done(nodes, node, ticket)
 
 
-def announce(node: ManualReplica, *troubles: str) -> None:
+def announce(node: ManualReplica, *health_problems: str) -> None:
     table = node.replica.peers.membership.table
-    table.set_local_member(replace(table.local_member, troubles=troubles))
+    table.set_local_member(replace(table.local_member, health_problems=health_problems))
 
 
 def is_known_reachable(node: ManualReplica, goal: AckGoal) -> bool:

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.version_lineage import VersionLineage
@@ -16,7 +16,7 @@ LOSER = Dot(ReplicaId(2), 1)
 
 def version(counter: int, *superseded: Dot) -> VersionLineage:
     dots = (Dot(ReplicaId(1), counter),)
-    return VersionLineage(dots, Stamp(counter), VersionVector.up_to(dots), superseded)
+    return VersionLineage(dots, Timestamp(counter), VersionVector.up_to(dots), superseded)
 
 
 def targets(driver: GossipDriver, now_ms: int) -> list:

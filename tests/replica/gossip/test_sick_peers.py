@@ -91,9 +91,9 @@ def test_writer_ignores_the_backlog_of_a_peer_that_cannot_store(problem: HealthP
     sites = Sites("n1 n2 n3")
     table = sites["n3"].replica.peers.membership.table
     member = table.local_member
-    table.set_local_member(replace(member, version=member.version + 1, troubles=(problem.value,)))
+    table.set_local_member(replace(member, version=member.version + 1, health_problems=(problem.value,)))
     writer = sites["n1"]
-    sites.wait(lambda: not all(status.member.is_fit for status in writer.replica.members(writer.now)))
+    sites.wait(lambda: not all(status.member.is_healthy for status in writer.replica.members(writer.now)))
     make_sick(sites, "n3", HUNG_MS)
     assert max(delay_of_write(sites, "n1", "n2", str(index), 10_000) for index in range(10)) <= 50
     assert counter_values([writer], "transfer_messages_sent") == [0], "the entries were offered by key"

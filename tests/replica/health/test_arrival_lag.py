@@ -29,7 +29,7 @@ EXPIRING: dict[str, list[Change]] = {
     "member": [expiring(MEMBER, b"")],
     "field": [expiring(FIELD)],
     "incremented field": [expiring(FIELD, b"5"), Increment(FIELD, 1)],
-    "receipt": [expiring(make_key(Kind.RECEIPT, b"r"))],
+    "receipt": [expiring(make_key(Kind.IDEMPOTENCY, b"r"))],
     "history": [SetPolicy(kv("a"), 1_000, 10), Write(kv("a"), Value(b"x")), expiring(kv("a"))],
 }
 MISSED: dict[str, tuple[list[Change], Change]] = {

@@ -88,7 +88,7 @@ def test_a_key_that_never_arrives_is_a_stall_although_other_keys_replicate() -> 
     run_s(pair, 30, rewrite)
     began = ("replication-stalled", {"member": "n1", "cause": "overwritten", "key": "hot"})
     assert logged(n2) == [began]
-    assert all(status.member.is_fit for node in pair.nodes for status in node.replica.members(node.now))
+    assert all(status.member.is_healthy for node in pair.nodes for status in node.replica.members(node.now))
 
     pair.drops = lambda send: False
     run_s(pair, 10, rewrite)
@@ -245,7 +245,7 @@ def test_only_writes_that_could_be_the_peers_are_its_progress(writer: ReplicaId,
     [
         lambda peer: setattr(peer, "heard_ms", None),
         lambda peer: setattr(peer, "heard_ms", 0),
-        lambda peer: setattr(peer, "member", replace(peer.member, troubles=("disk-full",))),
+        lambda peer: setattr(peer, "member", replace(peer.member, health_problems=("disk-full",))),
         lambda peer: setattr(peer, "member", replace(peer.member, root=0)),
     ],
     ids=["never heard", "not heard lately", "unhealthy", "equal roots"],

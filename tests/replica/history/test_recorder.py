@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.record import Source
 from kvgossip.model.ids import Kind
@@ -79,7 +79,7 @@ def test_retention_counts_from_when_a_version_stopped_being_current(node):
     node.ms += 5 * HOUR_MS
     deleted = node.write(KEY, None)
     assert [value.expires_ms for value in stored_records(node, KEY)] == [
-        stamp_ms(deleted.stamp) + HOUR_MS
+        timestamp_ms(deleted.timestamp) + HOUR_MS
     ] * 2
     apply(node, Write(kv("config/ttl"), Value(b"1", "", node.now.wall_ms + 7)))
     assert stored_records(node, kv("config/ttl"))[0].expires_ms == node.now.wall_ms + 7 + HOUR_MS

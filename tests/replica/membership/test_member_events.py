@@ -21,7 +21,7 @@ def changes(node: SwimNode) -> list[str | int | None]:
 @pytest.mark.parametrize(
     ("new", "expected"),
     [
-        (replace(OLD, troubles=("disk-full",), entries=5), "troubles: none -> disk-full"),
+        (replace(OLD, health_problems=("disk-full",), entries=5), "troubles: none -> disk-full"),
         (replace(OLD, tags=(("spare", ""),)), "tags.rack: 'a' -> none; tags.spare: none -> ''"),
         (replace(OLD, peer=Address("x:1"), api="x:2"), "peer: n2:1 -> x:1; api: n2:2 -> x:2"),
         (replace(OLD, redis=OFFER._replace(role=RedisRole.MASTER)), "redis.role: standby -> master"),

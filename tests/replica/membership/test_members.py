@@ -89,7 +89,7 @@ def test_restarted_node_relearns_the_health_problems_of_its_peers() -> None:
     run([n1, restarted], 1_000)
     found = table_of(restarted).find(table_of(n1).local_member.replica)
     assert found is not None
-    assert "disk-full" in found.troubles
+    assert "disk-full" in found.health_problems
 
 
 def test_piggybacked_updates_are_applied() -> None:
@@ -176,7 +176,7 @@ def test_unhealthy_member_stays_alive_but_is_not_chosen_for_anti_entropy() -> No
     for node in (n1, n2):
         found = table_of(node).find(table_of(n3).local_member.replica)
         assert found is not None
-        assert found.troubles == ("disk-full",)
+        assert found.health_problems == ("disk-full",)
         assert states(node)["n3"] == "alive"
     opened: list[str] = []
 

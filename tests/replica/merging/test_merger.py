@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.config import ENTRY_BYTES_MAX, VALUE_BYTES_MAX
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.hlc import timestamp_at
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
@@ -44,13 +44,13 @@ def test_entry_from_the_far_future_is_merged_without_advancing_the_hlc() -> None
     node, peer = ManualReplica(), ManualReplica("n2")
     node.meet(peer)
     ahead = WALL_MS + 10 * 365 * 86_400_000
-    entry = LwwRegister(Dot(ReplicaId(99), 1), stamp_at(ahead), Value(b"future"))
+    entry = LwwRegister(Dot(ReplicaId(99), 1), timestamp_at(ahead), Value(b"future"))
     node.receive(peer, messages.RumorPush(1, (messages.InlineEntry(kv("a"), encode_entry(entry)),), ()))
     node.commit()
     assert node.bodies(kv("a")) == [b"future"]
     assert node.replica.status().counters["stamps_ahead"] == 1
-    assert node.write(kv("b"), b"1").stamp < stamp_at(WALL_MS + 1_000)
-    assert node.write(kv("a"), b"2").stamp > entry.stamp
+    assert node.write(kv("b"), b"1").timestamp < timestamp_at(WALL_MS + 1_000)
+    assert node.write(kv("a"), b"2").timestamp > entry.timestamp
     assert node.bodies(kv("a")) == [b"2"]
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.hlc import timestamp_at
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import NO_TTL, CollectionExpiry, next_expiry
@@ -23,7 +23,7 @@ SET = make_collection_key(Kind.SET, b"s")
 OLD, NEW = Dot(ReplicaId(7), 1), Dot(ReplicaId(8), 1)
 CLEARED_MS = WALL_MS - 30 * 86_400_000
 WRITTEN_MS = CLEARED_MS - 1_000
-WRITTEN = stamp_at(WRITTEN_MS)
+WRITTEN = timestamp_at(WRITTEN_MS)
 
 
 def node_after_gc() -> ManualReplica:
@@ -33,7 +33,7 @@ def node_after_gc() -> ManualReplica:
     components.group_commit.stage_dots([OLD])
     node.write(kv("commit"), b"1")
     horizon = GcHorizon(
-        2, node.replica.group_commit.committed_clock, stamp_at(WALL_MS), CLEARED_MS, CLEARED_MS
+        2, node.replica.group_commit.committed_clock, timestamp_at(WALL_MS), CLEARED_MS, CLEARED_MS
     )
     components.horizon_state.observe(horizon)
     assert node.replica.horizon_state.effective == horizon
@@ -41,7 +41,7 @@ def node_after_gc() -> ManualReplica:
 
 
 def ttl_row(dot: Dot, at_ms: int, written_ms: int = WRITTEN_MS) -> CollectionExpiry:
-    return CollectionExpiry(next_expiry(None, dot, stamp_at(written_ms), at_ms, wall_ms=written_ms))
+    return CollectionExpiry(next_expiry(None, dot, timestamp_at(written_ms), at_ms, wall_ms=written_ms))
 
 
 def fetch(node: ManualReplica, key: Key, remote: Entry, *, is_sender_behind: bool) -> Entry | None:

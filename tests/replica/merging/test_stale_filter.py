@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.hlc import timestamp_at
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.counter_shards import CounterShard
@@ -15,12 +15,12 @@ from kvgossip.model.ids import ReplicaId
 from kvgossip.replica.merging.stale_filter import _would_delete_newer_write
 
 OLD_NODE, NEW_NODE = ReplicaId(1), ReplicaId(2)
-DELETED = LwwRegister(Dot(OLD_NODE, 1), stamp_at(1_000), Value(b"1"))
-TOMBSTONE = LwwRegister(Dot(OLD_NODE, 3), stamp_at(2_000), None)
-RESET = CounterShard(OLD_NODE, 2, 5, stamp_at(1_500), 0, 0).after_reset()
-SLOW = LwwRegister(Dot(NEW_NODE, 1), stamp_at(500), Value(b"2"))
-INCREMENT = CounterShard(NEW_NODE, 2, 1, stamp_at(600), 0, 0)
-HORIZON = GcHorizon(2, NodeClock().with_dots([DELETED.dot, RESET.dot, TOMBSTONE.dot]), stamp_at(3_000))
+DELETED = LwwRegister(Dot(OLD_NODE, 1), timestamp_at(1_000), Value(b"1"))
+TOMBSTONE = LwwRegister(Dot(OLD_NODE, 3), timestamp_at(2_000), None)
+RESET = CounterShard(OLD_NODE, 2, 5, timestamp_at(1_500), 0, 0).after_reset()
+SLOW = LwwRegister(Dot(NEW_NODE, 1), timestamp_at(500), Value(b"2"))
+INCREMENT = CounterShard(NEW_NODE, 2, 1, timestamp_at(600), 0, 0)
+HORIZON = GcHorizon(2, NodeClock().with_dots([DELETED.dot, RESET.dot, TOMBSTONE.dot]), timestamp_at(3_000))
 CASES = {
     "slow-put": (SLOW, TOMBSTONE, True),
     "slow-delete": (SLOW.without_value(), TOMBSTONE, True),
@@ -28,7 +28,7 @@ CASES = {
     "deleted-counter": (SLOW, CounterEntry(TOMBSTONE, (RESET,), None), True),
     "value-that-the-delete-saw": (DELETED, TOMBSTONE, False),
     "expired-copy-of-the-value": (DELETED, DELETED.without_value(), False),
-    "winner-that-the-sender-needs": (SLOW._replace(stamp=stamp_at(4_000)), TOMBSTONE, False),
+    "winner-that-the-sender-needs": (SLOW._replace(timestamp=timestamp_at(4_000)), TOMBSTONE, False),
 }
 
 

@@ -175,7 +175,7 @@ def test_a_survey_of_the_roots_takes_one_round(cluster):
 
 def test_an_incomplete_node_does_not_prolong_its_check(cluster):
     table = cluster.node.replica.peers.membership.table
-    table.local_member = replace(table.local_member, troubles=(HealthProblem.DATA_INCOMPLETE,))
+    table.local_member = replace(table.local_member, health_problems=(HealthProblem.DATA_INCOMPLETE,))
     assert not cluster.check(dict).converged
     assert cluster.round_count == 1
 

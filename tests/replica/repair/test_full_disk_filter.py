@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
@@ -22,7 +22,7 @@ def test_full_disk_gets_all_deletes_and_account_changes_but_only_one_value(
     urgent: dict[Key, Value | None] = {kv("d1"): None, kv("d2"): None}
     urgent |= {Key(ROW_PREFIX + name): Value(b"revoked") for name in (b"1", b"2")}
     for counter, (key, value) in enumerate(urgent.items(), start=4):
-        sender.commit_entries({key: LwwRegister(Dot(sender.replica, counter), Stamp(counter), value)})
+        sender.commit_entries({key: LwwRegister(Dot(sender.replica, counter), Timestamp(counter), value)})
     sender.full_disks = {full.address}
     exchange_once(*((full, sender) if is_pull else (sender, full)))
     assert full.rows().keys() >= urgent.keys()

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.hlc import timestamp_at
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -41,17 +41,19 @@ def colliding_hash(key: Key) -> int:
 def write(side: ExchangePeer, key: Key, *, ms: int, written: Written) -> None:
     """A local write at ``ms``."""
     dot = Dot(side.replica, side.clock.max_counter(side.replica) + 1)
-    stored, stamp, value = side.entry(key), stamp_at(ms), Value(b"%d" % ms)
+    stored, timestamp, value = side.entry(key), timestamp_at(ms), Value(b"%d" % ms)
     entry: Entry
     if key[0] == Kind.KV:
         assert stored is None or isinstance(stored, LwwRegister)
         entry = LwwRegister(
-            dot, stamp if stored is None else max(stamp, stamp_at(stored.stamp // 65_536 + 1)), value
+            dot,
+            timestamp if stored is None else max(timestamp, timestamp_at(stored.timestamp // 65_536 + 1)),
+            value,
         )
     else:
         assert stored is None or isinstance(stored, MvRegister)
         seen = VersionVector() if stored is None else stored.version_vector
-        entry = MvRegister(seen.join(VersionVector.up_to([dot])), (Sibling(dot, stamp, value),))
+        entry = MvRegister(seen.join(VersionVector.up_to([dot])), (Sibling(dot, timestamp, value),))
     side.commit_entries({key: entry})
     written[dot] = (key, encode_entry(entry))
 

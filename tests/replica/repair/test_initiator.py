@@ -7,7 +7,7 @@ import pytest
 
 from kvgossip.config import CLOCK_RANGES_MAX, FRAME_BYTES_MAX
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
@@ -49,7 +49,7 @@ def diverged(seed: int, *, keys: int = 60, hash_count: int = 0) -> tuple[Exchang
     for _ in range(rng.randrange(4)):
         side = rng.choice((a, b))
         dot = Dot(side.replica, side.clock.max_counter(side.replica) + 1)
-        sibling = Sibling(dot, Stamp(dot.counter), Value(b"s"))
+        sibling = Sibling(dot, Timestamp(dot.counter), Value(b"s"))
         side.commit_entries({mv(f"m{rng.randrange(2)}"): MvRegister(VersionVector.up_to([dot]), (sibling,))})
     return a, b
 
@@ -307,8 +307,8 @@ def test_local_row_is_pushed_if_the_remote_row_is_collected_before_the_fetch() -
     a.put_many(f"k{i}" for i in range(2_000))  # enough for the responder to list its rows
     exchange_once(a, b)
     old, new = Dot(a.replica, 1_000), Dot(a.replica, 1_001)
-    tombstone = MvRegister(VersionVector.up_to((old,)), (Sibling(old, Stamp(1), None),))
-    later = MvRegister(VersionVector.up_to((new,)), (Sibling(new, Stamp(2), Value(b"later")),))
+    tombstone = MvRegister(VersionVector.up_to((old,)), (Sibling(old, Timestamp(1), None),))
+    later = MvRegister(VersionVector.up_to((new,)), (Sibling(new, Timestamp(2), Value(b"later")),))
     a.commit_entries({mv("a"): later})
     b.commit_entries({mv("a"): tombstone})
 

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.hlc import timestamp_at
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.replica.repair.hash_ranges import (
@@ -34,7 +34,7 @@ ROWS_LISTED_MAX = 2
 def write(side: ExchangePeer, numbers: Iterable[int], *, ms: int, body: bytes) -> None:
     counters = enumerate(numbers, start=side.clock.max_counter(side.replica) + 1)
     side.commit_entries(
-        {kv(f"k{n}"): LwwRegister(Dot(side.replica, c), stamp_at(ms), Value(body)) for c, n in counters}
+        {kv(f"k{n}"): LwwRegister(Dot(side.replica, c), timestamp_at(ms), Value(body)) for c, n in counters}
     )
 
 

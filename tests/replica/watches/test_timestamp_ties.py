@@ -36,7 +36,7 @@ def test_a_delete_that_ties_with_a_ttl_is_reported_once(
     token = take_token(watched, target)
     run(nodes, 1_000)
     expiry = watched.replica.rows.get(SET).expiry
-    assert (expiry.permanent_cutoff, bool(expiry.at_ms)) == (expiry.stamp, does_ttl_win)
+    assert (expiry.permanent_cutoff, bool(expiry.at_ms)) == (expiry.timestamp, does_ttl_win)
     assert "s" in resume(watched, token, target)[1]
     assert resume(watched, take_token(watched, target), target) == ([], [])
 
@@ -54,7 +54,7 @@ def test_a_delete_never_ties_with_a_ttl(target: WatchTarget, is_deleter_first: b
     run(nodes, 1_000)
     apply(deleting, DropCollection(SET))
     apply(watched, Touch(SET, ttl_ms and watched.now.wall_ms + ttl_ms))
-    assert deleting.replica.rows.get(SET).stamp != watched.replica.rows.get(SET).stamp
+    assert deleting.replica.rows.get(SET).timestamp != watched.replica.rows.get(SET).timestamp
     token = take_token(watched, target)
     run(nodes, 1_000)
     assert "s" in resume(watched, token, target)[1]

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.crdt.counter import COUNTER_VALUE_MAX, CounterEntry
 from kvgossip.model.crdt.counter_shards import CounterShard
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -212,7 +212,7 @@ def test_late_touch_does_not_resurrect_a_collected_value():
             break
     assert node.replica.rows.get(VISITS) is None
     node.meet(peer)
-    late = value.with_touch(Dot(ReplicaId(7), 1), Stamp(written.stamp + 1), 0)
+    late = value.with_touch(Dot(ReplicaId(7), 1), Timestamp(written.timestamp + 1), 0)
     node.receive(peer, messages.RumorPush(1, (messages.InlineEntry(VISITS, encode_entry(late)),), ()))
     node.commit()
     assert node.replica.rows.get(VISITS) is None
@@ -221,7 +221,7 @@ def test_late_touch_does_not_resurrect_a_collected_value():
 def test_rumor_does_not_resurrect_a_collected_shard():
     node, peer = ManualReplica("n1"), ManualReplica("n2")
     seen = Dot(ReplicaId(7), 5)
-    first = CounterShard(seen.writer, 5, 10, Stamp(9), 4, 0)
+    first = CounterShard(seen.writer, 5, 10, Timestamp(9), 4, 0)
     node.meet(peer)
     node.receive(peer, messages.RumorPush(1, (counter_entry(first),), ()))
     node.commit()
@@ -237,7 +237,8 @@ def test_rumor_does_not_resurrect_a_collected_shard():
     node.commit()
     assert node.replica.rows.get(VISITS) is None, "the old sum is back"
     node.receive(
-        peer, messages.RumorPush(3, (counter_entry(CounterShard(seen.writer, 6, 11, Stamp(9), 5, 10)),), ())
+        peer,
+        messages.RumorPush(3, (counter_entry(CounterShard(seen.writer, 6, 11, Timestamp(9), 5, 10)),), ()),
     )
     node.commit()
     assert body(node, VISITS) == b"1"
@@ -309,9 +310,9 @@ def test_fast_removal_matches_the_general_path():
     apply(node, Write(ADA, Value(b"text", "text/plain")))
     local = node.replica.rows.get(ADA)
     for writer in (local.siblings[0].dot.writer, ReplicaId(1), ReplicaId(2**64 - 1)):
-        event = WriteEvent(Dot(writer, 2**62), Stamp(local.stamp + 1), 0)
+        event = WriteEvent(Dot(writer, 2**62), Timestamp(local.timestamp + 1), 0)
         expected = write_element(local, None, event)
-        assert overwrite_element(encode_entry(local), Sibling(event.dot, event.stamp, None)) == (
+        assert overwrite_element(encode_entry(local), Sibling(event.dot, event.timestamp, None)) == (
             expected,
             encode_entry(expected),
         )

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from kvgossip.model.causality.hlc import STAMP_ZERO
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key
 from kvgossip.replica.reads.view import read_view
@@ -114,7 +114,7 @@ def test_a_later_ttl_replaces_it(subject: Subject, later_ttl_ms: int, is_concurr
 @pytest.mark.parametrize("needs_scrubber", [False, True])
 def test_it_covers_timestamps_of_which_the_node_has_no_record(subject: Subject, needs_scrubber: bool) -> None:
     nodes = after_fast_clock(subject)
-    nodes[0].replica.group_commit.hlc.latest_ahead = STAMP_ZERO
+    nodes[0].replica.group_commit.hlc.latest_ahead = TIMESTAMP_ZERO
     if needs_scrubber:
         if subject.key != subject.ttl_key:  # the touch finds this element, whose timestamp is right
             nodes[0].write(make_element_key(subject.ttl_key, b"other"), b"")

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreFullError
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Address
 from kvgossip.replica.commit_handler import RESTAGE_MS
@@ -59,7 +59,7 @@ def test_a_write_sees_the_writes_staged_before_it() -> None:
     assert isinstance(first_result, Written)
     assert isinstance(second_result, Written)
     assert (first_result.created, second_result.created) == (True, False)
-    assert second_result.stamp > first_result.stamp
+    assert second_result.timestamp > first_result.timestamp
     assert second_result.dot.counter == first_result.dot.counter + 1
     assert node.bodies(kv("a")) == [b"2"]
 
@@ -175,7 +175,7 @@ def test_timestamps_are_not_reused_after_a_restart_with_the_clock_set_back() -> 
     node = ManualReplica()
     first = node.write(kv("a"), b"1")
     restarted = node.crash_and_restart(start=2, wall_ms=WALL_MS - 4_000)  # within the drift limit
-    assert restarted.write(kv("other"), b"2").stamp > first.stamp
+    assert restarted.write(kv("other"), b"2").timestamp > first.timestamp
 
 
 def test_hlc_beyond_the_drift_limit_is_reset_and_counted() -> None:
@@ -183,9 +183,11 @@ def test_hlc_beyond_the_drift_limit_is_reset_and_counted() -> None:
     first = node.write(kv("a"), b"1")
     restarted = node.crash_and_restart(start=2, wall_ms=WALL_MS - 3_600_000)
     other = restarted.write(kv("other"), b"2")
-    assert stamp_ms(other.stamp) == WALL_MS - 3_600_000
+    assert timestamp_ms(other.timestamp) == WALL_MS - 3_600_000
     assert restarted.replica.status().counters["stamps_given_up"] == 1
-    assert restarted.write(kv("a"), b"3").stamp > first.stamp, "a write supersedes what its node had seen"
+    assert restarted.write(kv("a"), b"3").timestamp > first.timestamp, (
+        "a write supersedes what its node had seen"
+    )
     assert restarted.bodies(kv("a")) == [b"3"]
 
 

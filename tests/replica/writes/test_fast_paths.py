@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_MAX, Stamp, stamp_at
+from kvgossip.model.causality.hlc import TIMESTAMP_MAX, Timestamp, timestamp_at
 from kvgossip.model.crdt.counter import COUNTER_VALUE_MAX
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
@@ -44,8 +44,12 @@ def random_entry(rng: Random, node: ManualReplica) -> messages.InlineEntry:
     """Return an entry whose dot may be a duplicate, or may use the writer ID of ``node``."""
     wall_ms = node.now.wall_ms
     writer = node.replica.group_commit.writer.id if rng.random() < 0.03 else ReplicaId(rng.choice((7, 8)))
-    stamp = Stamp(STAMP_MAX) if rng.random() < 0.02 else stamp_at(wall_ms + rng.choice(STAMP_OFFSETS_MS))
-    entry = LwwRegister(Dot(writer, rng.randint(1, 100)), stamp, random_value(rng, wall_ms))
+    timestamp = (
+        Timestamp(TIMESTAMP_MAX)
+        if rng.random() < 0.02
+        else timestamp_at(wall_ms + rng.choice(STAMP_OFFSETS_MS))
+    )
+    entry = LwwRegister(Dot(writer, rng.randint(1, 100)), timestamp, random_value(rng, wall_ms))
     return messages.InlineEntry(rng.choice(KEYS), encode_entry(entry))
 
 

@@ -32,10 +32,10 @@ def test_node_reports_a_full_disk_while_accepting_deletes() -> None:
     node.write(kv("a"), b"1")
     node.store.full_reason = "no room"
     node.write(kv("a"), None)
-    assert node.replica.troubles == ("disk-full",)
+    assert node.replica.health_problems == ("disk-full",)
     assert "no room" in str(node.replica.admission.read_only_reason)
     node.store.full_reason = None
-    assert node.replica.troubles == ()
+    assert node.replica.health_problems == ()
     node.write(kv("a"), b"2")
 
 

@@ -21,7 +21,7 @@ def stage_in_old_format(replica, owner):
     _, row = group_commit.find_entry(owner, {})
     ttl = row.expiry
     old = replace(
-        row, expiry=Expiry(ttl.dot, ttl.stamp, ttl.at_ms, permanent_cutoff=ttl.previously_emptied_at)
+        row, expiry=Expiry(ttl.dot, ttl.timestamp, ttl.at_ms, permanent_cutoff=ttl.previously_emptied_at)
     )
     assert not has_ttl_history(old)
     summary = group_commit.summary_of(owner, row, group_commit.digest_of(owner, encode_entry(row)))

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_MAX, stamp_at
+from kvgossip.model.causality.hlc import TIMESTAMP_MAX, timestamp_at
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import merge_entries
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -17,10 +17,10 @@ from tests.replica.manual_replica import WALL_MS, ManualReplica, as_release_0_1_
 from tests.replica.watches.test_renewals import take_changes
 from tests.replica.watches.watch_client import WatchClient
 
-KEY, STAMP, EXPIRES_MS = kv("a"), stamp_at(WALL_MS), WALL_MS + 60_000
+KEY, STAMP, EXPIRES_MS = kv("a"), timestamp_at(WALL_MS), WALL_MS + 60_000
 PUT = LwwRegister(Dot(7, 1), STAMP, Value(b"text"))
 FIRST, SECOND, THIRD = (PUT.with_touch(Dot(8, n), STAMP + n, EXPIRES_MS + n) for n in (1, 2, 3))
-NEW_PUT = SECOND._replace(dot=Dot(7, 2), stamp=STAMP + 1)
+NEW_PUT = SECOND._replace(dot=Dot(7, 2), timestamp=STAMP + 1)
 
 
 def push(node, *entries, sequence=2):
@@ -49,9 +49,9 @@ def test_renewal_checks_its_condition(etag, outcome):
     assert type(write(node_with(FIRST), Touch(KEY, EXPIRES_MS, Condition(if_match=(etag,))))) is outcome
 
 
-@pytest.mark.parametrize(("stamp", "outcome"), [(STAMP_MAX - 1, Written), (STAMP_MAX, Rejected)])
-def test_renewal_needs_a_higher_timestamp(stamp, outcome):
-    node = node_with(PUT.with_touch(Dot(8, 1), stamp, EXPIRES_MS))
+@pytest.mark.parametrize(("stamp", "outcome"), [(TIMESTAMP_MAX - 1, Written), (TIMESTAMP_MAX, Rejected)])
+def test_renewal_needs_a_higher_timestamp(timestamp, outcome):
+    node = node_with(PUT.with_touch(Dot(8, 1), timestamp, EXPIRES_MS))
     assert type(write(node, Touch(KEY, EXPIRES_MS))) is outcome
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.config import STAMP_MS_MAX
+from kvgossip.config import TIMESTAMP_MS_MAX
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_element_key, make_key
 from kvgossip.replica.writes.operations import Change, Increment, Touch, Write
@@ -14,7 +14,7 @@ MAP = make_key(Kind.MAP, b"session")
 NAMES = "abcdefghijklmnop"
 FIELD_WRITES = [Write(make_element_key(MAP, name.encode()), Value(b"v")) for name in NAMES]
 INCREMENTS = [Increment(kv(name), 1) for name in NAMES]
-RENEWAL = Touch(kv("a"), STAMP_MS_MAX)
+RENEWAL = Touch(kv("a"), TIMESTAMP_MS_MAX)
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,7 @@ def test_repeated_write_stays_within_call_budget(
         ([RENEWAL], ["get_many"]),
         ([Touch(kv("a"), 0)], ["get_many"]),
         ([Write(kv("a"), Value(b"new")), RENEWAL], ["get_many"]),
-        ([Write(kv("c"), Value(b"new")), Touch(kv("c"), STAMP_MS_MAX)], ["get_many"]),
+        ([Write(kv("c"), Value(b"new")), Touch(kv("c"), TIMESTAMP_MS_MAX)], ["get_many"]),
         ([Write(kv("a"), Value(b"new"))], ["get_summaries"]),
         ([Increment(kv("b"), 1)], ["get_summaries", "get"]),
         (FIELD_WRITES[:1], ["get_summaries", "get", "get"]),  # the field, and the expiry of its map
@@ -77,7 +77,7 @@ def test_merge_reads_nothing_twice(monkeypatch, changes, expected):
 
 @pytest.mark.parametrize(("touch_count", "calls_max"), [(0, 153), (1, 98)], ids=["first", "repeated"])
 def test_renewal_stays_within_call_budget(touch_count: int, calls_max: int) -> None:
-    node, touches = ManualReplica(), [Touch(kv(name), STAMP_MS_MAX) for name in NAMES]
+    node, touches = ManualReplica(), [Touch(kv(name), TIMESTAMP_MS_MAX) for name in NAMES]
     node.replica.write([Write(kv(name), Value(b"v")) for name in NAMES] + touches * touch_count, node.now)
     node.pump()
     node.commit()

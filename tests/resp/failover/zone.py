@@ -144,7 +144,7 @@ class Node:
             self.failover._has_changed.clear()
             self.failover.update()
             self._poll_s = now_s + (
-                coordinator.POLL_S if self.member.redis.role else coordinator.UNFIT_POLL_S
+                coordinator.POLL_S if self.member.redis.role else coordinator.UNHEALTHY_POLL_S
             )
 
     def _run(self):

@@ -56,4 +56,4 @@ def stall(port, disk):
 
 def recover(port, disk):
     disk.release()
-    until(lambda: disk.engine.is_idle and not port.node.replica.troubles, "the node recovers")
+    until(lambda: disk.engine.is_idle and not port.node.replica.health_problems, "the node recovers")

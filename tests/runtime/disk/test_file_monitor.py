@@ -28,7 +28,7 @@ def test_node_reports_a_moved_directory_until_it_is_back(tmp_path: Path) -> None
             away = path.rename(tmp_path / "away")
             await until_async(lambda: "data-file-lost" in node.lines.getvalue())
             assert HealthProblem.DISK_FAILED in assess(node).problems
-            await until_async(lambda: HealthProblem.DISK_FAILED in node.replica.troubles)
+            await until_async(lambda: HealthProblem.DISK_FAILED in node.replica.health_problems)
             result = await node.put(kv("a"), Value(b"1"))
             assert isinstance(result, Rejected)
             assert f"{path} was removed" in result.detail

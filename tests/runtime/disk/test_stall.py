@@ -277,9 +277,9 @@ def test_a_node_whose_first_commit_stalls_finishes_starting(monkeypatch):
             node = LoopbackNode("alone", tuning=Tuning(commit_timeout_ms=1))
             await start_nodes(stack, node)
             stack.callback(released.set)
-            assert node.replica.troubles == ("disk-stalled",)
+            assert node.replica.health_problems == ("disk-stalled",)
             released.set()
-            await until_async(lambda: not node.replica.troubles)
+            await until_async(lambda: not node.replica.health_problems)
 
     run(main())
 

@@ -420,7 +420,9 @@ def _dot_of(key: bytes) -> Dot:
 
 
 def _status(replica: int, record: Record, state: str) -> SimpleNamespace:
-    member = SimpleNamespace(replica=replica, peer=replica, name=f"n{replica}", zone="", tags=(), troubles=())
+    member = SimpleNamespace(
+        replica=replica, peer=replica, name=f"n{replica}", zone="", tags=(), health_problems=()
+    )
     member.features, member.account_mode, member.accounts_digest = FEATURES, record.mode, record.digest
     return SimpleNamespace(member=member, state=state, replaced_by=None, heard_ms_ago=None)
 

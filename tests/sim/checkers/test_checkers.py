@@ -7,7 +7,7 @@ import pytest
 
 from kvgossip.lab.sim.scheduler import SECOND
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -721,7 +721,7 @@ def test_final_view_of_a_watcher_matches_the_nodes() -> None:
 
 def test_a_watcher_may_have_seen_a_value_expire_before_the_clocks_were_set_back() -> None:
     script = ScriptedHistory(WatchersSeeAll)
-    entry = LwwRegister(A1, Stamp(10), Value(b"a", expires_ms=5_000_000))
+    entry = LwwRegister(A1, Timestamp(10), Value(b"a", expires_ms=5_000_000))
     states = [NodeState("n1", "", clock(A1), {KV: entry}, ReplicaId(1), ReplicaId(1))]
     with expect_violation("WatchersSeeAll"):
         script.checker.on_watch_finished("w", WatchTarget((KV,)), {}, states, 0)
@@ -745,7 +745,7 @@ def test_caught_up_watcher_matches_its_node() -> None:
 def session_read(
     entry: Entry | None, before: Entry | None = None, last_write: ClientWrite | None = None, *collected: Dot
 ) -> SessionRead:
-    gc_horizon = GcHorizon(1, clock(*collected), Stamp(99)) if collected else None
+    gc_horizon = GcHorizon(1, clock(*collected), Timestamp(99)) if collected else None
     return SessionRead("visitor", KV, entry, before, last_write, gc_horizon)
 
 

@@ -2,14 +2,14 @@
 
 import pytest
 
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.gc.horizon import GcHorizon
 from tests.sim.scripted_history import MV, ScriptedHistory, clock, dot, mv
 from tests.simulation.checkers.writes import NoUnseenLoss
 from tests.simulation.world.checker import Violation
 
 A1, B1 = dot(1, 1), dot(2, 1)
-COVERING_HORIZON = GcHorizon(2, clock(A1), Stamp(1))
+COVERING_HORIZON = GcHorizon(2, clock(A1), Timestamp(1))
 RECREATED = mv([B1], (B1, b"b"))
 
 
@@ -26,8 +26,8 @@ def test_tombstone_within_the_horizon_counts_as_collected(is_horizon_new: bool) 
     ("body", "horizon"),
     [
         pytest.param(b"a", COVERING_HORIZON, id="live value"),
-        pytest.param(None, GcHorizon(2, clock(), Stamp(1)), id="delete not seen by all"),
-        pytest.param(None, GcHorizon(2, clock(A1), Stamp(0)), id="delete too recent"),
+        pytest.param(None, GcHorizon(2, clock(), Timestamp(1)), id="delete not seen by all"),
+        pytest.param(None, GcHorizon(2, clock(A1), Timestamp(0)), id="delete too recent"),
     ],
 )
 def test_version_vector_of_any_other_row_must_be_kept(body: bytes | None, horizon: GcHorizon) -> None:

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.counter_shards import CounterShard
 from kvgossip.model.crdt.expiry import Expiry
@@ -21,7 +21,7 @@ VALUE, TOMBSTONE = kv(WRITE, 1, b"v"), kv(DELETE, 2, None)
 
 
 def horizon(number: int, *dots: Dot) -> GcHorizon:
-    return GcHorizon(number, clock(*dots), Stamp(9))
+    return GcHorizon(number, clock(*dots), Timestamp(9))
 
 
 def commit(run: ScriptedHistory, node: int, batch: CommitBatch) -> None:
@@ -72,15 +72,15 @@ def test_a_deleted_write_is_reported_once_the_clock_covers_the_delete() -> None:
 
 
 def test_a_deleted_counter_that_has_expired_is_reported_only_if_its_ttl_is_extended() -> None:
-    key, shard = COUNTER_KEYS[0], CounterShard(WRITE.writer, WRITE.counter, 1, Stamp(1), 0, 0, ())
-    latest = GcHorizon(2, clock(WRITE, DELETE), Stamp(9), expired_ms=5)
+    key, shard = COUNTER_KEYS[0], CounterShard(WRITE.writer, WRITE.counter, 1, Timestamp(1), 0, 0, ())
+    latest = GcHorizon(2, clock(WRITE, DELETE), Timestamp(9), expired_ms=5)
     run = ScriptedHistory(HorizonsCoverDeletes)
-    run.persist(3, {key: CounterEntry(None, (shard,), Expiry(WRITE, Stamp(1), 4, Stamp(0)))}, WRITE)
+    run.persist(3, {key: CounterEntry(None, (shard,), Expiry(WRITE, Timestamp(1), 4, Timestamp(0)))}, WRITE)
     run.persist(1, {key: CounterEntry(TOMBSTONE, (shard.after_reset(),), None)}, DELETE)
     commit(run, 1, CommitBatch([RowChange(key, 0, None, None, 0)], meta={GC_HORIZON_RECORD: latest.encode()}))
     hear(run, 3, latest)
     run.persist(3, {}, DELETE)
-    extended = CounterEntry(None, (shard,), Expiry(dot(3, 2), Stamp(1), 6, Stamp(0)))
+    extended = CounterEntry(None, (shard,), Expiry(dot(3, 2), Timestamp(1), 6, Timestamp(0)))
     with pytest.raises(Violation, match=r"n3 covers .* holds the deleted write"):
         run.persist(3, {key: extended}, dot(3, 2))
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.parametrize("key", [KV, MV], ids=["kv", "mv"])
 def history_with_value(key: Key, expires_ms: int) -> ScriptedHistory:
     script = ScriptedHistory(LiveValuesStay)
     script.history.wall_ms = lambda: NOW_MS
-    write = (A1, Stamp(1), Value(b"a", expires_ms=expires_ms))
+    write = (A1, Timestamp(1), Value(b"a", expires_ms=expires_ms))
     row = LwwRegister(*write) if key == KV else MvRegister(seen(A1), (Sibling(*write),))
     script.persist(1, {key: row}, A1)
     return script

@@ -30,7 +30,7 @@ def make_checker() -> ReadsReflectCopies:
     history = History(lambda: 10)
     operation = ClientWrite("n1", KV, Value(b"v"), None, None, 0)
     history.invoke(operation)
-    history.acknowledge(operation, Written(ENTRY.dot, ENTRY.stamp, "", created=True, context=None), 0)
+    history.acknowledge(operation, Written(ENTRY.dot, ENTRY.timestamp, "", created=True, context=None), 0)
     return ReadsReflectCopies(history, DiskOracle())
 
 

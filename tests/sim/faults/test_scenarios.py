@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.lab.sim.hosts import EPOCH_MS
 from kvgossip.lab.sim.scheduler import MS, SECOND, Action
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
@@ -83,15 +83,15 @@ def test_clock_ten_years_ahead_is_corrected_and_does_not_win_forever() -> None:
     world.cluster.start(skewed)
     world.advance_s(0.05)
     before = world.write(skewed, KV)
-    assert stamp_ms(before.stamp) > world.true_ms + TEN_YEARS_MS // 2
+    assert timestamp_ms(before.timestamp) > world.true_ms + TEN_YEARS_MS // 2
     world.advance_s(15)
     assert abs(world.correction_ms(skewed) + TEN_YEARS_MS) < 5_000
     assert world.correction_ms(correct) == world.correction_ms(other) == 0
-    assert world.write(correct, KV).stamp > before.stamp
+    assert world.write(correct, KV).timestamp > before.timestamp
     world.advance_s(5)
     assert world.bodies(skewed, KV) == world.bodies(other, KV) == [b"2"]
     fresh = world.write(skewed, make_key(Kind.KV, b"fresh"))
-    assert abs(stamp_ms(fresh.stamp) - world.true_ms) < 10_000
+    assert abs(timestamp_ms(fresh.timestamp) - world.true_ms) < 10_000
     skewed.clock.wall_offset_ms -= TEN_YEARS_MS
     world.settle()
     assert world.correction_ms(skewed) == 0
@@ -104,9 +104,11 @@ def test_of_two_nodes_neither_adopts_the_wrong_clock_of_the_other() -> None:
     world.write(skewed, KV)
     world.advance_s(30)
     assert world.correction_ms(skewed) == world.correction_ms(correct) == 0
-    assert world.write(correct, KV).stamp > 0
+    assert world.write(correct, KV).timestamp > 0
     fresh = world.write(correct, make_key(Kind.KV, b"fresh"))
-    assert abs(stamp_ms(fresh.stamp) - world.true_ms) < 10_000, "the wrong clock pulled the right one along"
+    assert abs(timestamp_ms(fresh.timestamp) - world.true_ms) < 10_000, (
+        "the wrong clock pulled the right one along"
+    )
     world.settle()
 
 
@@ -120,10 +122,10 @@ def test_drift_within_the_limit_is_ignored_and_jumps_are_corrected() -> None:
     assert world.correction_ms(node) == 0
     for jump_ms in (6 * 3_600_000, -7 * 3_600_000):
         node.clock.wall_offset_ms += jump_ms
-        stamp = world.write(node, KV).stamp
+        timestamp = world.write(node, KV).timestamp
         world.advance_s(20)
         assert abs(world.correction_ms(node)) > 3_000_000
-        assert world.write(node, KV).stamp > stamp
+        assert world.write(node, KV).timestamp > timestamp
     world.settle()
 
 

@@ -46,7 +46,7 @@ class Convergence(Checker):
             entry = self._oracle.gc_log.with_collected(operation.key, first.rows.get(operation.key))
             if entry is None:
                 raise self.fail(f"no node holds {operation.key!r} after {operation}")
-            rank = kv_rank(operation.dot, operation.stamp, operation.value)
+            rank = kv_rank(operation.dot, operation.timestamp, operation.value)
             if isinstance(entry, LwwRegister) and entry_rank(entry) < rank:
                 raise self.fail(f"all nodes hold {entry}, which is less than {operation}")
         for key, entry in first.rows.items():

@@ -122,7 +122,7 @@ class ChangesAddUp(Checker):
         """
         log, latest = self._oracle.gc_log, max(self._timestamp(reset) for reset in resets)
         return any(
-            each.row.is_tombstone and each.row.last_stamp >= latest and log.counts_as_later(put.dot, each)
+            each.row.is_tombstone and each.row.last_timestamp >= latest and log.counts_as_later(put.dot, each)
             for each in log.non_registers.get(put.key, ())
         )
 

@@ -87,7 +87,7 @@ class NoResurrection(Checker):
         entry must therefore also have seen, and dropped, every value that the delete covered.
         """
         if isinstance(entry, LwwRegister):
-            return entry_rank(entry) >= kv_rank(delete.dot, delete.stamp, None)
+            return entry_rank(entry) >= kv_rank(delete.dot, delete.timestamp, None)
         seen = entry.version_vector
         has_seen_all = seen.covers(delete.dot) and seen.includes(_covered_by(delete))
         return has_seen_all and not self._has_deleted_value(delete, entry)
@@ -95,7 +95,7 @@ class NoResurrection(Checker):
     def _has_deleted_value(self, delete: ClientWrite, entry: Register) -> bool:
         """True if a reader sees a value that this delete covered."""
         if isinstance(entry, LwwRegister):
-            is_older = entry_rank(entry) < kv_rank(delete.dot, delete.stamp, None)
+            is_older = entry_rank(entry) < kv_rank(delete.dot, delete.timestamp, None)
             return entry.value is not None and is_older and not self._was_collected_without(delete, entry.dot)
         covered = _covered_by(delete)
         for sibling in entry.siblings:
@@ -105,7 +105,7 @@ class NoResurrection(Checker):
         return False
 
     def _was_collected_without(self, delete: ClientWrite, dot: Dot) -> bool:
-        tombstone = DiskWrite(delete.dot, delete.key, delete.stamp, value=None, version_vector=None)
+        tombstone = DiskWrite(delete.dot, delete.key, delete.timestamp, value=None, version_vector=None)
         return self._oracle.gc_log.was_unseen_at_gc(dot, tombstone)
 
 
@@ -142,5 +142,5 @@ class LiveValuesStay(Checker):
             collected = self._oracle.logical_row(durable.node, key)
             for write in writes_in(key, old.after_expiry(self._history.wall_ms())):
                 tombstones = collected if write.value is None else collected_earlier
-                if not contains_or_supersedes(tombstones, write.dot, write.stamp, write.value):
+                if not contains_or_supersedes(tombstones, write.dot, write.timestamp, write.value):
                     raise self.fail(f"{durable.node} removed {old} of {key!r}, which nothing had deleted")

@@ -40,7 +40,7 @@ class DurableBeforeSeen(Checker):
         row = self._oracle.logical_row(operation.node, operation.key)
         if not disk.clock.covers(operation.dot) and not _awaits_rebuild(operation, disk):
             raise self.fail(f"{operation} was acknowledged, but the clock on the disk does not cover it")
-        if not contains_or_supersedes(row, operation.dot, operation.stamp, operation.value):
+        if not contains_or_supersedes(row, operation.dot, operation.timestamp, operation.value):
             raise self.fail(f"{operation} was acknowledged, but the disk holds {row}")
 
     def on_read(self, node: str, key: Key, entry: Register | None) -> None:
@@ -95,7 +95,7 @@ class DurableBeforeSeen(Checker):
         """Check that the node's disk has ``entry``, or a later state. ``where`` names the read or frame."""
         row = self._oracle.logical_row(node, key)
         for write in writes_in(key, entry):
-            if not contains_or_supersedes(row, write.dot, write.stamp, write.value):
+            if not contains_or_supersedes(row, write.dot, write.timestamp, write.value):
                 raise self.fail(f"{where} of {node} shows {write.dot} of {key!r}, but its disk holds {row}")
         if not isinstance(entry, MvRegister) or not isinstance(row, MvRegister):
             return
@@ -137,7 +137,7 @@ class AckedWritesSurvive(Checker):
     def _describe_loss(self, operation: ClientWrite, rows: dict[Key, Register]) -> str | None:
         """Return an error message unless ``rows`` contain ``operation`` or a write that replaced it."""
         row = self._oracle.gc_log.with_collected(operation.key, rows.get(operation.key))
-        if not contains_or_supersedes(row, operation.dot, operation.stamp, operation.value):
+        if not contains_or_supersedes(row, operation.dot, operation.timestamp, operation.value):
             return f"holds {row} instead of {operation}"
         # For a multi-value register, the test above shows only that the version vector covers the write. The
         # value must also still be a sibling, or have been legitimately replaced.

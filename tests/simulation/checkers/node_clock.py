@@ -6,7 +6,7 @@ writes (``NoUnseenLoss``).
 """
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
@@ -55,18 +55,18 @@ class NodeClockIsHonest(Checker):
             write = self._find_write(dot)
             if write is None:
                 continue  # superseded within its own batch, and never acknowledged
-            key, stamp, value = write
+            key, timestamp, value = write
             row = self._oracle.logical_row(node, key)
-            if not contains_or_supersedes(row, dot, stamp, value):
+            if not contains_or_supersedes(row, dot, timestamp, value):
                 raise self.fail(
                     f"the clock of {node} covers {dot}, a write of {key!r}, but {node} holds {row}"
                 )
             if row is not None and self._causality.is_lost(key, dot, value, row):
                 raise self.fail(f"the clock of {node} covers {dot} of {key!r}, but {node} lost it: {row}")
 
-    def _find_write(self, dot: Dot) -> tuple[Key, Stamp, Value | None] | None:
+    def _find_write(self, dot: Dot) -> tuple[Key, Timestamp, Value | None] | None:
         acked = self._history.of_dot(dot)
         if acked:
-            return acked[0].key, acked[0].stamp, acked[0].value
+            return acked[0].key, acked[0].timestamp, acked[0].value
         write = self._oracle.writes.get(dot)
-        return None if write is None else (write.key, write.stamp, write.value)
+        return None if write is None else (write.key, write.timestamp, write.value)

@@ -133,7 +133,7 @@ class KeysAdvance(Checker):
 
 def _position_of(entry: Entry) -> Position:
     if isinstance(entry, LwwRegister):
-        return {0: entry.stamp}
+        return {0: entry.timestamp}
     return {dot.writer: dot.counter for dot in sorted(entry.known_dots())}
 
 

@@ -126,7 +126,7 @@ class ReadsReflectCopies(RowChecker):
         assert not isinstance(shown, CounterEntry)
         operation = self._history.of_dot(write.dot)[0]
         return not self._lacks_write(
-            shown, DiskWrite(write.dot, write.key, operation.stamp, operation.value, None)
+            shown, DiskWrite(write.dot, write.key, operation.timestamp, operation.value, None)
         )
 
     def _is_intact(self, replica: ReplicaId | None, since_ms: int) -> bool:

@@ -72,7 +72,7 @@ class RowChecker(Checker):
         if isinstance(shown, LwwRegister) and write.value is None and shown.dot == write.dot:
             # Each node sweeps an expired value in its own time. Until then, reads hide it.
             shown = shown.after_expiry(self._history.wall_ms())
-        if contains_or_supersedes(shown, write.dot, write.stamp, write.value):
+        if contains_or_supersedes(shown, write.dot, write.timestamp, write.value):
             # A key that is recreated after GC no longer names the delete that removed the value.
             logical = self._oracle.gc_log.with_collected(write.key, shown)
             return logical is not None and self._causality.is_lost(write.key, write.dot, write.value, logical)

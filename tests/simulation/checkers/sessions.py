@@ -36,7 +36,7 @@ class ReadYourWrites(Checker):
         if entry is None:
             return False
         if isinstance(entry, LwwRegister):
-            return entry.stamp >= write.stamp
+            return entry.timestamp >= write.timestamp
         return entry.version_vector.covers(write.dot)
 
 

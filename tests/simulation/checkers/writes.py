@@ -78,7 +78,7 @@ class WritesSupersede(Checker):
         assert response is not None
         before = operation.before
         if isinstance(before, LwwRegister):
-            rank = kv_rank(operation.dot, operation.stamp, operation.value)
+            rank = kv_rank(operation.dot, operation.timestamp, operation.value)
             if rank <= entry_rank(before):
                 raise self.fail(f"{operation} does not supersede what its node showed before: {before}")
         elif response.context is not None:

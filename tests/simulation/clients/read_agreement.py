@@ -29,9 +29,9 @@ def do_reads_agree(nodes: Sequence[SimNode], wall_ms: int) -> bool:
 
 
 def _read_all(replica: Replica, wall_ms: int) -> dict[Key, list[bytes]]:
-    """Return the live values of all client keys and idempotency records (``Kind.RECEIPT``)."""
+    """Return the live values of all client keys and idempotency records (``Kind.IDEMPOTENCY``)."""
     values: dict[Key, list[bytes]] = {}
-    for kind in (*CLIENT_KINDS, Kind.RECEIPT):
+    for kind in (*CLIENT_KINDS, Kind.IDEMPOTENCY):
         scan = Scan(Key(bytes([kind])))
         while not scan.is_done:
             values |= {

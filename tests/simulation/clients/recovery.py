@@ -134,7 +134,7 @@ def _read_condition(cluster: Cluster, node: SimNode) -> Condition:
     return Condition(
         process,
         replica.status().root,
-        frozenset((*replica.troubles, *(name.value for name, holds in problems.items() if holds))),
+        frozenset((*replica.health_problems, *(name.value for name, holds in problems.items() if holds))),
         tuple(key for key in cluster.history.all_keys() if _is_garbage(cluster, node, key)),
         is_settled=node.has_settled_in_cluster,
         has_had_data=bool(replica.group_commit.committed_clock.ranges),

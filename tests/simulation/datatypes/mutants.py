@@ -61,7 +61,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         name="the-stamp-decides-over-numbers",
         path="replica/merging/entry_stager.py",
-        old="if isinstance(remote, LwwRegister) and (summary is None or summary.stamp):",
+        old="if isinstance(remote, LwwRegister) and (summary is None or summary.timestamp):",
         new="if isinstance(remote, LwwRegister):",
         invariant="LateNews",
         experiment="late_news",
@@ -73,7 +73,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         path="replica/writes/datatypes/element_writes.py",
         old="    entry, data = overwrite_element(",
         new="    if was_live and value is not None and old_data.endswith(value.body):\n"
-        "        return Written(sibling[0], old_stamp, '', created=False, context=None)\n"
+        "        return Written(sibling[0], old_timestamp, '', created=False, context=None)\n"
         "    entry, data = overwrite_element(",
         invariant="TwoSides",
         experiment="two_sides",
@@ -94,8 +94,8 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         name="a-touch-is-a-write-of-the-value",
         path="model/crdt/lww_register.py",
-        old="return LwwRegister(self.dot, self.stamp, value, touch)",
-        new="return LwwRegister(dot, stamp, value, None)",
+        old="return LwwRegister(self.dot, self.timestamp, value, touch)",
+        new="return LwwRegister(dot, timestamp, value, None)",
         invariant="TwoSides",
         experiment="two_sides",
         first_seed=8,
@@ -104,8 +104,8 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         name="what-has-expired-wins-over-a-renewal",
         path="model/crdt/lww_register.py",
-        old="            (self.stamp, self.dot.writer, touch.stamp, touch.dot),\n",
-        new="            (self.stamp, self.dot.writer, is_tombstone, touch.stamp, touch.dot),\n",
+        old="            (self.timestamp, self.dot.writer, touch.timestamp, touch.dot),\n",
+        new="            (self.timestamp, self.dot.writer, is_tombstone, touch.timestamp, touch.dot),\n",
         invariant="TwoSides",
         experiment="two_sides",
         first_seed=23,
@@ -135,9 +135,9 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         name="an-element-has-no-end-of-its-own",
         path="model/crdt/mv_register.py",
-        old="if sibling.value is not None and sibling.stamp >= cutoff"
+        old="if sibling.value is not None and sibling.timestamp >= cutoff"
         " and not sibling.value.is_expired(wall_ms)",
-        new="if sibling.value is not None and sibling.stamp >= cutoff",
+        new="if sibling.value is not None and sibling.timestamp >= cutoff",
         invariant="AsOneServer",
         experiment="one_server",
     ),
@@ -145,7 +145,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         name="a-stamp-may-lie-below-the-end",
         path="replica/writes/datatypes/key_state.py",
-        old="above = max(above, collection_expiry.stamp, collection_expiry.permanent_cutoff)",
+        old="above = max(above, collection_expiry.timestamp, collection_expiry.permanent_cutoff)",
         new="pass",
         invariant="LateNews",
         experiment="late_news",
@@ -165,7 +165,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         name="a-delete-of-all-takes-only-what-is-here",
         path="replica/writes/datatypes/ttl_writes.py",
-        old="permanent_cutoff=max(write.new.permanent_cutoff, write.stamp)",
+        old="permanent_cutoff=max(write.new.permanent_cutoff, write.timestamp)",
         new="permanent_cutoff=write.new.permanent_cutoff",
         invariant="TwoSides",
         experiment="two_sides",
@@ -217,7 +217,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         name="an-end-may-lie-before-its-own-stamp",
         path="model/crdt/expiry.py",
-        old="at_ms = max(at_ms, stamp_ms(stamp) + 1)",
+        old="at_ms = max(at_ms, timestamp_ms(timestamp) + 1)",
         new="pass",
         invariant="LateNews",
         experiment="late_news",
@@ -228,7 +228,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         name="a-write-may-come-after-the-end",
         path="model/crdt/expiry.py",
         old="return last_expiring",
-        new="return stamp",
+        new="return timestamp",
         invariant="LateNews",
         experiment="late_news",
         first_seed=5,
@@ -327,7 +327,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         name="a-part-dies-with-its-time",
         path="model/crdt/counter.py",
         old="        return CounterEntry(swept, self.shards, expiry)\n",
-        new="        cutoff = STAMP_ZERO if expiry is None else expiry.read_cutoff(expired_ms)\n"
+        new="        cutoff = TIMESTAMP_ZERO if expiry is None else expiry.read_cutoff(expired_ms)\n"
         "        return CounterEntry(swept, reset_shards(self.shards, before=cutoff), expiry)\n",
         invariant="TwoSides",
         experiment="two_sides",
@@ -377,7 +377,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         name="ttl-ignores-fast-elements",
         path="replica/writes/datatypes/ttl_writes.py",
-        old="stamp = max(stamp, Stamp(latest + 1))",
+        old="timestamp = max(timestamp, Timestamp(latest + 1))",
         new="pass",
         invariant="LateNews",
         experiment="late_news",

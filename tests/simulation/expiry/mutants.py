@@ -9,7 +9,7 @@ EXPIRY_MUTANTS: tuple[Mutant, ...] = (
         "model/crdt/expiry.py",
         "    if old.has_passed(wall_ms) or old.is_delete:\n",
         "    if old.has_passed(wall_ms):\n"
-        "        return old.merge(Expiry(dot, stamp, at_ms, permanent_cutoff=emptied_at))\n"
+        "        return old.merge(Expiry(dot, timestamp, at_ms, permanent_cutoff=emptied_at))\n"
         "    if old.is_delete:\n",
         "TtlsHold",
         experiment="expiry",
@@ -18,8 +18,8 @@ EXPIRY_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-delete-spares-increments-with-a-ttl",
         "model/crdt/mutations.py",
-        "    written = LwwRegister(write.dot, write.stamp, value)\n",
-        "    written = LwwRegister(write.dot, write.stamp, value)\n"
+        "    written = LwwRegister(write.dot, write.timestamp, value)\n",
+        "    written = LwwRegister(write.dot, write.timestamp, value)\n"
         "    if isinstance(entry, CounterEntry) and entry.expiry is not None:\n"
         "        return CounterEntry(written, entry.shards, entry.expiry)\n",
         "TtlsHold",

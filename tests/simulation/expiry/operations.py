@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from random import Random
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.expiry import NO_TTL
 from kvgossip.model.crdt.value import Value
@@ -115,7 +115,7 @@ def recording(
     group_commit = replica.group_commit
     # A write's timestamp exceeds those in the rows that it reads, even if a fast clock set them.
     inherited_ms = earlier[-1].stamp_ms_max if earlier else 0
-    stamp_ms_max = max(wall_ms, stamp_ms(group_commit.hlc.last), inherited_ms)
+    stamp_ms_max = max(wall_ms, timestamp_ms(group_commit.hlc.last), inherited_ms)
     operation = Operation(change, group_commit.writer.next_dot(), group_commit.clock, wall_ms, stamp_ms_max)
     yield operation
     # A request that was rejected or changed nothing has not used its dot.

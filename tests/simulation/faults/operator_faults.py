@@ -247,7 +247,9 @@ class OperatorFaults:
         def isolate_when_bootstrapping() -> None:
             if self._is_stopped() or self._cluster.scheduler.now_us >= deadline_us:
                 return
-            if any(node.replica is not None and DATA_INCOMPLETE in node.replica.troubles for node in group):
+            if any(
+                node.replica is not None and DATA_INCOMPLETE in node.replica.health_problems for node in group
+            ):
                 cleanup.add(self._network.isolate_group(group))
             else:
                 self._cluster.scheduler.after(SECOND // 1_000, isolate_when_bootstrapping)

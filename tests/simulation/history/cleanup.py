@@ -5,7 +5,7 @@ The simulator gives a healed cluster time to clean up, and polls ``find_leftover
 
 from collections.abc import Iterator, Sequence
 
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.history.policy import Policies, purge_key
@@ -56,7 +56,7 @@ class HistoryIsBounded(CleanupChecker):
         """Return True if ``node`` must treat this version as no longer current."""
         register = self._oracle.logical_row(node, key)
         if isinstance(register, LwwRegister):
-            current = VersionId(register.stamp, register.dot)
+            current = VersionId(register.timestamp, register.dot)
             return current > record.id and not self._has_missed_delete(node, key)
         if isinstance(register, MvRegister):
             return register.version_vector.covers(record.id.dot) and record.id.dot not in register.dots()
@@ -125,12 +125,13 @@ class PurgedValuesStayGone(CleanupChecker):
                 f"{record} of {key!r} after a purge" for record, _ in stored if _is_exposed(record, before)
             )
 
-    def _purged_before(self, node: str, key: Key) -> Stamp:
+    def _purged_before(self, node: str, key: Key) -> Timestamp:
         marker = self._oracle.disks[node].non_registers.get(purge_key(key))
-        return STAMP_ZERO if marker is None else marker.stamp
+        return TIMESTAMP_ZERO if marker is None else marker.timestamp
 
 
-def _is_exposed(record: Record, purged_before: Stamp) -> bool:
+def _is_exposed(record: Record, purged_before: Timestamp) -> bool:
     """Return True if ``record`` still has a value that the purge at ``purged_before`` should erase."""
-    # ``value_stamp`` is the time of the PUT that wrote the bytes, even if the record is of a later change.
-    return record.value_stamp < purged_before and record.value is not None and bool(record.value.body)
+    # ``value_timestamp`` is the time of the PUT that wrote the bytes, even if the record is of a later
+    # change.
+    return record.value_timestamp < purged_before and record.value is not None and bool(record.value.body)

@@ -12,7 +12,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.history.policy import decode_policy
 from kvgossip.model.history.record import (
@@ -131,7 +131,7 @@ def _content(operation: ClientWrite) -> tuple[bytes, str] | None:
 
 
 def _row_key(operation: ClientWrite) -> Key:
-    return record_key(operation.key, VersionId(operation.stamp, operation.dot), Source.WRITE)
+    return record_key(operation.key, VersionId(operation.timestamp, operation.dot), Source.WRITE)
 
 
 class PolicySnapshot:
@@ -259,9 +259,9 @@ class RetentionRules:
         bound is the version's own timestamp: it is a delete, history has been switched off, or it is unknown
         to ``Lineage``, which tracks only the writes of ``kv`` registers.
         """
-        written_ms, writes = stamp_ms(record.id.stamp), self._lineage.of_key(key)
+        written_ms, writes = timestamp_ms(record.id.timestamp), self._lineage.of_key(key)
         if record.value is None or self._policies.was_ever_disabled or record.id not in writes:
             return written_ms
-        times = [stamp_ms(other.stamp) for other in writes if other > record.id]
+        times = [timestamp_ms(other.timestamp) for other in writes if other > record.id]
         times.append(record.value.expires_ms)  # 0 if the value has no TTL
         return min((at_ms for at_ms in times if at_ms != 0), default=None)

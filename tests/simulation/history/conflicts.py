@@ -10,7 +10,7 @@ history is checked for false reports. The final read, after convergence, is also
 
 from collections.abc import Sequence
 
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.history.record import Record, Source, VersionId
 from kvgossip.model.ids import Key
 from kvgossip.replica.history.reader import Version, VersionState
@@ -98,8 +98,8 @@ class ConflictEvidence:
     def fully_recorded_writes(self) -> list[VersionId]:
         """Return the writes after the last one without a record, which may have replaced any earlier one."""
         unrecorded = self._writes.keys() - self._records.keys()
-        last_unrecorded_stamp = max((write_id.stamp for write_id in unrecorded), default=0)
-        return [write_id for write_id in self._writes if write_id.stamp > last_unrecorded_stamp]
+        last_unrecorded_stamp = max((write_id.timestamp for write_id in unrecorded), default=0)
+        return [write_id for write_id in self._writes if write_id.timestamp > last_unrecorded_stamp]
 
     def can_compare_values(self, first: VersionId, second: VersionId) -> bool:
         """Return False if an operator has purged a value that the comparison needs."""
@@ -126,8 +126,10 @@ def _may_lack_records_between(earlier: Record, later: Record) -> bool:
     The second case is: ``earlier`` is written, history is switched off, the key is deleted and collected,
     history is switched on, and ``later`` is written. The two records then name different policies.
     """
-    may_have_expired = stamp_ms(later.id.stamp) - stamp_ms(earlier.id.stamp) >= later.retention.keep_ms
+    may_have_expired = (
+        timestamp_ms(later.id.timestamp) - timestamp_ms(earlier.id.timestamp) >= later.retention.keep_ms
+    )
     has_policy_changed = earlier.retention.policy_dot != later.retention.policy_dot
     # A write that finds no row notes up to which timestamp versions may have been garbage-collected.
-    may_have_been_collected = earlier.id.stamp <= later.unknown_parents_until
+    may_have_been_collected = earlier.id.timestamp <= later.unknown_parents_until
     return may_have_expired or (has_policy_changed and may_have_been_collected)

@@ -67,7 +67,7 @@ class Lineage:
         for operation, outcome in zip(operations, outcomes, strict=False):
             key = operation.key
             if isinstance(outcome, Written) and key[0] == Kind.KV:
-                version = VersionId(outcome.stamp, outcome.dot)
+                version = VersionId(outcome.timestamp, outcome.dot)
                 had_row = key in current
                 parent = current[key] if had_row else self._last_applied_before(key, version, applied)
                 self._writes[key][version] = TracedWrite(operation, parent, had_row)
@@ -102,5 +102,5 @@ def _current_versions(group_commit: GroupCommit, writes: Sequence[Write]) -> dic
         if data is not None:
             entry = decode_entry(write.key, data)
             assert isinstance(entry, LwwRegister)
-            current[write.key] = VersionId(entry.stamp, entry.dot)
+            current[write.key] = VersionId(entry.timestamp, entry.dot)
     return current

@@ -26,7 +26,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
         "retention-counts-from-the-write",
         "replica/history/recorder.py",
         "return overwritten_ms",
-        "return stamp_ms(version.id.stamp)",
+        "return timestamp_ms(version.id.timestamp)",
         "HistoryIsComplete",
     ),
     _mutant(
@@ -39,7 +39,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     _mutant(
         "different-value-recorded-as-a-repeat",
         "replica/history/recorder.py",
-        " or not is_renewal(old_value, parent.stamp, new.value, new.id.stamp)",
+        " or not is_renewal(old_value, parent.timestamp, new.value, new.id.timestamp)",
         "",
         "HistoryIsComplete",
     ),
@@ -70,7 +70,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     _mutant(
         "gap-in-the-ancestry-ignored",
         "model/history/conflicts.py",
-        " and last_gap_end <= version.stamp",
+        " and last_gap_end <= version.timestamp",
         "",
         "ConflictsAreExact",
         experiment="history_gap",
@@ -94,7 +94,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     _mutant(
         "losing-write-never-expires",
         "model/history/entry_versions.py",
-        "return register.dot != version.dot and (is_seen or (register.stamp, register.dot) > version)",
+        "return register.dot != version.dot and (is_seen or (register.timestamp, register.dot) > version)",
         "return False",
         "HistoryIsBounded",
         experiment="history_conflict",
@@ -102,8 +102,8 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     _mutant(
         "purge-not-applied-on-the-disk",
         "replica/history/history_rows.py",
-        "return STAMP_ZERO if marker is None else marker.stamp",
-        "return STAMP_ZERO",
+        "return TIMESTAMP_ZERO if marker is None else marker.timestamp",
+        "return TIMESTAMP_ZERO",
         "PurgedValuesStayGone",
         experiment="history_purge",
     ),

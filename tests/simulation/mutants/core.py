@@ -159,8 +159,8 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "merge-keeps-the-older",
         "replica/merging/entry_stager.py",
-        "if summary is None or remote.stamp > summary.stamp:\n",
-        "if summary is None or remote.stamp < summary.stamp:\n",
+        "if summary is None or remote.timestamp > summary.timestamp:\n",
+        "if summary is None or remote.timestamp < summary.timestamp:\n",
         "NoUnseenLoss",
         experiment="crossing_writes",
     ),
@@ -184,8 +184,8 @@ CORE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "stamp-not-above-the-entry-replaced",
         "model/causality/hlc.py",
-        "return Stamp(max(last + 1, above + 1, wall_ms << LOGICAL_BITS))",
-        "return Stamp(max(last + 1, wall_ms << LOGICAL_BITS))",
+        "return Timestamp(max(last + 1, above + 1, wall_ms << LOGICAL_BITS))",
+        "return Timestamp(max(last + 1, wall_ms << LOGICAL_BITS))",
         "WritesSupersede",
         experiment="future_write",
     ),

@@ -30,7 +30,7 @@ MAJORITY_WRITE_MUTANTS = (
     Mutant(
         "deleted-collection-contests-nothing",
         _STAGER,
-        "expiry is not None and stamp < expiry.permanent_cutoff",
+        "expiry is not None and timestamp < expiry.permanent_cutoff",
         "False",
         _CHECKER,
         _HISTORIES,

@@ -49,8 +49,8 @@ MISSED_HORIZON_MUTANTS = (
     Mutant(
         "effective-horizon-shared",
         "replica/repair/anti_entropy.py",
-        "FrontierShare(latest.encode())",
-        "FrontierShare(horizon.encode())",
+        "HorizonShare(latest.encode())",
+        "HorizonShare(horizon.encode())",
         "Convergence",
         "responder_misses_combined_horizon",
     ),

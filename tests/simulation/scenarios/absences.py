@@ -10,7 +10,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key, make_key
 from kvgossip.replica.writes.operations import Change, Increment, Touch, Write
 from kvgossip.wire.codec import decode_frame, encode
-from kvgossip.wire.messages import FrontierShare, Hello, MemberMessage, RumorPush
+from kvgossip.wire.messages import Hello, HorizonShare, MemberMessage, RumorPush
 from tests.simulation.datatypes.cluster import ThreeNodeCluster
 from tests.simulation.world.checker import Violation
 
@@ -77,7 +77,7 @@ def horizon_precedes_late_writes(seed: int) -> None:
     cluster.apply(d, Increment(COUNTER, 1), Write(MEMBER, Value(b"")))
     cluster.at(30, away=[d])
     cluster.at(60, away=[d])
-    cluster.deliver_late(a, d, encode(FrontierShare(a.replica.horizon_state.effective.encode())))
+    cluster.deliver_late(a, d, encode(HorizonShare(a.replica.horizon_state.effective.encode())))
     cluster.at(61, away=[d])
     for frame in delayed:
         cluster.deliver_late(e, d, frame)

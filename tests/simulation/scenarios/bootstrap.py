@@ -18,8 +18,8 @@ from kvgossip.wire.codec import encode
 from kvgossip.wire.messages import (
     ExchangeOpen,
     ExchangeOpened,
-    FrontierShare,
     Hello,
+    HorizonShare,
     MemberMessage,
     RumorPush,
 )
@@ -216,7 +216,7 @@ class _Bootstrap(Script):
 
     def announce_horizon(self, sender: SimNode, receiver: SimNode) -> None:
         """Deliver a horizon without writes, which takes effect at once even on an empty node."""
-        share = FrontierShare(replace(INITIAL_HORIZON, number=INITIAL_HORIZON.number + 1).encode())
+        share = HorizonShare(replace(INITIAL_HORIZON, number=INITIAL_HORIZON.number + 1).encode())
         self.harness.cluster.deliver(sender.address, receiver.address, encode(share))
 
 

@@ -12,7 +12,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.wire.codec import decode
-from kvgossip.wire.messages import ExchangeMessage, ExchangeOpened, FrontierDraft, RumorPush
+from kvgossip.wire.messages import ExchangeMessage, ExchangeOpened, HorizonDraft, RumorPush
 from tests.simulation.checkers.counter_semantics import ChangesAddUp
 from tests.simulation.checkers.deletes import LiveValuesStay, NoResurrection
 from tests.simulation.checkers.sessions import WatchersSeeAll
@@ -61,7 +61,7 @@ def gc_round_awaits_writes(seed: int) -> None:
         harness.cluster.requests.write(node, key, None, None, lambda _: None)
     harness.run(REPLICATION_MS)
     script.sent.clear()
-    script.wait("a horizon is proposed", lambda: script.has_sent(FrontierDraft, *harness.nodes))
+    script.wait("a horizon is proposed", lambda: script.has_sent(HorizonDraft, *harness.nodes))
     harness.run(REPLICATION_MS)
     resume()
 

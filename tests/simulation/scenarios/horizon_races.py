@@ -281,7 +281,7 @@ class _Race(Script):
     def tell_horizon(self, sender: SimNode, *nodes: SimNode) -> None:
         """Deliver the announcement of the sender's latest horizon."""
         cluster = self.harness.cluster
-        share = encode(messages.FrontierShare(cluster.oracle.disks[sender.name].latest_horizon.encode()))
+        share = encode(messages.HorizonShare(cluster.oracle.disks[sender.name].latest_horizon.encode()))
         for node in nodes:
             cluster.deliver(sender.address, node.address, share)
         self.harness.run(COMMIT_MS)

@@ -58,7 +58,9 @@ class Script:
     def sees_problem(self, observer: SimNode, node: SimNode, problem: str) -> bool:
         """Return True if ``observer`` has a member record of ``node`` with this health problem."""
         views = observer.running.members(observer.now(self.harness.scheduler.now_us))
-        return any(view.member.peer == node.address and problem in view.member.troubles for view in views)
+        return any(
+            view.member.peer == node.address and problem in view.member.health_problems for view in views
+        )
 
     def has_sent(self, kinds: type | UnionType, first: SimNode, second: SimNode) -> bool:
         """Return True if ``sent`` has such a message between the two nodes, in either direction."""

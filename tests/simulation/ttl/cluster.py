@@ -10,7 +10,7 @@ A step is a client command at a node, such as ``b: INCR``, or one of these:
 from functools import cache, reduce
 from typing import NamedTuple
 
-from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.hlc import timestamp_at
 from kvgossip.model.crdt.expiry import NO_TTL
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId, is_element
@@ -137,7 +137,7 @@ class Cluster(NamedTuple):
         for index in indexes:
             observed |= members[index].observed
             hlc_ms = max(hlc_ms, members[index].hlc_ms, self._wall_ms(index))
-        hlc = max(stamp_at(hlc_ms), *[members[index].node.hlc for index in indexes])
+        hlc = max(timestamp_at(hlc_ms), *[members[index].node.hlc for index in indexes])
         for index in indexes:
             node = members[index].node
             members[index] = Member(Node(node.writer, rows, hlc, node.dot_counter), observed, hlc_ms)

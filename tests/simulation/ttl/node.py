@@ -13,7 +13,7 @@ from random import Random
 from typing import NamedTuple
 
 from kvgossip.config import Tuning
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.entry import merge_entries, sweep_entry
 from kvgossip.model.crdt.expiry import NO_TTL, CollectionExpiry
@@ -50,7 +50,7 @@ _decode = lru_cache(_CACHE_SIZE)(decode_entry)
 class Node(NamedTuple):
     writer: ReplicaId
     rows: Rows = ()
-    hlc: Stamp = STAMP_ZERO
+    hlc: Timestamp = TIMESTAMP_ZERO
     dot_counter: int = 0
 
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
@@ -94,9 +94,9 @@ class ClientWrite:
         return self.written.dot
 
     @property
-    def stamp(self) -> Stamp:
+    def timestamp(self) -> Timestamp:
         assert self.written is not None
-        return self.written.stamp
+        return self.written.timestamp
 
     def __str__(self) -> str:
         action = "delete" if self.value is None else f"put {self.value.body[:12]!r}"

@@ -6,7 +6,7 @@ tombstone over value, then the bytes of the value.
 """
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.crdt.entry import Entry, merge_entries
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
@@ -25,21 +25,23 @@ def merge_registers(local: Register | None, remote: Register) -> Register:
     return as_register(merge_entries(local, remote))
 
 
-def kv_rank(dot: Dot, stamp: Stamp, value: Value | None) -> Rank:
+def kv_rank(dot: Dot, timestamp: Timestamp, value: Value | None) -> Rank:
     """Return the sort key of a write. The greater rank wins."""
     body = Value(b"") if value is None else value
-    return (stamp, dot.writer, value is None, body.body, body.content_type, body.expires_ms, dot.counter)
+    return (timestamp, dot.writer, value is None, body.body, body.content_type, body.expires_ms, dot.counter)
 
 
 def entry_rank(entry: LwwRegister) -> Rank:
-    return kv_rank(entry.dot, entry.stamp, entry.value)
+    return kv_rank(entry.dot, entry.timestamp, entry.value)
 
 
 def has_regressed(old: Register | None, new: LwwRegister) -> bool:
     return isinstance(old, LwwRegister) and entry_rank(new) < entry_rank(old)
 
 
-def contains_or_supersedes(entry: Register | None, dot: Dot, stamp: Stamp, value: Value | None) -> bool:
+def contains_or_supersedes(
+    entry: Register | None, dot: Dot, timestamp: Timestamp, value: Value | None
+) -> bool:
     """Return True if ``entry`` contains this write or a later one.
 
     For ``mv`` keys, this checks only that the version vector covers the dot. ``Causality`` decides whether
@@ -48,5 +50,5 @@ def contains_or_supersedes(entry: Register | None, dot: Dot, stamp: Stamp, value
     if entry is None:
         return False
     if isinstance(entry, LwwRegister):
-        return entry_rank(entry) >= kv_rank(dot, stamp, value)
+        return entry_rank(entry) >= kv_rank(dot, timestamp, value)
     return entry.version_vector.covers(dot)

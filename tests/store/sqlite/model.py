@@ -8,7 +8,7 @@ from random import Random
 from shutil import copytree
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import key_hash
@@ -63,7 +63,7 @@ class Pair:
                     changes.append(removal(self.model, name))
                     continue
                 body = Value(rng.randbytes(rng.choice([8, 8, 8, 50, 50, 300] * 8 + [5_000])))
-                entry = LwwRegister(Dot(ReplicaId(1), 1), Stamp(rng.randrange(1, 99)), body)
+                entry = LwwRegister(Dot(ReplicaId(1), 1), Timestamp(rng.randrange(1, 99)), body)
                 changes.append(change(self.model, name, encode_entry(entry)))
                 changes[-1].old_gc_deadline = old.gc_deadline if old else 0
                 changes[-1].gc_deadline = rng.choice([0, 1, 2, 3, TOMBSTONE_BIT + 1])

@@ -21,7 +21,7 @@ from kvgossip.api.routes import table
 from kvgossip.cli.main import main
 from kvgossip.config import SIBLINGS_MAX
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
@@ -501,7 +501,7 @@ def test_rewind_of_another_cluster_requires_the_flag(
 def merged_register(count: int, size: int) -> MvRegister:
     """Return a register with ``count`` concurrent siblings, as merges can produce."""
     siblings = [
-        Sibling(Dot(ONE, number), Stamp(number << 16), Value(b"%d " % number + bytes(size)))
+        Sibling(Dot(ONE, number), Timestamp(number << 16), Value(b"%d " % number + bytes(size)))
         for number in range(1, count + 1)
     ]
     return MvRegister(VersionVector({ONE: ((1, count),)}), tuple(siblings))

@@ -181,7 +181,7 @@ def test_an_import_writes_only_what_differs_and_says_so(
 ) -> None:
     fill(server)
     saved = export(server)
-    stamp = server.get("/v1/kv/flags/b").headers["kv-stamp"]
+    timestamp = server.get("/v1/kv/flags/b").headers["kv-stamp"]
     server.put("/v1/kv/flags/a", b"changed")
     changed = state(server)
     assert run_import(server, saved, "--dry-run") == ExitCode.OK
@@ -192,7 +192,7 @@ def test_an_import_writes_only_what_differs_and_says_so(
     assert run_import(server, saved) == ExitCode.OK
     assert capfd.readouterr().out == "put 1 key; 4 unchanged\n"
     assert server.get("/v1/kv/flags/a").body == b"1"
-    assert server.get("/v1/kv/flags/b").headers["kv-stamp"] == stamp
+    assert server.get("/v1/kv/flags/b").headers["kv-stamp"] == timestamp
 
 
 def test_batch_get_results_can_be_imported(

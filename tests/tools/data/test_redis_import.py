@@ -161,11 +161,11 @@ def test_a_second_run_writes_nothing(
         source.pexpire(name, HOUR_MS)
     assert run()[:2] == (ExitCode.OK, "copied 52 keys (50 strings, 1 hash, 1 set)\n")
     assert (count(server, "map", "large"), count(server, "set", "set")) == (100, 200)
-    stamps = get(server, "key0")["stamp"], get(server, "large", field="f0")["stamp"]
+    timestamps = get(server, "key0")["stamp"], get(server, "large", field="f0")["stamp"]
     assert run()[:2] == (ExitCode.OK, "copied 0 keys; 52 unchanged\n")
     source.hset("large", "f50", "new")
     assert run()[:2] == (ExitCode.OK, "copied 1 key (1 hash); 51 unchanged\n")
-    assert (get(server, "key0")["stamp"], get(server, "large", field="f0")["stamp"]) == stamps
+    assert (get(server, "key0")["stamp"], get(server, "large", field="f0")["stamp"]) == timestamps
 
 
 def test_a_later_run_updates_ttls_and_deletes_nothing(

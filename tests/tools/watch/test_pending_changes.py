@@ -38,7 +38,7 @@ def test_changed_values_types_and_keys_are_reported(tracker: ChangeTracker) -> N
 
 
 def test_ttl_renewal_is_not_reported(tracker: ChangeTracker) -> None:
-    put(tracker, "a", "1", etag="2", stamp="2", expires_ms=2)
+    put(tracker, "a", "1", etag="2", timestamp="2", expires_ms=2)
     assert tracker.take_changed() is None
     assert tracker.events is not None
     assert tracker.events["a"]["expires_ms"] == 2, "the latest event is still kept"

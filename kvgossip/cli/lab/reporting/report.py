@@ -71,7 +71,7 @@ _STALL_NOTE = "A stall is the longest time in the transfer in which no missing w
 _LATENCIES = ("replication_p50_ms", "replication_p99_ms")
 _REDUNDANCY = ("duplicates_per_write", "duplicates_per_write_per_node")
 
-_Column = tuple[str, str, Callable[[float], str]]
+type _Column = tuple[str, str, Callable[[float], str]]
 """A heading, the name of a metric, and the function that formats it."""
 
 

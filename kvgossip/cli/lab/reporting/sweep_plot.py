@@ -40,7 +40,7 @@ MARK_INCHES = 0.16
 _MARKERS = "os^Dv<>PXh"
 _DASHES = ("-", "--", "-.", ":")
 
-Point = tuple[Mapping[str, str], Sequence[Figures]]
+type Point = tuple[Mapping[str, str], Sequence[Figures]]
 """One scenario of a sweep: the value of each varied parameter, and the metrics of each run."""
 
 

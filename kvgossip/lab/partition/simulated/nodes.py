@@ -14,7 +14,7 @@ from kvgossip.lab.sim.driver import Driver
 from kvgossip.lab.sim.hosts import EPOCH_MS, draw_commit_delays_us
 from kvgossip.lab.sim.scheduler import MS, SECOND
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import LOGICAL_BITS, Stamp
+from kvgossip.model.causality.hlc import LOGICAL_BITS, Timestamp
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.entry import live_values
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -117,9 +117,9 @@ class SimulatedNode(Driver):
         values = (() if entry is None else live_values(entry, wall_ms) for entry in entries)
         return [digests_of([value.body for value in each]) for each in values]
 
-    async def write(self, operation: PlannedWrite) -> tuple[Dot, Stamp]:
+    async def write(self, operation: PlannedWrite) -> tuple[Dot, Timestamp]:
         (written,) = await self._write([(operation.name, operation.body)])
-        return written.dot, written.stamp
+        return written.dot, written.timestamp
 
     async def put(self, key: str, body: bytes) -> None:
         await self._write([(TypedKey(Kind.KV, key), body)])
@@ -128,11 +128,11 @@ class SimulatedNode(Driver):
         """Store new keys on every disk at once. Gossiping them would cost more than the rest of a run."""
         while any(node.is_committing for node in self.cluster):
             await asyncio.sleep(0.001)
-        seed, stamp, changes = SECRET.digest_seed, Stamp((EPOCH_MS - 1) << LOGICAL_BITS), []
+        seed, timestamp, changes = SECRET.digest_seed, Timestamp((EPOCH_MS - 1) << LOGICAL_BITS), []
         for name, body in values:
             self._loaded_count += 1
             key = _key_of(name)
-            data = encode_entry(LwwRegister(Dot(LOADER, self._loaded_count), stamp, Value(body)))
+            data = encode_entry(LwwRegister(Dot(LOADER, self._loaded_count), timestamp, Value(body)))
             changes.append(
                 RowChange(key, key_hash(seed, key), entry_digest(seed, key, data), data, old_digest=None)
             )

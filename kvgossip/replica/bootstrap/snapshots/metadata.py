@@ -7,13 +7,13 @@ identity, the members and the account mode, belong to one node, and the receiver
 from collections.abc import Callable, Mapping
 
 from kvgossip.errors import EncodingError
-from kvgossip.model.causality.hlc import Stamp, observe_stamp
+from kvgossip.model.causality.hlc import Timestamp, observe_timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_clock, encode_clock
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.replica.gc.horizon_state import META_GC_HORIZON, META_LATEST_GC_HORIZON, GcHorizonState
 from kvgossip.replica.writes.clock_omissions import META_OMISSIONS
-from kvgossip.replica.writes.group_commit import META_STAMP, GroupCommit
+from kvgossip.replica.writes.group_commit import META_TIMESTAMP, GroupCommit
 from kvgossip.replica.writes.metadata import (
     META_CLOCK,
     META_CLOCK_BASE,
@@ -59,11 +59,13 @@ def plan_ingestion(
     heard = horizon_state.latest
     is_behind = heard.id > horizon.id
     # As in a merge, a timestamp that is too far ahead does not advance the HLC.
-    source_stamp = Stamp(int.from_bytes(received.get(META_STAMP, b"")))
-    stamp = observe_stamp(group_commit.hlc.last, source_stamp, wall_ms=wall_ms, drift_ms_max=drift_ms_max)
+    source_timestamp = Timestamp(int.from_bytes(received.get(META_TIMESTAMP, b"")))
+    timestamp = observe_timestamp(
+        group_commit.hlc.last, source_timestamp, wall_ms=wall_ms, drift_ms_max=drift_ms_max
+    )
     return {
         **{name: received[name] for name in (META_TYPES, META_HISTORY) if name in received},
-        META_STAMP: max(stamp, horizon.stable_stamp).to_bytes(8),
+        META_TIMESTAMP: max(timestamp, horizon.stable_timestamp).to_bytes(8),
         META_CLOCK: encode_clock(NodeClock()),
         META_CLOCK_BASE: encode_clock(clock),
         META_OMISSIONS: encode_clock(omissions),

@@ -66,9 +66,9 @@ def order_receivers(members: Sequence[ZoneMember], writer: Address, *, is_large:
     Rendezvous hashing spreads the writers over the healthy members, and moves few when one comes or goes.
     """
     addresses = [member.address for member in members]
-    fit = [member.address for member in members if member.is_bootstrapped and member.is_healthy]
-    if fit and (is_large or len(members) > GATEWAY_ONLY_MEMBERS_MAX):
-        preferred = max(fit, key=lambda address: xxh3_64_intdigest(f"{writer} {address}".encode()))
+    healthy = [member.address for member in members if member.is_bootstrapped and member.is_healthy]
+    if healthy and (is_large or len(members) > GATEWAY_ONLY_MEMBERS_MAX):
+        preferred = max(healthy, key=lambda address: xxh3_64_intdigest(f"{writer} {address}".encode()))
         addresses.sort(key=lambda address: address != preferred)
     return addresses
 
@@ -119,7 +119,7 @@ class ZoneReceivers:
         return None if self._probing is None else self._probing.deadline_ms
 
     def set_members(self, members: Sequence[Address], standbys: Sequence[Address]) -> None:
-        """``standbys`` are the members that are fit to replace a receiver that is merely late."""
+        """``standbys`` are the members that may replace a receiver that is merely late."""
         self.members, self._standbys = members, standbys
         self._avoided_until_ms = {a: ms for a, ms in self._avoided_until_ms.items() if a in members}
 
@@ -135,8 +135,8 @@ class ZoneReceivers:
     def choose_standbys(self, receiver: Address, now_ms: int) -> list[Address]:
         """Return a few members that could replace ``receiver``, and have not been replaced themselves."""
         avoided = self._avoided_until_ms
-        fit = [a for a in self._standbys if a != receiver and avoided.get(a, now_ms) <= now_ms]
-        return fit[: PROBED_MAX - 1]
+        healthy = [a for a in self._standbys if a != receiver and avoided.get(a, now_ms) <= now_ms]
+        return healthy[: PROBED_MAX - 1]
 
     def prefer(self, responders: Container[Address], now_ms: int) -> None:
         """Avoid every member that ranks ahead of the best responder, so that ``choose`` returns it."""

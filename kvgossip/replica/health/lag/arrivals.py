@@ -10,7 +10,7 @@ counts as the write that the node missed.
 
 from collections.abc import Iterable
 
-from kvgossip.model.causality.hlc import LOGICAL_BITS, STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import LOGICAL_BITS, TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
@@ -28,33 +28,33 @@ def arrival_lags_ms(rows: Iterable[StagedRow], applied: NodeClock, wall_ms: int)
             continue
         # The common case needs no lookup, because an expiry never leaves a value in such a register.
         if type(entry) is LwwRegister and entry.value is not None:
-            stamp = entry.stamp if entry.touch is None else entry.last_stamp
-        elif not (stamp := _latest_new_stamp(entry, applied)):
+            timestamp = entry.timestamp if entry.touch is None else entry.last_timestamp
+        elif not (timestamp := _latest_new_timestamp(entry, applied)):
             continue
-        lag_ms = wall_ms - (stamp >> LOGICAL_BITS)
+        lag_ms = wall_ms - (timestamp >> LOGICAL_BITS)
         lags_ms.append(lag_ms if lag_ms > 0 else 0)
     return lags_ms
 
 
-def _latest_new_stamp(entry: Entry, applied: NodeClock) -> Stamp:
-    """Return the timestamp of the latest write or TTL change that ``applied`` lacks, or ``STAMP_ZERO``."""
-    latest = STAMP_ZERO
+def _latest_new_timestamp(entry: Entry, applied: NodeClock) -> Timestamp:
+    """Return the timestamp of the latest write or TTL change that ``applied`` lacks, or else zero."""
+    latest = TIMESTAMP_ZERO
     if isinstance(entry, LwwRegister):
         if entry.touch is not None and not applied.covers(entry.touch.dot):
-            return entry.last_stamp
-        return latest if applied.covers(entry.dot) else entry.stamp
+            return entry.last_timestamp
+        return latest if applied.covers(entry.dot) else entry.timestamp
     if isinstance(entry, MvRegister):
         for sibling in entry.siblings:
-            if sibling.stamp > latest and not applied.covers(sibling.dot):
-                latest = sibling.stamp
+            if sibling.timestamp > latest and not applied.covers(sibling.dot):
+                latest = sibling.timestamp
         return latest
     if isinstance(entry, CounterEntry):
         if entry.register is not None:
-            latest = _latest_new_stamp(entry.register, applied)
+            latest = _latest_new_timestamp(entry.register, applied)
         for shard in entry.shards:
-            if shard.stamp > latest and not applied.covers(shard.dot):
-                latest = shard.stamp
+            if shard.timestamp > latest and not applied.covers(shard.dot):
+                latest = shard.timestamp
     expiry = entry.expiry
-    if expiry is not None and expiry.stamp > latest and not applied.covers(expiry.dot):
-        return expiry.stamp
+    if expiry is not None and expiry.timestamp > latest and not applied.covers(expiry.dot):
+        return expiry.timestamp
     return latest

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from kvgossip.config import Tuning
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.hlc import timestamp_ms
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.member import Member
 from kvgossip.replica.bootstrap.bootstrap_peers import BOOTSTRAP_PROBLEMS
@@ -234,7 +234,7 @@ class LagMeter:
 
     def _sample_stalls(self, now_ms: int) -> None:
         # Peers avoid a node with a problem of its own, such as a full disk, so they are not to blame then.
-        is_receptive = BOOTSTRAP_PROBLEMS.issuperset(self._table.local_member.troubles)
+        is_receptive = BOOTSTRAP_PROBLEMS.issuperset(self._table.local_member.health_problems)
         self._stalls.sample_transfers(self._chunk_fetcher.missing_bytes(), now_ms)
         self._stalls.sample(
             list(filter(self._table.watches, self._table.expected_members())) if is_receptive else [],
@@ -271,7 +271,9 @@ class LagMeter:
         """
         if self._read_bootstrap_phase() is BootstrapPhase.COPYING:
             return max([self._exchange_row_count, *(member.entries for member in self._members().values())])
-        return max((peer.member.entries for peer in self._table.watched() if peer.member.is_fit), default=0)
+        return max(
+            (peer.member.entries for peer in self._table.watched() if peer.member.is_healthy), default=0
+        )
 
 
 def _estimate_missing(lower_bound: int, backlogs: list[int | None]) -> int | None:
@@ -294,7 +296,7 @@ def _fraction_older(rows: list[StagedRow], wall_ms: int) -> float:
 
 
 def _is_older(row: StagedRow | None, wall_ms: int) -> bool:
-    return row is not None and row.entry is not None and stamp_ms(row.entry.last_stamp) < wall_ms
+    return row is not None and row.entry is not None and timestamp_ms(row.entry.last_timestamp) < wall_ms
 
 
 # -- the report

@@ -201,7 +201,7 @@ class StallDetector:
             progress = self._peers[address]
             clock_total = unattributed + clock.max_counter(member.replica)
             # Once stalled, the data is still missing when the peer's clients stop writing.
-            may_have_more = member.root != root and member.is_fit
+            may_have_more = member.root != root and member.is_healthy
             is_owed = may_have_more and (address in self.stalls or is_ahead(member))
             if not is_owed or clock_total != progress.clock_total:
                 progress.advanced_ms, progress.clock_total = now_ms, clock_total

@@ -290,5 +290,5 @@ def _may_be_border(peer: TrackedMember) -> bool:
 
 def _rank(member: Member) -> tuple[bool, bool, Address]:
     """The order in which a zone's gateway is chosen, so that the gateway is part of the border."""
-    lacks_copy = bool(member.troubles) and causes(member.troubles, Reaction.LACKS_COPY)
-    return lacks_copy, not member.is_fit, member.peer
+    lacks_copy = bool(member.health_problems) and causes(member.health_problems, Reaction.LACKS_COPY)
+    return lacks_copy, not member.is_healthy, member.peer

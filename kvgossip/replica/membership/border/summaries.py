@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sequence
 from math import ceil
 from statistics import median_low
 
-from kvgossip.config import STAMP_MS_MAX, Tuning
+from kvgossip.config import TIMESTAMP_MS_MAX, Tuning
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.replica.clocks.clock_skew import ClockOffsets
 from kvgossip.replica.interface.outbox import Outbox
@@ -86,7 +86,7 @@ class ZoneSummaries:
         for peer in self._table.layout.live.get(zone, ()):
             # Only a probe or a summary brings a member's time, so other frames do not count here.
             run_ms, offset_ms = peer.heard_indirectly_ms, self._offsets.estimate_ms(peer.member.replica)
-            if run_ms is None or offset_ms is None or not 0 <= wall_ms + offset_ms <= STAMP_MS_MAX:
+            if run_ms is None or offset_ms is None or not 0 <= wall_ms + offset_ms <= TIMESTAMP_MS_MAX:
                 unknown.append(peer.member.replica)
             else:
                 times_ms[peer.member.replica], oldest_ms = wall_ms + offset_ms, min(oldest_ms, run_ms)

@@ -49,7 +49,7 @@ CLONES_GREETED_MAX = 4
 Usually there are none. There are one or two while clones of a data directory have yet to detect each other.
 """
 
-ReadMaxCounter = Callable[[ReplicaId], int]
+type ReadMaxCounter = Callable[[ReplicaId], int]
 """Returns the highest dot counter that this node has seen from a replica."""
 
 

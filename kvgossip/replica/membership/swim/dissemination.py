@@ -34,7 +34,7 @@ RECORD_FIXED_BYTES = 150
 QUEUED_MEMBERS_MAX = 1_024
 """The most members with queued updates. Beyond that the oldest are dropped and left to state sync."""
 
-ChooseAddresses = Callable[[int], Sequence[Address]]
+type ChooseAddresses = Callable[[int], Sequence[Address]]
 """Returns the addresses of the given number of random live members."""
 
 
@@ -156,7 +156,7 @@ def item_bytes(item: MemberRecord | Claim) -> int:
 
 def record_bytes(member: Member) -> int:
     """Return an upper bound on the encoded size of a record, allowing 3 bytes of header per string."""
-    texts = (member.name, member.peer, member.api, member.software, member.zone, *member.troubles)
+    texts = (member.name, member.peer, member.api, member.software, member.zone, *member.health_problems)
     tags = [text for tag in member.tags for text in tag]
     redis_bytes = 0 if member.redis is None else member.redis.size_bytes
     return RECORD_FIXED_BYTES + redis_bytes + sum(len(text.encode()) + 3 for text in (*texts, *tags))

@@ -499,7 +499,7 @@ def _row_hash(member: Member, claim: MemberClaim) -> int:
 def _stable_hash(member: Member, claim: MemberClaim) -> int:
     row = _ROW.pack(member.replica, claim.generation, member.accounts_digest, claim.incarnation, claim.state)
     tags = (text for tag in member.tags for text in tag)
-    texts = "\n".join((member.peer, member.api, *tags, *member.troubles))
+    texts = "\n".join((member.peer, member.api, *tags, *member.health_problems))
     return xxh3_64_intdigest(row + texts.encode(), member.account_mode)
 
 

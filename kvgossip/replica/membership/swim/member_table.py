@@ -308,8 +308,8 @@ class MemberTable(MemberRows):
     def _apply_newer_record(self, peer: TrackedMember, member: Member) -> None:
         # Report and gossip only changes to persisted fields, health or the Redis port, not to load metrics.
         old = peer.member
-        is_notable = member.differs_durably(old) or (member.troubles, member.redis) != (
-            old.troubles,
+        is_notable = member.differs_durably(old) or (member.health_problems, member.redis) != (
+            old.health_problems,
             old.redis,
         )
         if member.is_restart_of(peer.member):
@@ -378,6 +378,9 @@ class MemberTable(MemberRows):
 
 def _is_role_change(old: Member, new: Member) -> bool:
     """Return True if the tag of inner members is the only notable difference."""
-    if {*old.tags} ^ {*new.tags} != {INNER_TAG} or (old.troubles, old.redis) != (new.troubles, new.redis):
+    if {*old.tags} ^ {*new.tags} != {INNER_TAG} or (old.health_problems, old.redis) != (
+        new.health_problems,
+        new.redis,
+    ):
         return False
     return not replace(new, tags=old.tags).differs_durably(old)

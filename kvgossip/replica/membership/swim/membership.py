@@ -88,7 +88,7 @@ class Membership:
 
     def sample_healthy(self) -> TrackedMember | None:
         """Return a live member without a health problem, chosen uniformly from all zones on each call."""
-        healthy = [peer for peer in self.table.live() if peer.member.is_fit]
+        healthy = [peer for peer in self.table.live() if peer.member.is_healthy]
         return self._rng.choice(healthy) if healthy else None
 
     def successors(self) -> dict[ReplicaId, ReplicaId]:

@@ -32,7 +32,7 @@ SILENT_TIMEOUTS = 2
 RECONNECT_TIMEOUTS = 2
 """Once a zone is back, a failing gateway gets this many times ``exchange_timeout_ms`` to reach it."""
 
-ScheduleExchange = Callable[[Address, int], None]
+type ScheduleExchange = Callable[[Address, int], None]
 """Schedules an exchange with a peer for a certain time, without starting it."""
 
 

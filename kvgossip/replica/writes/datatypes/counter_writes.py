@@ -1,6 +1,6 @@
 """Writes to counters: increments, and a PUT or DELETE that replaces a counter."""
 
-from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, stamp_ms
+from kvgossip.model.causality.hlc import TIMESTAMP_MAX, TIMESTAMP_ZERO, timestamp_ms
 from kvgossip.model.crdt.counter import COUNTER_VALUE_MAX, EMPTY_COUNTER, CounterEntry, Register
 from kvgossip.model.crdt.counter_shards import sum_live_increments, with_increment
 from kvgossip.model.crdt.expiry import NO_TTL
@@ -68,7 +68,7 @@ def stage_increment(
             increment.amount,
             total,
             written.dot,
-            written.stamp,
+            written.timestamp,
             written.etag,
             written.created,
             written.expires_ms,
@@ -101,10 +101,10 @@ def try_stage_increment(
     if not isinstance(old, CounterEntry) or old.register is not None:
         return None  # the key was also written by a PUT or DELETE
 
-    stamp = group_commit.hlc.next(now, above=STAMP_ZERO if old_data is None else old.stamp)
-    expiry, cutoff, expires_ms = old.expiry, STAMP_ZERO, NO_TTL
+    timestamp = group_commit.hlc.next(now, above=TIMESTAMP_ZERO if old_data is None else old.timestamp)
+    expiry, cutoff, expires_ms = old.expiry, TIMESTAMP_ZERO, NO_TTL
     if expiry is not None:
-        if expiry.has_passed(max(now.wall_ms, stamp_ms(stamp))):
+        if expiry.has_passed(max(now.wall_ms, timestamp_ms(timestamp))):
             return None
         # The current TTL is still running, but an earlier one may have run out, at ``previously_emptied_at``.
         cutoff, expires_ms = expiry.previously_emptied_at, expiry.at_ms
@@ -114,11 +114,11 @@ def try_stage_increment(
         return None  # a new counter gets a new TTL
     current = current or 0
     total = current + amount
-    if stamp > STAMP_MAX or max(abs(current), abs(total)) > COUNTER_VALUE_MAX:
+    if timestamp > TIMESTAMP_MAX or max(abs(current), abs(total)) > COUNTER_VALUE_MAX:
         return None
 
     dot = group_commit.writer.next_dot()
-    shards = with_increment(old.shards, dot, stamp, amount, cutoff=cutoff)
+    shards = with_increment(old.shards, dot, timestamp, amount, cutoff=cutoff)
     entry = CounterEntry(None, shards, expiry)
     data = encode_entry(entry)
     summary = None
@@ -129,12 +129,12 @@ def try_stage_increment(
 
     group_commit.stage_own_dot(dot)
     digest = group_commit.stage_entry(key, entry, data, replaced=summary, source=None, is_local_write=True)
-    group_commit.hlc.use(stamp, now)
+    group_commit.hlc.use(timestamp, now)
     group_commit.formats.mark_extended_types()
     # An ETag is the digest of the row, except that it must not depend on changes of the TTL.
     etag = format_digest(digest) if expiry is None else etag_of(group_commit, key, entry, data, now)
     context, is_unrecorded = None, False  # the fields' defaults
-    return Written(dot, stamp, etag, created, context, total, expires_ms, is_unrecorded, 0)
+    return Written(dot, timestamp, etag, created, context, total, expires_ms, is_unrecorded, 0)
 
 
 def _add(value: Value | None, amount: int) -> int | Rejected:
@@ -161,7 +161,7 @@ def _replay_increment(original: IdempotencyRecord, retry: Increment) -> Written 
         return Rejected(RejectReason.KEY_REUSED, detail)
     return Written(
         original.dot,
-        original.stamp,
+        original.timestamp,
         original.etag,
         created=original.created,
         context=None,
@@ -177,6 +177,6 @@ def _shard_count(entry: Register | CounterEntry | None) -> int:
 def _stage_idempotency_record(idempotency_row: KeyState, record: IdempotencyRecord, now: Now) -> None:
     event = idempotency_row.next_write_event()
     idempotency_row.stage(
-        LwwRegister(event.dot, event.stamp, Value(record.encode(), "", now.wall_ms + IDEMPOTENCY_TTL_MS)),
+        LwwRegister(event.dot, event.timestamp, Value(record.encode(), "", now.wall_ms + IDEMPOTENCY_TTL_MS)),
         event,
     )

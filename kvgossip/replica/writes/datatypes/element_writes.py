@@ -10,10 +10,10 @@ The TTL of the whole collection is in a separate row, and affects deletes in two
 
 from kvgossip.config import ENTRY_BYTES_MAX
 from kvgossip.errors import CorruptRowError, EncodingError
-from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO
+from kvgossip.model.causality.hlc import TIMESTAMP_MAX, TIMESTAMP_ZERO
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import visible_value
-from kvgossip.model.crdt.expiry import NO_TTL, stamp_before_expiry
+from kvgossip.model.crdt.expiry import NO_TTL, timestamp_before_expiry
 from kvgossip.model.crdt.mutations import write_element, write_lww
 from kvgossip.model.crdt.mv_register import Sibling
 from kvgossip.model.crdt.value import Value
@@ -27,7 +27,7 @@ from kvgossip.replica.writes.datatypes.key_state import (
     KeyState,
     find_collection_expiry,
     has_elements,
-    next_write_stamp,
+    next_write_timestamp,
 )
 from kvgossip.replica.writes.datatypes.ttl_writes import stage_collection_ttl
 from kvgossip.replica.writes.group_commit import GroupCommit
@@ -64,39 +64,41 @@ def try_stage_element_write(
     """The fast path for an element that is new, or has a single sibling without a TTL of its own."""
     key, value = write.key, write.value
 
-    old_stamp, had_value, old_row = STAMP_ZERO, False, None
+    old_timestamp, had_value, old_row = TIMESTAMP_ZERO, False, None
     if old_data is not None:
         sibling = peek_sibling(old_data)
         # While the GC index is being rebuilt, the old row may not be indexed under the derived deadline.
         if sibling is None or not group_commit.gc_index.is_complete:
             return None
-        _, old_stamp, had_value = sibling
+        _, old_timestamp, had_value = sibling
         old_digest = entry_digest(group_commit.digest_seed, key, old_data)
-        old_deadline = NEVER if had_value else tombstone_deadline(old_stamp)
-        old_row = RowSummary(old_digest, old_stamp, old_deadline)
+        old_deadline = NEVER if had_value else tombstone_deadline(old_timestamp)
+        old_row = RowSummary(old_digest, old_timestamp, old_deadline)
     collection = collection_of(key)
     expiry = find_collection_expiry(group_commit, collection, prefetched)
     if value is None and (not had_value or expiry is not None):
         return None  # the DELETE may change nothing, or may have to clear the TTL of an emptied collection
 
     dot = group_commit.writer.next_dot()
-    stamp = next_write_stamp(group_commit, now, old_stamp, expiry)
+    timestamp = next_write_timestamp(group_commit, now, old_timestamp, expiry)
     if expiry is None:
-        was_live, stored_stamp = had_value, stamp
+        was_live, stored_timestamp = had_value, timestamp
     else:
         # The old value may have expired with its collection.
-        was_live = had_value and old_stamp >= expiry.read_cutoff(now.wall_ms)
+        was_live = had_value and old_timestamp >= expiry.read_cutoff(now.wall_ms)
         # The row is backdated if it would otherwise survive the expiry. The HLC and the response keep
-        # ``stamp``.
-        replaced_stamp = old_stamp if had_value else STAMP_ZERO
-        stored_stamp = stamp_before_expiry(expiry, stamp, replaced=replaced_stamp, wall_ms=now.wall_ms)
-    entry, data = overwrite_element(old_data, Sibling(dot, stored_stamp, value))
-    if stamp > STAMP_MAX or len(data) > ENTRY_BYTES_MAX:
+        # ``timestamp``.
+        replaced_timestamp = old_timestamp if had_value else TIMESTAMP_ZERO
+        stored_timestamp = timestamp_before_expiry(
+            expiry, timestamp, replaced=replaced_timestamp, wall_ms=now.wall_ms
+        )
+    entry, data = overwrite_element(old_data, Sibling(dot, stored_timestamp, value))
+    if timestamp > TIMESTAMP_MAX or len(data) > ENTRY_BYTES_MAX:
         return None
 
     group_commit.stage_own_dot(dot)
     digest = group_commit.stage_entry(key, entry, data, replaced=old_row, source=None, is_local_write=True)
-    group_commit.hlc.use(stamp, now)
+    group_commit.hlc.use(timestamp, now)
     if not group_commit.formats.has_extended_types:
         group_commit.formats.mark_extended_types()
     if value is not None:  # the next check of whether the collection is empty starts at this element
@@ -104,7 +106,7 @@ def try_stage_element_write(
     created = not was_live
     etag = format_digest(digest)
     context, counter_value, expires_ms, is_unrecorded = None, None, NO_TTL, False  # the fields' defaults
-    return Written(dot, stamp, etag, created, context, counter_value, expires_ms, is_unrecorded, 0)
+    return Written(dot, timestamp, etag, created, context, counter_value, expires_ms, is_unrecorded, 0)
 
 
 def _stage_value(state: KeyState, value: Value | None) -> Written | Rejected:
@@ -149,5 +151,5 @@ def _may_reappear(state: KeyState) -> bool:
     # Read the element as if its collection had not expired. Writes below ``permanent_cutoff`` stay hidden:
     # that timestamp usually stems from a delete of the whole collection, and no extension can lower it.
     expiry = state.collection_expiry
-    permanent_cutoff = STAMP_ZERO if expiry is None else expiry.permanent_cutoff
+    permanent_cutoff = TIMESTAMP_ZERO if expiry is None else expiry.permanent_cutoff
     return visible_value(state.entry, state.now.wall_ms, cutoff=permanent_cutoff) is not None

@@ -13,7 +13,7 @@ No element count is stored, so ``has_elements`` has to search the rows of a coll
 from itertools import chain
 
 from kvgossip.config import ENTRY_BYTES_MAX
-from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
+from kvgossip.model.causality.hlc import TIMESTAMP_MAX, TIMESTAMP_ZERO, Timestamp
 from kvgossip.model.crdt.counter import CounterEntry, Register
 from kvgossip.model.crdt.entry import visible_value
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
@@ -39,7 +39,7 @@ SCAN_ROWS_MIN = 64
 """Each search may read this many rows regardless of the budget, so small collections get an exact result."""
 DECODING_COST = 5
 """An element that must be decoded counts as this many rows."""
-LATEST_STAMPS_MAX = 1_024
+LATEST_TIMESTAMPS_MAX = 1_024
 
 
 class KeyState:
@@ -65,7 +65,7 @@ class KeyState:
 
     def read_value(self, entry: Register | CounterEntry | None) -> Value | None:
         """Return what a client would read now if the key held ``entry``."""
-        cutoff = STAMP_ZERO
+        cutoff = TIMESTAMP_ZERO
         if self.collection_expiry is not None:
             cutoff = self.collection_expiry.read_cutoff(self.now.wall_ms)
         return visible_value(entry, self.now.wall_ms, cutoff=cutoff)
@@ -84,9 +84,9 @@ class KeyState:
     def next_write_event(self) -> WriteEvent:
         """Return the dot, the timestamp and the other inputs that a CRDT mutation of this key needs."""
         dot = self._group_commit.writer.next_dot()
-        old_stamp = STAMP_ZERO if self.entry is None else self.entry.last_stamp
-        stamp = next_write_stamp(self._group_commit, self.now, old_stamp, self.collection_expiry)
-        return WriteEvent(dot, stamp, self.now.wall_ms, self.collection_expiry)
+        old_timestamp = TIMESTAMP_ZERO if self.entry is None else self.entry.last_timestamp
+        timestamp = next_write_timestamp(self._group_commit, self.now, old_timestamp, self.collection_expiry)
+        return WriteEvent(dot, timestamp, self.now.wall_ms, self.collection_expiry)
 
     def stage(
         self,
@@ -112,14 +112,14 @@ class KeyState:
             self.key, entry, data, replaced=summary, source=None, is_local_write=True, is_ttl_only=is_ttl_only
         )
         group_commit.formats.mark_extended_types()
-        group_commit.hlc.use(event.stamp, self.now)
+        group_commit.hlc.use(event.timestamp, self.now)
         etag = etag_of(group_commit, self.key, entry, data, self.now)
-        return Written(event.dot, event.stamp, etag, self.value is None, None, counter_value, expires_ms)
+        return Written(event.dot, event.timestamp, etag, self.value is None, None, counter_value, expires_ms)
 
     def _check_limits(self, event: WriteEvent, data: bytes) -> Rejected | None:
-        if event.stamp > STAMP_MAX:
+        if event.timestamp > TIMESTAMP_MAX:
             detail = "the entry has the highest possible timestamp (year 3000)"
-            return Rejected(RejectReason.STAMPS_EXHAUSTED, detail)
+            return Rejected(RejectReason.TIMESTAMPS_EXHAUSTED, detail)
         # Merges can push an entry over the size limit. It stays writable as long as it does not grow.
         old_size = len(self._old_data or b"")
         if len(data) > ENTRY_BYTES_MAX and len(data) > old_size:
@@ -134,13 +134,13 @@ class KeyState:
         return self._group_commit.summary_of(self.key, self.entry, digest)
 
 
-def next_write_stamp(
-    group_commit: GroupCommit, now: Now, above: Stamp, collection_expiry: Expiry | None
-) -> Stamp:
+def next_write_timestamp(
+    group_commit: GroupCommit, now: Now, above: Timestamp, collection_expiry: Expiry | None
+) -> Timestamp:
     """Return a timestamp above those of an entry and its collection, even if a fast clock set them."""
     if collection_expiry is not None:
         # Deleting a set or map removes all writes below ``permanent_cutoff``. This write must be later.
-        above = max(above, collection_expiry.stamp, collection_expiry.permanent_cutoff)
+        above = max(above, collection_expiry.timestamp, collection_expiry.permanent_cutoff)
     return group_commit.hlc.next(now, above=above)
 
 
@@ -170,11 +170,11 @@ def find_collection_expiry(
 def has_elements(group_commit: GroupCommit, collection: Key, now: Now) -> bool:
     """Return True if a collection has a live element, or may have one. Raises ``CorruptRowError``."""
     expiry = find_collection_expiry(group_commit, collection)
-    cutoff = STAMP_ZERO if expiry is None else expiry.read_cutoff(now.wall_ms)
+    cutoff = TIMESTAMP_ZERO if expiry is None else expiry.read_cutoff(now.wall_ms)
     return has_elements_from(group_commit, collection, cutoff, now)
 
 
-def has_elements_from(group_commit: GroupCommit, collection: Key, cutoff: Stamp, now: Now) -> bool:
+def has_elements_from(group_commit: GroupCommit, collection: Key, cutoff: Timestamp, now: Now) -> bool:
     """Search for a live element, ignoring writes before ``cutoff``.
 
     The search starts where the last one ended and wraps around, so removing all elements one by one visits
@@ -204,41 +204,41 @@ def has_elements_from(group_commit: GroupCommit, collection: Key, cutoff: Stamp,
     return False
 
 
-def sample_element_stamp(group_commit: GroupCommit, collection: Key, now: Now) -> None:
+def sample_element_timestamp(group_commit: GroupCommit, collection: Key, now: Now) -> None:
     """Tell the HLC if the element that was found last is ahead, which it may not know after an upgrade."""
     key = group_commit.scan_hints.find_position(collection)
     data = None if key is None else group_commit.find(key)
     if key is not None and data is not None:
-        hlc, stamp = group_commit.hlc, _element_stamp(key, data)
-        if stamp > hlc.latest_ahead and hlc.is_ahead(stamp, now):
-            hlc.record_ahead(stamp)
+        hlc, timestamp = group_commit.hlc, _element_timestamp(key, data)
+        if timestamp > hlc.latest_ahead and hlc.is_ahead(timestamp, now):
+            hlc.record_ahead(timestamp)
 
 
-def latest_element_stamp(group_commit: GroupCommit, collection: Key) -> Stamp:
+def latest_element_timestamp(group_commit: GroupCommit, collection: Key) -> Timestamp:
     """Return a timestamp that only elements which the HLC has observed can exceed.
 
     This reads the whole collection, unless it has done so since the last timestamp that was ahead.
     """
-    known = group_commit.hlc.latest_stamps
+    known = group_commit.hlc.latest_timestamps
     if collection not in known:
-        if len(known) >= LATEST_STAMPS_MAX:
+        if len(known) >= LATEST_TIMESTAMPS_MAX:
             del known[next(iter(known))]
         rows = group_commit.scan(*element_bounds(collection))
-        known[collection] = max((_element_stamp(key, data) for key, data in rows), default=STAMP_ZERO)
+        known[collection] = max((_element_timestamp(key, data) for key, data in rows), default=TIMESTAMP_ZERO)
     return known[collection]
 
 
-def _element_stamp(key: Key, data: bytes) -> Stamp:
+def _element_timestamp(key: Key, data: bytes) -> Timestamp:
     sibling = peek_sibling(data)
-    return decode_entry(key, data).last_stamp if sibling is None else sibling[1]
+    return decode_entry(key, data).last_timestamp if sibling is None else sibling[1]
 
 
-def _check_element(key: Key, data: bytes, cutoff: Stamp, now: Now) -> tuple[bool, int]:
+def _check_element(key: Key, data: bytes, cutoff: Timestamp, now: Now) -> tuple[bool, int]:
     """Return whether an element is live, and how many rows the check takes from the scan budget."""
     sibling = peek_sibling(data)
     if sibling is not None:
-        _, stamp, has_value = sibling
-        return has_value and stamp >= cutoff, 1
+        _, timestamp, has_value = sibling
+        return has_value and timestamp >= cutoff, 1
     entry = decode_entry(key, data)
     assert not isinstance(entry, CollectionExpiry)
     return visible_value(entry, now.wall_ms, cutoff=cutoff) is not None, DECODING_COST

@@ -6,7 +6,7 @@
 """
 
 from kvgossip.config import ENTRY_BYTES_MAX, SIBLINGS_MAX
-from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO
+from kvgossip.model.causality.hlc import TIMESTAMP_MAX, TIMESTAMP_ZERO
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import NO_TTL
@@ -19,7 +19,7 @@ from kvgossip.model.encoding.registers import (
     TOUCH_FLAG,
     encode_kv,
     peek_expiring_value,
-    peek_persistent_stamp,
+    peek_persistent_timestamp,
 )
 from kvgossip.model.gc.deadline import NEVER
 from kvgossip.model.ids import Key, Kind
@@ -62,7 +62,7 @@ def stage_register_write(
             etag = current.version(format_digest(old_digest), now.wall_ms)
             count = len(current.live(now.wall_ms))
             return Written(
-                sibling.dot, sibling.stamp, etag, not was_live, client_context, sibling_count=count
+                sibling.dot, sibling.timestamp, etag, not was_live, client_context, sibling_count=count
             )
 
     if context is not None:
@@ -70,23 +70,23 @@ def stage_register_write(
         # restore, switch to a new ID. Otherwise the next dot could be a duplicate.
         group_commit.detect_writer_conflict(context.max_counter)
     dot = group_commit.writer.next_dot()
-    old_stamp = STAMP_ZERO
+    old_timestamp = TIMESTAMP_ZERO
     if current is not None and old_data is not None:
-        # The write must also win over a later touch, which ``last_stamp`` includes.
+        # The write must also win over a later touch, which ``last_timestamp`` includes.
         old_flags = old_data[1]
-        old_stamp = current.last_stamp if old_flags & TOUCH_FLAG else current.stamp
-    stamp = group_commit.hlc.next(now, above=old_stamp)
-    if stamp > STAMP_MAX:
+        old_timestamp = current.last_timestamp if old_flags & TOUCH_FLAG else current.timestamp
+    timestamp = group_commit.hlc.next(now, above=old_timestamp)
+    if timestamp > TIMESTAMP_MAX:
         detail = "the entry has the highest possible timestamp (year 3000)"
-        return Rejected(RejectReason.STAMPS_EXHAUSTED, detail, context)
+        return Rejected(RejectReason.TIMESTAMPS_EXHAUSTED, detail, context)
 
     entry: Entry
     if key[0] == _KV:
-        entry, new_context = LwwRegister(dot, stamp, value), None
+        entry, new_context = LwwRegister(dot, timestamp, value), None
         data = encode_entry(entry)
     else:
         assert current is None or isinstance(current, MvRegister)
-        written = _write_mv(current, context, Sibling(dot, stamp, value), now, len(old_data or b""))
+        written = _write_mv(current, context, Sibling(dot, timestamp, value), now, len(old_data or b""))
         if isinstance(written, Rejected):
             return written
         entry, data, new_context = written
@@ -101,10 +101,10 @@ def stage_register_write(
     if current is not None and old_digest is not None:
         summary = group_commit.summary_of(key, current, old_digest)
     digest = group_commit.stage_entry(key, entry, data, replaced=summary, source=None, is_local_write=True)
-    group_commit.hlc.use(stamp, now)
+    group_commit.hlc.use(timestamp, now)
     etag = entry.version(format_digest(digest), now.wall_ms)
     count = len(entry.live(now.wall_ms)) if isinstance(entry, MvRegister) else 0
-    return Written(dot, stamp, etag, not was_live, new_context, sibling_count=count)
+    return Written(dot, timestamp, etag, not was_live, new_context, sibling_count=count)
 
 
 def try_stage_kv_write(
@@ -117,15 +117,15 @@ def try_stage_kv_write(
     # While the GC index is being rebuilt, the old row may not be indexed under the derived deadline.
     if not group_commit.gc_index.is_complete:
         return None
-    old_stamp = STAMP_ZERO if old_data is None else peek_persistent_stamp(old_data)
+    old_timestamp = TIMESTAMP_ZERO if old_data is None else peek_persistent_timestamp(old_data)
     old_deadline = NEVER
     created = old_data is None
-    if old_stamp is None:  # the row is something other than a plain value without a TTL
+    if old_timestamp is None:  # the row is something other than a plain value without a TTL
         assert old_data is not None
         expiring = peek_expiring_value(old_data)
         if expiring is None:
             return None
-        old_stamp, old_deadline, old_body = expiring
+        old_timestamp, old_deadline, old_body = expiring
         # Other nodes may be incrementing an integer. Only the general path makes those increments expire.
         if is_integer(old_body):
             return None
@@ -133,15 +133,15 @@ def try_stage_kv_write(
 
     key = write.key
     dot = group_commit.writer.next_dot()
-    stamp = group_commit.hlc.next(now, above=old_stamp)
-    if stamp > STAMP_MAX:
+    timestamp = group_commit.hlc.next(now, above=old_timestamp)
+    if timestamp > TIMESTAMP_MAX:
         return None
     later_ttl_change = None
-    entry = new_tuple(LwwRegister, (dot, stamp, write.value, later_ttl_change))
+    entry = new_tuple(LwwRegister, (dot, timestamp, write.value, later_ttl_change))
     summary = None
     if old_data is not None:
         old_digest = entry_digest(group_commit.digest_seed, key, old_data)
-        summary = new_tuple(RowSummary, (old_digest, old_stamp, old_deadline))
+        summary = new_tuple(RowSummary, (old_digest, old_timestamp, old_deadline))
 
     group_commit.stage_own_dot(dot)
     digest = group_commit.stage_entry(
@@ -153,11 +153,11 @@ def try_stage_kv_write(
         is_local_write=True,
         old_size=len(old_data or b""),
     )
-    group_commit.hlc.use(stamp, now)
+    group_commit.hlc.use(timestamp, now)
     etag = format_digest(digest)
     context, counter_value, expires_ms, is_unrecorded = None, None, NO_TTL, False  # the fields' defaults
     return new_tuple(
-        Written, (dot, stamp, etag, created, context, counter_value, expires_ms, is_unrecorded, 0)
+        Written, (dot, timestamp, etag, created, context, counter_value, expires_ms, is_unrecorded, 0)
     )
 
 

@@ -11,7 +11,7 @@ back.
 from dataclasses import dataclass
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp, stamp_at
+from kvgossip.model.causality.hlc import TIMESTAMP_MAX, TIMESTAMP_ZERO, Timestamp, timestamp_at
 from kvgossip.model.crdt.expiry import NO_TTL, CollectionExpiry, Expiry, next_expiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mutations import touch_entry
@@ -27,8 +27,8 @@ from kvgossip.replica.writes.datatypes.key_state import (
     find_collection_expiry,
     has_elements,
     has_elements_from,
-    latest_element_stamp,
-    sample_element_stamp,
+    latest_element_timestamp,
+    sample_element_timestamp,
 )
 from kvgossip.replica.writes.group_commit import GroupCommit
 from kvgossip.replica.writes.operations import NO_CONDITION, DropCollection, Touch
@@ -60,7 +60,7 @@ def stage_collection_touch(
     """Change the expiry time of a collection. As in Redis, an empty one does not exist and gets no TTL."""
     if not has_elements(group_commit, touch.key, now):
         return NoChange()
-    sample_element_stamp(group_commit, touch.key, now)
+    sample_element_timestamp(group_commit, touch.key, now)
     return stage_collection_ttl(group_commit, touch.key, touch.expires_ms, now)
 
 
@@ -86,7 +86,7 @@ def stage_drop(group_commit: GroupCommit, drop: DropCollection, now: Now) -> Wri
     write = _plan_write(group_commit, drop.key, NO_TTL, now, is_drop=True)
     if isinstance(write, Rejected):
         return write
-    write.new = write.new._replace(permanent_cutoff=max(write.new.permanent_cutoff, write.stamp))
+    write.new = write.new._replace(permanent_cutoff=max(write.new.permanent_cutoff, write.timestamp))
     # Clients that were already notified that the collection expired need no notification of the drop.
     has_expired = not has_elements(group_commit, drop.key, now)
     expired_at_ms = old.at_ms if has_expired else None
@@ -99,17 +99,17 @@ def _try_renew(group_commit: GroupCommit, touch: Touch, now: Now, rows: Prefetch
     old_data, old = group_commit.find_entry(key, rows)
     if type(old) is not LwwRegister or old.touch is None or old.value is None or is_integer(old.value.body):
         return None
-    dot, stamp = group_commit.writer.next_dot(), group_commit.hlc.next(now, above=old.last_stamp)
-    if stamp > STAMP_MAX:
+    dot, timestamp = group_commit.writer.next_dot(), group_commit.hlc.next(now, above=old.last_timestamp)
+    if timestamp > TIMESTAMP_MAX:
         return None
-    entry = old.with_touch(dot, stamp, expires_ms)
+    entry = old.with_touch(dot, timestamp, expires_ms)
     data = encode_kv(entry)
     if group_commit.try_stage_renewal(key, entry, data, old_data, None, now.wall_ms) is None:
         return None
     group_commit.stage_own_dot(dot)
-    group_commit.hlc.use(stamp, now)
+    group_commit.hlc.use(timestamp, now)
     etag = entry_version(group_commit.digest_seed, key, strip_touch(data))
-    return Written(dot, stamp, etag, False, None, None, expires_ms)
+    return Written(dot, timestamp, etag, False, None, None, expires_ms)
 
 
 @dataclass(slots=True)
@@ -118,7 +118,7 @@ class _ExpiryWrite:
 
     collection: Key
     dot: Dot
-    stamp: Stamp
+    timestamp: Timestamp
     old: Expiry | None
     new: Expiry
 
@@ -129,21 +129,21 @@ def _plan_write(
     """Choose a dot and a timestamp without using them up, and compute the new ``Expiry``."""
     old = find_collection_expiry(group_commit, collection)
     # The expiry time is last-write-wins, so the new timestamp must exceed those in the old row.
-    above = STAMP_ZERO if old is None else max(old.stamp, old.permanent_cutoff)
-    dot, stamp = group_commit.writer.next_dot(), group_commit.hlc.next(now, above=above)
-    if at_ms != NO_TTL and group_commit.hlc.latest_ahead >= max(stamp, stamp_at(at_ms)):
-        latest = latest_element_stamp(group_commit, collection)
-        if latest >= stamp_at(at_ms):
-            stamp = max(stamp, Stamp(latest + 1))
+    above = TIMESTAMP_ZERO if old is None else max(old.timestamp, old.permanent_cutoff)
+    dot, timestamp = group_commit.writer.next_dot(), group_commit.hlc.next(now, above=above)
+    if at_ms != NO_TTL and group_commit.hlc.latest_ahead >= max(timestamp, timestamp_at(at_ms)):
+        latest = latest_element_timestamp(group_commit, collection)
+        if latest >= timestamp_at(at_ms):
+            timestamp = max(timestamp, Timestamp(latest + 1))
     # Drops get odd timestamps and TTLs even ones. After a tie, the row could not say which has its dot.
-    if stamp % 2 != is_drop:
-        stamp = Stamp(stamp + 1)
-    if stamp > STAMP_MAX:
+    if timestamp % 2 != is_drop:
+        timestamp = Timestamp(timestamp + 1)
+    if timestamp > TIMESTAMP_MAX:
         return Rejected(
-            RejectReason.STAMPS_EXHAUSTED, "the expiry has the highest possible timestamp (year 3000)"
+            RejectReason.TIMESTAMPS_EXHAUSTED, "the expiry has the highest possible timestamp (year 3000)"
         )
-    new = next_expiry(old, dot, stamp, at_ms, wall_ms=now.wall_ms)
-    return _ExpiryWrite(collection, dot, stamp, old, new)
+    new = next_expiry(old, dot, timestamp, at_ms, wall_ms=now.wall_ms)
+    return _ExpiryWrite(collection, dot, timestamp, old, new)
 
 
 def _stage_row(
@@ -173,8 +173,10 @@ def _stage_row(
         deleted_expiry_ms=deleted_expiry_ms,
     )
     group_commit.formats.mark_extended_types()
-    group_commit.hlc.use(write.stamp, now)
-    return Written(write.dot, write.stamp, etag="", created=False, context=None, expires_ms=write.new.at_ms)
+    group_commit.hlc.use(write.timestamp, now)
+    return Written(
+        write.dot, write.timestamp, etag="", created=False, context=None, expires_ms=write.new.at_ms
+    )
 
 
 def _summary_of(group_commit: GroupCommit, collection: Key, replaced: CollectionExpiry) -> RowSummary:

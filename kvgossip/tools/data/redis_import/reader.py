@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, NamedTuple
 
-from kvgossip.config import KEY_BYTES_MAX, STAMP_MS_MAX, VALUE_BYTES_MAX
+from kvgossip.config import KEY_BYTES_MAX, TIMESTAMP_MS_MAX, VALUE_BYTES_MAX
 from kvgossip.errors import LimitError
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of, make_element_key
@@ -326,7 +326,7 @@ def _expiry(now_ms: int, ttl_ms: int | Rejected) -> int:
     """
     if isinstance(ttl_ms, Rejected) or ttl_ms == -1:
         return 0
-    return min(now_ms + ttl_ms, STAMP_MS_MAX)
+    return min(now_ms + ttl_ms, TIMESTAMP_MS_MAX)
 
 
 def _in_groups(sources: Iterable[_SourceKey]) -> Iterator[list[_SourceKey]]:

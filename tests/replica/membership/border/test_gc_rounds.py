@@ -7,7 +7,7 @@ from tests.replica.membership.border.zones import names, replica_id, start, two_
 
 TUNING = with_tuning(frontier_interval_ms=6_000)
 KEY = kv("deleted")
-GC_MESSAGES = ("ClockAsk", "ClockTold", "FrontierDraft", "FrontierCovered", "FrontierShare")
+GC_MESSAGES = ("ClockAsk", "ClockTold", "HorizonDraft", "HorizonCovered", "HorizonShare")
 
 
 def delete(sites, name):
@@ -31,7 +31,7 @@ def test_a_round_sends_the_same_messages_to_a_zone_of_any_size(size):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("lost", ["ClockTold", "FrontierCovered"])
+@pytest.mark.parametrize("lost", ["ClockTold", "HorizonCovered"])
 def test_a_far_inner_member_that_does_not_respond_blocks_the_round(lost):
     sites = two_zones(5, tuning=TUNING)
     leader, zone = leader_and_far_zone(sites)

@@ -218,7 +218,7 @@ def test_leaving_node_announces_it_and_refutes_with_the_left_state() -> None:
 
 def test_local_record_changes_are_disseminated_except_for_load() -> None:
     driver = TableDriver()
-    driver.table.set_local_member(replace(driver.table.local_member, troubles=("disk-full",)))
+    driver.table.set_local_member(replace(driver.table.local_member, health_problems=("disk-full",)))
     assert driver.disseminated == [record(driver.table.local_member)]
     assert driver.table.local_member.version == 2
     driver.disseminated.clear()
@@ -248,7 +248,7 @@ def test_load_changes_are_merged_silently_but_health_problems_are_disseminated()
     found = driver.table.find(R2)
     assert found is not None
     assert found.load.keys == 5
-    unhealthy = replace(member(2, version=3), troubles=("disk-full",))
+    unhealthy = replace(member(2, version=3), health_problems=("disk-full",))
     driver.merge(record(unhealthy))
     assert driver.disseminated == [record(unhealthy)]
     assert driver.changes() == ["changed"]

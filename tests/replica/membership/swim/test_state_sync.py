@@ -96,7 +96,7 @@ def test_size_estimates_are_upper_bounds() -> None:
         largest = replace(
             largest_member(1, letter),
             tags=(tag,) * TAGS_MAX,
-            troubles=(letter * HEALTH_PROBLEM_CHARS_MAX,) * HEALTH_PROBLEMS_MAX,
+            health_problems=(letter * HEALTH_PROBLEM_CHARS_MAX,) * HEALTH_PROBLEMS_MAX,
         )
         encoded = codec.encode(
             messages.MemberNews((messages.MemberRecord(largest, replace(largest_claim)),), ())

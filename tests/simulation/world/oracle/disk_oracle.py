@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.counter import as_counter
 from kvgossip.model.crdt.entry import Entry
@@ -87,7 +87,7 @@ class DiskOracle:
         self._issued = NodeClock()
         """Every dot that was ever durable at its issuer."""
         self._decode_cache: dict[tuple[Key, bytes], Register] = {}
-        self.non_register_stamps: dict[Dot, Stamp] = {}
+        self.non_register_stamps: dict[Dot, Timestamp] = {}
         """The timestamps of PUTs and DELETEs on non-register keys."""
 
     def add_node(self, node: str, disk: DiskView | None = None) -> None:
@@ -216,7 +216,7 @@ class DiskOracle:
         issued = self.writes.get(write.dot)
         if write.value is not None or issued is None:
             return None
-        return issued.value if (issued.key, issued.stamp) == (write.key, write.stamp) else None
+        return issued.value if (issued.key, issued.timestamp) == (write.key, write.timestamp) else None
 
     def was_durable(self, dot: Dot) -> bool:
         """True if ``dot`` was ever durable at the node that issued it."""
@@ -265,7 +265,7 @@ class DiskOracle:
         return any(disk.clock.covers(operation.dot) for disk in self.disks.values())
 
 
-def _put_and_delete_stamps(entry: Entry) -> dict[Dot, Stamp]:
+def _put_and_delete_stamps(entry: Entry) -> dict[Dot, Timestamp]:
     """Return the timestamps of the PUTs and DELETEs in a non-register row."""
     if isinstance(entry, CollectionExpiry):  # only the TTL of a set or map
         return {}
@@ -274,5 +274,5 @@ def _put_and_delete_stamps(entry: Entry) -> dict[Dot, Stamp]:
     if register is None:
         return {}
     if isinstance(register, LwwRegister):
-        return {register.dot: register.stamp}
-    return {sibling.dot: sibling.stamp for sibling in register.siblings}
+        return {register.dot: register.timestamp}
+    return {sibling.dot: sibling.timestamp for sibling in register.siblings}

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import Timestamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
@@ -41,17 +41,17 @@ class DiskWrite(NamedTuple):
 
     dot: Dot
     key: Key
-    stamp: Stamp
+    timestamp: Timestamp
     value: Value | None
     version_vector: VersionVector | None
 
     def same_as(self, other: DiskWrite) -> bool:
         """True if both are the same write. False means that one dot names two writes."""
         # Ignore ``version_vector``, which belongs to the whole row and grows with later merges.
-        return (self.dot, self.key, self.stamp, self.value) == (
+        return (self.dot, self.key, self.timestamp, self.value) == (
             other.dot,
             other.key,
-            other.stamp,
+            other.timestamp,
             other.value,
         )
 
@@ -164,8 +164,8 @@ class DiskView:
 
 def writes_in(key: Key, entry: Register) -> list[DiskWrite]:
     if isinstance(entry, LwwRegister):
-        return [DiskWrite(entry.dot, key, entry.stamp, entry.value, None)]
-    return [DiskWrite(s.dot, key, s.stamp, s.value, entry.version_vector) for s in entry.siblings]
+        return [DiskWrite(entry.dot, key, entry.timestamp, entry.value, None)]
+    return [DiskWrite(s.dot, key, s.timestamp, s.value, entry.version_vector) for s in entry.siblings]
 
 
 def combine_clock_records(rest: NodeClock, changed: NodeClock) -> NodeClock:

@@ -77,7 +77,7 @@ class GcLog:
     def has_superseded(self, write: DiskWrite) -> bool:
         """Return True if some collected tombstone is ``write`` or supersedes it."""
         return any(
-            contains_or_supersedes(tombstone, write.dot, write.stamp, write.value)
+            contains_or_supersedes(tombstone, write.dot, write.timestamp, write.value)
             for tombstone, _, _ in self._tombstones.get(write.key, ())
         )
 
@@ -95,7 +95,7 @@ class GcLog:
         write from a new one. The write therefore counts as later than ``earlier``, regardless of timestamps.
         """
         for collected in self._tombstones.get(earlier.key, ()):
-            if contains_or_supersedes(collected.tombstone, earlier.dot, earlier.stamp, earlier.value):
+            if contains_or_supersedes(collected.tombstone, earlier.dot, earlier.timestamp, earlier.value):
                 return self.counts_as_later(dot, collected)  # the first tombstone that superseded it decides
         return False
 
