@@ -60,7 +60,7 @@ def test_later_generation_wins_over_any_version() -> None:
 
 
 @pytest.mark.parametrize(
-    "change", [{"version": 9}, {"troubles": ("disk-full",)}, {"load": Load(keys=5)}, {"root": 8}], ids=str
+    "change", [{"version": 9}, {"health_problems": ("disk-full",)}, {"load": Load(keys=5)}, {"root": 8}], ids=str
 )
 def test_volatile_fields_do_not_require_a_disk_write(change: dict[str, object]) -> None:
     assert not replace(MEMBER, **change).differs_durably(MEMBER)  # type: ignore[arg-type]
@@ -192,9 +192,9 @@ def test_decoding_a_member_is_total(raw: bytes) -> None:
         {"tags": (("k", "two\nlines"),)},
         {"tags": (("k", "v"),) * (TAGS_MAX + 1)},
         {"tags": (("🜚" * TAG_KEY_CHARS_MAX, "🜚" * TAG_VALUE_CHARS_MAX),) * TAGS_MAX},
-        {"troubles": ("",)},
-        {"troubles": ("t" * (HEALTH_PROBLEM_CHARS_MAX + 1),)},
-        {"troubles": ("t",) * (HEALTH_PROBLEMS_MAX + 1)},
+        {"health_problems": ("",)},
+        {"health_problems": ("t" * (HEALTH_PROBLEM_CHARS_MAX + 1),)},
+        {"health_problems": ("t",) * (HEALTH_PROBLEMS_MAX + 1)},
         {"replica": 0},
         {"replica": 1 << 64},
         {"generation": 0},

@@ -238,7 +238,7 @@ def member_update(**changes: object) -> list[Any]:
         "zone": "z",
         "wire_version": 1,
         "tags": [("rack", "7")],
-        "troubles": ["disk-full"],
+        "health_problems": ["disk-full"],
         "load": (0, 0, 0, 0, 0),
         "root": bytes(16),
         "incarnation": 0,

@@ -49,7 +49,7 @@ def test_renewal_checks_its_condition(etag, outcome):
     assert type(write(node_with(FIRST), Touch(KEY, EXPIRES_MS, Condition(if_match=(etag,))))) is outcome
 
 
-@pytest.mark.parametrize(("stamp", "outcome"), [(TIMESTAMP_MAX - 1, Written), (TIMESTAMP_MAX, Rejected)])
+@pytest.mark.parametrize(("timestamp", "outcome"), [(TIMESTAMP_MAX - 1, Written), (TIMESTAMP_MAX, Rejected)])
 def test_renewal_needs_a_higher_timestamp(timestamp, outcome):
     node = node_with(PUT.with_touch(Dot(8, 1), timestamp, EXPIRES_MS))
     assert type(write(node, Touch(KEY, EXPIRES_MS))) is outcome
