@@ -38,7 +38,7 @@ def set_default_seed(config: pytest.Config) -> None:
 def examples(count: int) -> int:
     """Return the number of examples to run: a twelfth of ``count``, unless the suite asks for more.
 
-    ``make test-long`` and ``make test-sim`` run a third, and ``make test-extended`` runs all. They select the
+    ``make test-slow`` and ``make test-sim`` run a third, and ``make test-nightly`` runs all. They select the
     marker ``hypothesis``. Every ``@given`` test has it, and any other test that calls this function needs it.
     """
     if os.environ.get("ALL_EXAMPLES") == "1":

@@ -48,7 +48,7 @@ def test_nodes_that_differ_name_the_key() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_servers_that_differ_name_the_keys_of_each_type() -> None:
     with serving(memory_node()) as first, serving(memory_node()) as second:
         for server, value in ((first, b"1"), (second, b"2")):

@@ -53,13 +53,13 @@ def test_only_loopback_is_added_to_the_exceptions_of_a_proxy(given: dict[str, st
     assert environment == {"https_proxy": "proxy.example", "no_proxy": hosts, "NO_PROXY": hosts}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("exit_code", [0, 3])
 def test_the_decoy_passes_on_the_exit_code(exit_code: int) -> None:
     assert decoy_node.main(["sh", "-c", f"exit {exit_code}"], free_addresses(2)) == exit_code
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_decoy_fails_a_command_that_talks_to_it(capfd: pytest.CaptureFixture[str]) -> None:
     addresses = free_addresses(2)
     command = [sys.executable, "-m", "kvgossip", "members", "--url", addresses[0]]
@@ -69,7 +69,7 @@ def test_the_decoy_fails_a_command_that_talks_to_it(capfd: pytest.CaptureFixture
     assert f"{addresses[0]} received b'GET /v1/" in output
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("flags", "exit_code"), [([], 0), (["--no-skips", "-n", "1"], 1)])
 def test_no_skips_fails_a_run_with_a_skipped_test(tmp_path: Path, flags: list[str], exit_code: int) -> None:
     (tmp_path / "test_skipped.py").write_text("import pytest\ndef test(): pytest.skip('needs a tool')\n")
@@ -79,7 +79,7 @@ def test_no_skips_fails_a_run_with_a_skipped_test(tmp_path: Path, flags: list[st
     assert (done.returncode, "needs a tool" in done.stdout) == (exit_code, bool(flags)), done.stdout
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_last_lines_of_a_brief_run_name_the_missing_programs(tmp_path: Path) -> None:
     (tmp_path / "test_skipped.py").write_text(
         "import pytest, warnings\n"

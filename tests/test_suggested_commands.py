@@ -47,7 +47,7 @@ def unquoted_parts(source: str) -> Iterator[str]:
                     yield ast.unparse(part.value)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_messages_quote_what_they_put_into_a_command() -> None:
     assert list(unquoted_parts('f"{a}: run `kvgossip join {b} {quote(c)}`, or {d}"')) == ["b"]
     found = [

@@ -20,7 +20,7 @@ jobs:
   suite:
     name: ${{ matrix.suite }}
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ (matrix.suite == 'extended' || matrix.suite == 'sweep') && 300 || 60 }}
+    timeout-minutes: ${{ (matrix.suite == 'nightly' || matrix.suite == 'sweep') && 300 || 60 }}
     container:
       image: debian:12
       # The tests create network namespaces, mount file systems and start a Docker engine. That engine needs the host's cgroup
@@ -32,11 +32,11 @@ jobs:
       fail-fast: false
       matrix:
         # The suite `kubernetes` is missing because it needs cgroups v1, which GitHub's runners do not have.
-        suite: [gate, eslint, test, sim, mutants, lag, oldest, long, faults, package, clients, redis, image, docker, extended, sweep]
+        suite: [gate, eslint, test, sim, mutants, lag, slow, faults, package, clients, redis, image, docker, nightly, sweep]
         nightly:
           - ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
         exclude:
-          - { suite: extended, nightly: false }
+          - { suite: nightly, nightly: false }
           - { suite: sweep, nightly: false }
     steps:
       - name: Install what the next steps need

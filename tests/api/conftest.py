@@ -1,7 +1,6 @@
 """Runs every API test twice: with the fast path ("short"), and through the router alone ("long").
 
-``make test`` includes only the first run, and ``make test-long`` the second. The two paths are
-different code, so CI runs every case on both.
+The second run is slow.
 """
 
 from collections.abc import Iterator
@@ -41,8 +40,8 @@ def declared(name: str) -> str:
     scope="module",
     autouse=True,
     params=[
-        pytest.param("short", marks=pytest.mark.every_case),
-        pytest.param("long", marks=[pytest.mark.long, pytest.mark.every_case]),
+        "short",
+        pytest.param("long", marks=pytest.mark.slow),
     ],
 )
 def request_path_mode(request: pytest.FixtureRequest) -> Iterator[None]:

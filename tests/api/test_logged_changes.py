@@ -16,6 +16,7 @@ from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.data import rollback
 from tests.api.fake_authenticator import request_as, trusting_node
 from tests.api.server import RunningServer, memory_node, serving
+from tests.suites import cases
 from tests.waiting import until
 
 EVERYTHING = "write,operate"
@@ -64,8 +65,7 @@ def test_the_delete_of_a_whole_collection_is_logged(kind: str, element: str) -> 
     assert lines == [{"account": "ada", "kind": kind, "name": "admins", "count": 2, "outcome": "complete"}]
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("is_interrupted", [False, True])
+@cases("is_interrupted", [False, True], quick=1)
 def test_a_rewind_of_several_batches_is_one_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_interrupted: bool
 ) -> None:

@@ -15,6 +15,7 @@ from kvgossip.config import Tuning
 from kvgossip.runtime.streams import stream_budget
 from tests.api.server import RunningServer, memory_node, read_to_end, serving
 from tests.kernel import needs_unsent_limit
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
 
 MB = 1_000_000
@@ -69,9 +70,8 @@ def begin(client: socket.socket) -> HTTPResponse:
     return response
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize("is_reset", [False, True], ids=["closed", "reset"])
-@pytest.mark.parametrize("name", FAILING)
+@cases("is_reset", [False, True], ids=["closed", "reset"], quick=1)
+@cases("name", FAILING, quick=3)
 def test_a_failed_upload_releases_its_body(server: RunningServer, name: str, is_reset: bool) -> None:
     request = b"%b HTTP/1.1\r\nHost: localhost\r\n%b\r\n\r\n%b" % FAILING[name]
     with tracing_without_gc():
@@ -88,7 +88,7 @@ def test_a_failed_upload_releases_its_body(server: RunningServer, name: str, is_
         until(lambda: tracemalloc.get_traced_memory()[0] < 1.5 * MB, "the bodies are freed")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_watchers_of_every_format_share_one_encoding(monkeypatch: pytest.MonkeyPatch) -> None:
     encoded: list[bytes] = []
     encode = watch._encode_fields

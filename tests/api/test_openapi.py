@@ -21,7 +21,7 @@ def request_path_mode() -> None:
     """Run only once: fuzzing is slow, and nearly all its requests go to the router anyway."""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_generated_requests_get_documented_responses() -> None:
     from tests.api.fuzzing import fuzz  # schemathesis is slow to import
 
@@ -77,7 +77,7 @@ def test_every_path_that_takes_get_takes_head(server: RunningServer) -> None:
     assert all((path, "HEAD") in methods for path, method in methods if method == "GET")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_document_is_served(server: RunningServer) -> None:
     response = server.get("/openapi.json")
     assert (response.status, response.headers["content-type"]) == (200, "application/json")

@@ -16,6 +16,7 @@ from tests.api.fake_authenticator import TrustingAuthenticator, request_as, trus
 from tests.api.permission_table import APPLICATIONS, OPERATORS, endpoint_rows
 from tests.api.server import TRANSPORT_HEADERS, HttpResult, RunningServer, memory_node, resolved, serving
 from tests.docs.markdown import read, rows, section
+from tests.suites import cases
 
 EVERYTHING = "write,operate"
 ALL_BUT = {
@@ -108,8 +109,7 @@ def check_documented(method: str, path: str, response: HttpResult, status: int) 
     assert {*response.headers} <= {name.lower() for name in documented} | TRANSPORT_HEADERS
 
 
-@pytest.mark.sampled(5)
-@pytest.mark.parametrize(("method", "path", "security"), OPERATIONS, ids=lambda part: str(part)[:40])
+@cases(("method", "path", "security"), OPERATIONS, ids=lambda part: str(part)[:40], quick=3)
 def test_every_endpoint_rejects_missing_permission_without_side_effects(
     server: RunningServer, method: str, path: str, security: list[dict[str, list[str]]]
 ) -> None:
@@ -138,9 +138,8 @@ def test_every_endpoint_rejects_missing_permission_without_side_effects(
     assert state_of(server) == before
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize("request_path_mode", ["short"], indirect=True)  # new credentials go to the router
-@pytest.mark.parametrize(("method", "path", "security"), OPERATIONS, ids=lambda part: str(part)[:40])
+@cases(("method", "path", "security"), OPERATIONS, ids=lambda part: str(part)[:40], quick=3)
 def test_every_endpoint_accepts_its_documented_permission(
     request_path_mode: None, method: str, path: str, security: list[dict[str, list[str]]]
 ) -> None:

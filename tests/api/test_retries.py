@@ -18,7 +18,7 @@ import pytest
 from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 CRASH_COUNT = 6
 """Each node is isolated twice and crashes twice."""
@@ -128,7 +128,7 @@ def test_idempotent_increments_count_exactly_once(cluster) -> None:
     wait_for(cluster, "/v1/kv/visits", total)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_amounts_in_map_fields_sum_exactly_with_retries_on_any_node(cluster) -> None:
     def pay(client: int, number: int, rng: Random) -> None:
         send_until_done(cluster.nodes, rng, "PUT", f"/v1/map/invoice?field={client}-{number}")

@@ -63,7 +63,7 @@ def test_a_stream_of_events_ends_with_the_reason(server: RunningServer) -> None:
         assert b'event: end\ndata: {"kind": "end", "reason": "forbidden"}' in read_to_end(sock)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_listing_ends_with_missing_permission_error(server: RunningServer) -> None:
     fill(server)
     with start_request(server, "read big/", "GET /v1/kv?values\r\nAccept: application/x-ndjson\r\n") as sock:
@@ -87,7 +87,7 @@ def test_backup_is_aborted(server: RunningServer, permissions: str) -> None:
     assert not output.endswith(LAST_CHUNK)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_stalled_client_is_disconnected_after_grace_period(
     server: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -140,7 +140,7 @@ def test_permission_that_is_revoked_before_its_check_is_refused(
     assert request_as(server, "observe", "GET", "/v1/status").problem == "missing-right"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_revoking_unused_permission_has_no_effect(server: RunningServer) -> None:
     fill(server)
     with start_request(

@@ -48,7 +48,7 @@ def test_a_prefix_delete_reads_few_large_values_at_a_time(
     assert max(prefetch_sizes) <= 5
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_touches_of_large_values_wait_for_disk_instead_of_failing() -> None:
     with serving(memory_node(tuning=Tuning(staged_bytes_max=1 << 20))) as server:
         for number in range(100):

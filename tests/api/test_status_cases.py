@@ -18,6 +18,7 @@ from kvgossip.service.validation import TTL_S_MAX
 from tests.api.server import RunningServer, memory_node, serving
 from tests.api.status_cases import CAUSES, OPERATORS_CAUSES, Cause
 from tests.docs.markdown import read, rows, section
+from tests.suites import cases
 
 PAGE = read("docs/reference/http.md")
 ADMIN_PAGE = read("docs/reference/admin-api.md")
@@ -39,8 +40,7 @@ def server(request_path_mode: None) -> Iterator[RunningServer]:
         yield server
 
 
-@pytest.mark.sampled(24)
-@pytest.mark.parametrize("cause", ALL, ids=lambda cause: f"{cause.status} {cause.problem or cause.text}")
+@cases("cause", ALL, ids=lambda cause: f"{cause.status} {cause.problem or cause.text}", quick=3)
 def test_every_cause_has_its_status(
     server: RunningServer, monkeypatch: pytest.MonkeyPatch, cause: Cause
 ) -> None:

@@ -224,7 +224,7 @@ def test_an_unknown_server_is_rejected() -> None:
         choose_servers("kvgossip,etcd_v2")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [REDIS, ETCD, CONSUL])
 def test_a_real_server_is_filled_written_and_read(name: str) -> None:
     if not is_installed(name):
@@ -238,7 +238,7 @@ def test_a_real_server_is_filled_written_and_read(name: str) -> None:
             generate(server.addresses, server.connect, iter([Get(b"absent", b"value")]), in_flight=1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(not (is_installed(ETCD) and is_installed(H2LOAD)), reason="needs etcd and h2load")
 def test_a_grpc_call_that_etcd_rejects_is_no_success() -> None:
     with running(ETCD, is_pinned=False) as etcd:
@@ -252,7 +252,7 @@ def test_a_grpc_call_that_etcd_rejects_is_no_success() -> None:
         assert count_successful_calls(etcd.addresses) == successes > 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(not is_installed(REDIS), reason="needs redis-server")
 def test_the_redis_benchmark_measures_every_figure_of_its_table() -> None:
     (run,) = compare(KEYS, turns=1, seconds=0.01)

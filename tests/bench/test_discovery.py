@@ -105,7 +105,7 @@ def test_a_changed_listing_follows_a_write_under_its_prefix():
 
 
 @pytest.mark.linux
-@pytest.mark.parametrize("name", ["node", pytest.param("etcd", marks=[pytest.mark.long, needs_etcd])])
+@pytest.mark.parametrize("name", ["node", pytest.param("etcd", marks=[pytest.mark.slow, needs_etcd])])
 def test_service_discovery_needs_its_instances_and_every_event(name, request):
     server = request.getfixturevalue(name)
     listing, (change, other, *_) = DISCOVERY.listings()[0], DISCOVERY.initial_writes()
@@ -157,7 +157,7 @@ def test_the_cluster_table_has_rates_cpu_times_and_the_version_of_etcd():
     assert "etcd 3.5" in page
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @needs_etcd
 def test_the_cluster_benchmark_measures_every_row_of_its_table():
     (run,) = cluster.compare(cluster.LISTED_KEYS, list(CLUSTER_LOADS), turns=1, seconds=0.01)

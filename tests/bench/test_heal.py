@@ -119,7 +119,7 @@ def test_the_table_has_timeouts_versions_and_extended_partitions() -> None:
         assert "to Redis extended" not in text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.linux
 def test_the_plot_labels_a_median_that_is_a_timeout(tmp_path: Path) -> None:
     draw_heal(result_with_timeouts(), tmp_path / "heal.svg")

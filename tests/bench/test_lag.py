@@ -124,8 +124,7 @@ def test_the_lag_includes_the_link_and_the_slowest_disk(monkeypatch):
     assert 20 <= figures["kB"] < 50
 
 
-@pytest.mark.long
-@pytest.mark.every_case
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("load", "figure", "when_isolated"),
     [
@@ -156,7 +155,7 @@ def test_a_check_that_confirms_a_heal_too_early_fails_the_simulation(monkeypatch
         isolated.measure("fast", "busy-heal")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_sharing_a_warm_up_does_not_change_the_figures():
     selected = [
         Combination("3", link, disk, "single") for link in ("lan", "far") for disk in ("400ms", "fast")
@@ -165,7 +164,7 @@ def test_sharing_a_warm_up_does_not_change_the_figures():
     assert measure_all(selected, 2, jobs=2) == alone
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_simulation_that_crashes_is_named():
     with pytest.raises(RuntimeError, match="'3 lan fast unknown' failed with seed 4"):
         measure_all([Combination("3", "lan", "fast", "unknown")], 4, jobs=1)

@@ -76,7 +76,7 @@ def test_too_few_copies_or_a_wrong_value_fail_the_benchmark(monkeypatch, fault):
         asyncio.run(time_one_write(monkeypatch, **fault))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_real_and_simulated_nodes_report_the_time_until_a_write_is_everywhere(monkeypatch):
     monkeypatch.setattr(visibility, "ETCD_MEMBERS_MAX", 0)
     (real,) = visibility.measure(2, rtt_ms=0, write_count=2, run_count=1)

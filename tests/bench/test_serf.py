@@ -47,7 +47,7 @@ def test_a_run_that_cannot_work_is_refused(flags, cause, monkeypatch, capsys):
     assert cause in capsys.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.parametrize("name", serf.CLUSTERS)
 def test_real_nodes_deliver_every_update(name, monkeypatch):

@@ -103,7 +103,7 @@ def test_a_workload_row_has_ratios_within_each_turn():
     assert "| cache | 8 | 200 | 1.5 | **0.50** (0.25 to 3.00) | – |" in render_workloads(result)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.linux
 def test_the_soak_benchmark_samples_every_column_and_its_table_shows_the_peaks():
     sample = soak(seconds=1, keys_per_s=5)[1]

@@ -42,7 +42,7 @@ def complete(script: str, home: Path, *lines: str, directory: Path | None = None
     return [dict((f"{offer}\t".split("\t")[:2]) for offer in response.splitlines()) for response in responses]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_every_command_and_every_flag_is_offered(script: str, home: Path) -> None:
     commands = dict(commands_of(build_parser()))
     queries = [f"kvgossip {' '.join(path)} --" for path in commands]

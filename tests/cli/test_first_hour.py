@@ -15,7 +15,7 @@ from tests.cli.processes import command
 from tests.faults.calls import WriteLoad, call, check_writes_survive, converged, status
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 Captured = pytest.CaptureFixture[str]
 

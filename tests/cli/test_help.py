@@ -10,6 +10,7 @@ from kvgossip.cli.flags.command_settings import commands_of
 from kvgossip.cli.main import GROUPS, build_parser, main
 from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.processes import command
+from tests.suites import cases
 from tests.waiting import DEADLINE_S
 
 PARSER = build_parser()
@@ -72,10 +73,7 @@ def test_help_lists_every_command_in_its_group(
         PARSER.parse_args(line.strip().partition("  ")[0].split()[1:])
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
-    ("path", "flags"), [([], []), ([], ["--url", "http://a"]), (["account"], []), (["sim"], [])]
-)
+@cases(("path", "flags"), [([], []), ([], ["--url", "http://a"]), (["account"], []), (["sim"], [])], quick=1)
 def test_a_missing_command_prints_the_commands_and_is_a_usage_error(
     path: list[str], flags: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -91,7 +89,7 @@ def test_abbreviated_flag_is_rejected() -> None:
     assert exit_info.value.code == ExitCode.USAGE
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_terminal_that_is_not_utf_8_gets_escapes() -> None:
     with command("help", "batch", env={"PYTHONIOENCODING": "ascii"}) as process:
         out, err = process.communicate(timeout=DEADLINE_S)

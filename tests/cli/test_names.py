@@ -10,6 +10,7 @@ import pytest
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.processes import ROOT
 from tests.cli.terminal import on_terminal
+from tests.suites import cases
 from tests.waiting import DEADLINE_S
 
 NAMES = ["-dash", " space ", "a\\b", "a\nb", "a\\nb", "tab\t", "ü", "\x1b[2J"]
@@ -37,7 +38,7 @@ def shell(script: str, **env: str) -> str:
     ).stdout.decode()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_loop_deletes_what_was_listed(populated_server: RunningServer) -> None:
     shell(
         "kvgossip delete $'a\\nb'; kvgossip list | while IFS= read -r k; do kvgossip delete -- \"$k\"; done"
@@ -45,14 +46,13 @@ def test_a_loop_deletes_what_was_listed(populated_server: RunningServer) -> None
     assert populated_server.get("/v1/kv?keys").json()["keys"] == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_nul_ends_names_with_line_breaks(populated_server: RunningServer) -> None:
     shell("kvgossip list -0 | while IFS= read -r -d '' k; do kvgossip delete -- \"$k\"; done")
     assert populated_server.get("/v1/kv?keys").json()["keys"] == []
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("encoding", ["utf-8", "ascii", "latin-1"])
+@cases("encoding", ["utf-8", "ascii", "latin-1"], quick=1)
 def test_terminal_escapes_are_reversible(populated_server: RunningServer, encoding: str) -> None:
     code, output = on_terminal("list", env={"PYTHONIOENCODING": encoding})
     lines = output.decode(encoding).splitlines()
@@ -62,11 +62,8 @@ def test_terminal_escapes_are_reversible(populated_server: RunningServer, encodi
     assert sorted(decoded) == sorted(NAMES)
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(
-    "env", [{"PYTHONIOENCODING": "ascii"}, {"PYTHONIOENCODING": "latin-1"}, {"LC_ALL": "C"}]
-)
-@pytest.mark.parametrize(
+@cases("env", [{"PYTHONIOENCODING": "ascii"}, {"PYTHONIOENCODING": "latin-1"}, {"LC_ALL": "C"}], ci=1)
+@cases(
     "argv",
     [
         ("list", "-o", "table"),
@@ -75,6 +72,7 @@ def test_terminal_escapes_are_reversible(populated_server: RunningServer, encodi
         ("get", "ü", "-o", "table"),
         ("members",),
     ],
+    quick=3,
 )
 def test_non_utf_8_terminal_causes_no_traceback(
     populated_server: RunningServer, env: dict[str, str], argv: tuple[str, ...]

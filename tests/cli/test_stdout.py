@@ -41,7 +41,7 @@ def test_a_full_disk_is_reported_when_the_buffer_is_flushed(url: str, argv: str)
     assert shell(f"kvgossip {argv} >/dev/full", url) == DISK_FULL
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 @pytest.mark.parametrize(
@@ -64,7 +64,7 @@ def test_every_kind_of_output_reports_a_full_disk(url: str, argv: str, unbuffere
     assert shell(f"kvgossip {argv} >/dev/full", url, unbuffered=unbuffered) == DISK_FULL
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 def test_an_import_also_reports_its_writes_unless_it_made_none(url: str, unbuffered: str) -> None:
@@ -76,7 +76,7 @@ def test_an_import_also_reports_its_writes_unless_it_made_none(url: str, unbuffe
     assert shell(line, url, unbuffered=unbuffered) == DISK_FULL
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 def test_a_batch_reports_its_progress_as_well_as_a_full_disk(url: str, unbuffered: str) -> None:
@@ -86,7 +86,7 @@ def test_a_batch_reports_its_progress_as_well_as_a_full_disk(url: str, unbuffere
     assert (code, error) == DISK_FULL
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_closed_stdout_fails_only_commands_that_write_to_it(url: str) -> None:
     assert shell("kvgossip get small >&-", url) == (1, "kvgossip: stdout: Bad file descriptor\n")
     assert shell("kvgossip list absent/ >&-", url)[0] == 0

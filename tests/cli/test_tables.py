@@ -12,6 +12,7 @@ import pytest
 from kvgossip.terminal.output import print_rows, table_lines
 from tests.api.server import RunningServer
 from tests.cli.processes import ROOT
+from tests.suites import cases
 from tests.waiting import DEADLINE_S
 
 HEADER = ("NODE", "ZONE", "HEALTH")
@@ -76,8 +77,7 @@ def test_no_cell_is_ever_cut(width: int) -> None:
     assert {word for row in rows for cell in row for word in cell.split()} <= set(printed)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("argv", [("members",), ("status",), ("check",)])
+@cases("argv", [("members",), ("status",), ("check",)], quick=1)
 def test_default_tables_fit_an_80_column_terminal(server: RunningServer, argv: tuple[str, ...]) -> None:
     controller, terminal = os.openpty()
     ioctl(terminal, TIOCSWINSZ, struct.pack("HHHH", 24, 80, 0, 0))

@@ -32,7 +32,7 @@ def without_posix(directory: Path, code: str, *argv: str) -> subprocess.Complete
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("flag", "expected"), [("--version", kvgossip.__version__), ("--help", "serve")])
 def test_version_and_help_work(tmp_path: Path, flag: str, expected: str) -> None:
     done = without_posix(tmp_path, COMMAND, flag)
@@ -40,7 +40,7 @@ def test_version_and_help_work(tmp_path: Path, flag: str, expected: str) -> None
     assert expected in done.stdout
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [

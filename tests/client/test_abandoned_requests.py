@@ -215,7 +215,7 @@ def test_a_copy_of_the_socket_as_after_a_fork_does_not_keep_the_request(stalled,
         assert stalled.is_reset()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "signum", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL], ids=lambda each: each.name
 )

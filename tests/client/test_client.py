@@ -117,7 +117,7 @@ def test_a_batch_has_a_result_for_each_operation(kv):
     assert isinstance(batch.run(raise_errors=False)[-1], RejectedError)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_large_batch_does_not_deadlock(kv):
     """Neither side may wait until the other one has read."""
     batch = kv.batch()
@@ -145,7 +145,7 @@ dedicated_node = server_per_test
 """A separate node, for a test that changes the cluster's membership."""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_read_your_writes_holds_on_every_node(connect, dedicated_node):
     """The session passes between clients, as it does between the processes of a web application."""
     peer = dedicated_node.node.replica.members(dedicated_node.node.now())[0].member.peer
@@ -160,7 +160,7 @@ def test_read_your_writes_holds_on_every_node(connect, dedicated_node):
             session = client.session
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_browser_whose_last_write_was_lost_reads_the_surviving_value(server):
     kv = kvgossip.Client(f"http://127.0.0.1:{server.port}")
     kv.set("visitor", 1)
@@ -191,7 +191,7 @@ def test_a_wrong_url_path_raises_instead_of_reporting_a_missing_key(connect, ser
         wrong.get("a")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_concurrent_tasks_share_a_bounded_number_of_connections(server):
     connection_count = 0
 
@@ -225,7 +225,7 @@ def test_a_client_outlives_an_event_loop(server):
     asyncio.run(kv.close())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_threads_share_a_client(server):
     with kvgossip.Client(f"http://127.0.0.1:{server.port}") as kv, ThreadPoolExecutor(8) as threads:
 

@@ -77,7 +77,7 @@ def test_a_map_behaves_like_a_python_dict(server):
         assert dict(site) == {}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_many_elements_come_in_pages(server):
     with kvgossip.Client(url_of(server)) as kv:
         many = kv.sets["client/many"]

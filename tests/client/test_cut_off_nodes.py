@@ -85,7 +85,6 @@ def test_a_stream_reports_a_partition_once_and_not_where_released_clients_look(s
         assert "cut_off" not in next(events)
 
 
-@pytest.mark.sampled(1)
 def test_a_follower_warns_once_while_all_nodes_are_cut_off_and_then_moves(connect, nodes, report, caplog):
     first, second = nodes
     with connect(f"{url_of(first)},{url_of(second)}").follow("both/") as flags:
@@ -128,7 +127,7 @@ def test_a_command_loads_no_keys_from_a_cut_off_node_if_another_responds(nodes, 
         assert next(events)["url"].redacted == url_of(second)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_renewals_and_expiries_behind_the_partition_do_not_hold_a_follower(connect, partition, report):
     minority, majority, here, there, cut = partition
     assert minority.call("PUT", "/v1/kv/web/b?ttl=1h&copies=3", b"1").status < 300
@@ -144,7 +143,7 @@ def test_renewals_and_expiries_behind_the_partition_do_not_hold_a_follower(conne
         until(lambda: sorted(values_of(services)) == ["a", "b", "c"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_follower_stays_with_a_value_that_the_majority_lacks(connect, partition, report, caplog):
     minority, majority, here, _, cut = partition
     with connect(f"{url_of(minority)},{url_of(majority)}").follow("web/") as services:
@@ -157,7 +156,7 @@ def test_a_follower_stays_with_a_value_that_the_majority_lacks(connect, partitio
         assert (tracker_of(services).source.url, services.get("a")) == (url_of(minority), "2")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_follower_that_started_behind_the_partition_moves_to_the_same_keys(connect, partition, report):
     minority, majority, here, there, cut = partition
     cut()
@@ -172,7 +171,7 @@ def test_a_follower_that_started_behind_the_partition_moves_to_the_same_keys(con
         until(lambda: sorted(values_of(services)) == ["a", "b"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_command_that_started_behind_the_partition_moves_too(partition, report):
     minority, majority, here, there, cut = partition
     cut()
@@ -189,7 +188,7 @@ def test_a_command_that_started_behind_the_partition_moves_too(partition, report
         assert ("put", "web/b") in events
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
 def test_a_first_list_with_a_write_that_the_majority_lacks_holds_a_follower(
     partition, report, caplog, method
@@ -204,7 +203,7 @@ def test_a_first_list_with_a_write_that_the_majority_lacks_holds_a_follower(
         assert not services.get("a")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_member_list_of_a_real_node_shows_whether_it_is_cut_off(partition):
     _, _, here, there, cut = partition
 

@@ -74,7 +74,7 @@ def conflict(url):
         kv.set("errors/missing", 1, if_match='"other"')
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_error_in_a_worker_reaches_the_parent(server):
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
         error = pool.submit(conflict, f"http://127.0.0.1:{server.port}").exception(120)

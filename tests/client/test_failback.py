@@ -139,7 +139,7 @@ def test_an_idle_client_returns_and_reads_its_writes(connect, site):
     assert b"GET /v1/kv/idle" in site.gate.seen
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_client_that_never_pauses_returns_to_a_node_that_always_lags_and_reads_its_writes(site, lag):
     numbers = count()
     with Client(site.urls, strict_session=True) as kv:
@@ -350,7 +350,7 @@ def test_feature_flags_return_without_an_outage_or_a_false_change(site):
 # -- watches
 
 
-@pytest.mark.parametrize("is_lagging", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("is_lagging", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_a_busy_follower_returns_with_each_change_once(request, connect, site, is_lagging):
     if is_lagging:
         request.getfixturevalue("lag")
@@ -429,7 +429,7 @@ def test_a_command_does_not_print_the_events_that_are_redelivered():
     assert printed("put a 1", "delete b 2", "put c 4", "put d 5") == ["c", "d"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["source", "destination"])
 def test_a_mirror_returns(site, monkeypatch, tmp_path, side):
     monkeypatch.setattr(supervisor, "CHECK_INTERVAL_S", 0.02)
@@ -447,7 +447,7 @@ def test_a_mirror_returns(site, monkeypatch, tmp_path, side):
             assert not any(each.probations for each in mirror.supervisor._sides)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_mirror_of_a_busy_source_returns_to_a_node_that_always_lags(site, lag, monkeypatch, tmp_path):
     monkeypatch.setattr(supervisor, "CHECK_INTERVAL_S", 0.02)
     monkeypatch.setattr(supervisor, "SEARCH_INTERVAL_S", 0.02)

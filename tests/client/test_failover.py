@@ -356,7 +356,7 @@ def test_a_session_does_not_wait_again_for_a_node_that_timed_out():
     assert (tried, response.status) == (["n0", "n1", "n2", "n1"], 200)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_only_a_bounded_number_of_lost_tokens_is_remembered():
     session, order = Session(), make_node_order(1)
     tokens = [f"s{number}" for number in range(ABANDONED_TOKENS_MAX + 1)]

@@ -208,7 +208,7 @@ def test_arguments_that_would_widen_or_shift_a_revert_are_rejected():
         calls.revert("kv", "a", datetime.fromisoformat("2026-12-26T10:04:11"), None, dry_run=False)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_revert_may_synchronize_for_longer_than_the_timeout(connect, server, monkeypatch):
     timeout_s = 0.1
 

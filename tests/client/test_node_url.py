@@ -13,6 +13,7 @@ from kvgossip.client.errors import SettingError
 from kvgossip.client.nodes.node_url import parse_urls, redact_secrets
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.stub_server import respond_with, stub_server
+from tests.suites import cases
 
 Captured = pytest.CaptureFixture[str]
 BASIC = "Basic b3BzOnNlY3JldC8="
@@ -42,8 +43,7 @@ def test_user_password_and_path_go_to_the_proxy(capfd: Captured) -> None:
     assert capfd.readouterr().out == "value"
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(
+@cases(
     "url",
     [
         "http://ops:secret@127.0.0.1:1",
@@ -61,10 +61,9 @@ def test_user_password_and_path_go_to_the_proxy(capfd: Captured) -> None:
         "//ops:secret@127.0.0.1:1",
         "http:/ops:secret@x@127.0.0.1:1",
     ],
+    quick=3,
 )
-@pytest.mark.parametrize(
-    "argv", [["get", "a"], ["get", "a", "--print-config"], ["events"], ["get", "a", "b"], []]
-)
+@cases("argv", [["get", "a"], ["get", "a", "--print-config"], ["events"], ["get", "a", "b"], []], ci=1)
 def test_a_password_is_never_printed(
     capfd: Captured, monkeypatch: pytest.MonkeyPatch, url: str, argv: list[str]
 ) -> None:
@@ -136,7 +135,7 @@ def test_a_text_without_a_secret_stays_as_it_is() -> None:
     assert redact_secrets(text) == text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
 def test_https_requires_a_trusted_certificate(
     capfd: Captured, monkeypatch: pytest.MonkeyPatch, tmp_path: Path

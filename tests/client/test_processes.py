@@ -76,7 +76,7 @@ def test_a_follower_starts_again_at_the_first_read_after_an_unannounced_fork(ser
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_watch_continues_on_its_own_connection_in_a_new_process(server):
     run(
         server,
@@ -126,7 +126,7 @@ def test_an_event_loop_that_outlives_a_fork_gets_new_connections(server):
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call", ["kv.get('a')", "kv.set('a', 1)", "kv.close()", "kv.follow('none/').close()"]
 )

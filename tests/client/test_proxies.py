@@ -17,6 +17,7 @@ from kvgossip.tools.remote.reply import exit_code_of
 from tests.api.server import memory_node, serving, url_of
 from tests.api.stub_server import Handler, hang_up, problem, respond_with, stub_server
 from tests.security.accounts import token, write_accounts
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
 
 OTHER_PROBLEM = json.dumps({"type": "about:blank", "title": "Not Found", "status": 404}).encode()
@@ -36,8 +37,7 @@ REJECTIONS = {
 ALL_FAULTS = MISBEHAVIORS | REJECTIONS
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize("name", ALL_FAULTS)
+@cases("name", ALL_FAULTS, quick=3)
 def test_reads_and_repeatable_writes_fail_over(connect, server, name):
     with stub_server(ALL_FAULTS[name]) as proxy:
         urls = [proxy.url, url_of(server)]
@@ -50,8 +50,7 @@ def test_reads_and_repeatable_writes_fail_over(connect, server, name):
         assert len(proxy.requests) == 5
 
 
-@pytest.mark.sampled(6)
-@pytest.mark.parametrize("name", MISBEHAVIORS)
+@cases("name", MISBEHAVIORS, quick=3)
 def test_a_non_repeatable_write_has_an_unknown_outcome_and_the_next_uses_another_node(connect, server, name):
     with stub_server(MISBEHAVIORS[name]) as proxy:
         kv = connect([proxy.url, url_of(server)])
@@ -113,8 +112,7 @@ def put(value):
     return {"event": "put", "key": "k/a", "value": value, "type": "text/plain", "etag": value, "token": value}
 
 
-@pytest.mark.sampled(5)
-@pytest.mark.parametrize("name", [*ALL_FAULTS, "garbage"])
+@cases("name", [*ALL_FAULTS, "garbage"], quick=3)
 def test_follow_and_watch_resume_from_their_token_whatever_came_between(connect, name, monkeypatch):
     monkeypatch.setattr(subscription, "DELAY_S_MAX", 0.01)
     misbehave = ALL_FAULTS.get(name) or stream_of([])
@@ -139,7 +137,7 @@ def test_a_watch_leaves_a_proxy_that_ends_every_stream(connect, server):
         assert keys.get("a") is not None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_follow_recovers_after_its_account_is_temporarily_removed(tmp_path, caplog):
     ada, bob = [token("sesame"), "write"], [token("other"), "write"]
     accounts = write_accounts(tmp_path / "accounts", ada=ada, bob=bob)

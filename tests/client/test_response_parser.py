@@ -229,7 +229,7 @@ def outcome_of(pieces, method):
         return type(error)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_damaged_response_has_one_outcome_however_it_arrives_and_whichever_parser_reads_it():
     rng, fast_path_count, rejected_count = Random(2), 0, 0
     for _ in range(4_000):

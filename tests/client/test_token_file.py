@@ -133,7 +133,6 @@ def test_a_consumed_body_is_not_resent(site):
             kv._pool.send(Request("POST", "/v1/batch", body_chunks=iter([b'{"op":"get","key":"app/a"}\n'])))
 
 
-@pytest.mark.sampled(1)
 def test_background_work_resumes_after_a_late_update_of_the_file(connect, site, caplog):
     changes = connect(site.url).watch("app/late", partial_prefix=True)
     site.call("PUT", "app/late", b"1")

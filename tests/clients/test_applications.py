@@ -15,7 +15,7 @@ from tests.faults.calls import call
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 DJANGO = """
 import sys

@@ -17,7 +17,7 @@ from tests.faults.conftest import need
 from tests.node_fixtures import server_per_module
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 NGINX = """
 daemon off; pid {folder}/pid; error_log {folder}/errors;

@@ -22,9 +22,9 @@ from tests.api.server import memory_node, serving
 from tests.clients.downloads import debian_files
 from tests.faults.conftest import cannot_run
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
-MAPPING_SUITES = ["BasicTestMappingProtocol", pytest.param("TestMappingProtocol", marks=pytest.mark.extended)]
+MAPPING_SUITES = ["BasicTestMappingProtocol", pytest.param("TestMappingProtocol", marks=pytest.mark.nightly)]
 SET_SUITES = [
     *("TestSet", "TestBasicOpsEmpty", "TestBasicOpsString", "TestBinaryOps", "TestUpdateOps", "TestMutate"),
     *("TestSubsetEqualEmpty", "TestSubsetEqualNonEmpty", "TestSubsetEmptyNonEmpty", "TestSubsetPartial"),

@@ -16,7 +16,7 @@ from tests.clients.nginx import PASSWORD, USER, proxy
 from tests.clients.senders import SENDERS, Send, Target
 from tests.faults.conftest import need
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 TEXT = {"Content-Type": "text/plain"}
 

@@ -12,7 +12,7 @@ from tests.docs.markdown import blocks, read, section
 from tests.faults.conftest import MakeCluster, need
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 PAGE = read("docs/guides/recipes.md")
 CLICKS = 100

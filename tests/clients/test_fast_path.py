@@ -25,7 +25,7 @@ from tests.clients.senders import SENDERS, ClientResponse, Send, Target
 from tests.faults.conftest import need
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 FORWARDING = """
     proxy_set_header Host $http_host;

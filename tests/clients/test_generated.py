@@ -22,7 +22,7 @@ from tests.clients.environments import build_environment
 from tests.docs.markdown import blocks, read, scripts, section
 from tests.faults.conftest import need
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 GO = "go-nocgo=1.26"
 OPENAPI_GENERATOR = "openapi-generator-cli==7.26.0"
@@ -169,8 +169,8 @@ def url_and_token(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tu
     [
         ("go", "go/use.go"),
         ("typescript", "typescript/use.ts"),
-        pytest.param("python", "python/use_openapi_generator.py", marks=pytest.mark.extended),
-        pytest.param("python_client", "python/use_openapi_python_client.py", marks=pytest.mark.extended),
+        pytest.param("python", "python/use_openapi_generator.py", marks=pytest.mark.nightly),
+        pytest.param("python_client", "python/use_openapi_python_client.py", marks=pytest.mark.nightly),
     ],
 )
 def test_a_generated_client_uses_every_data_type(

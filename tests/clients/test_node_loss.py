@@ -13,7 +13,7 @@ from kvgossip import Client, TooFewReplicasError, Unavailable, UnreachableError
 from tests.api.server import memory_node, serving
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 THREADS = 4
 

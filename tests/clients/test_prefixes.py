@@ -13,7 +13,7 @@ from kvgossip.lab.local_cluster import LocalCluster
 from tests.faults.conftest import need
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 
 @pytest.fixture(scope="module")

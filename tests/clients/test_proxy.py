@@ -25,7 +25,7 @@ from tests.faults.conftest import need
 from tests.node_fixtures import server_per_module
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 Call = Callable[..., ClientResponse]
 

@@ -24,7 +24,7 @@ from tests.clients.senders import SENDERS, Send, Target
 from tests.faults.conftest import need
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 ADA = ("ada", "lovelace: 1815")
 

@@ -13,7 +13,7 @@ from tests.clients.browser import FLAGS
 from tests.node_fixtures import server_per_module
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 SCRIPT = """document.documentElement.append('ran '.repeat(3));
 (async function () {

@@ -15,7 +15,7 @@ from tests.clients.nginx import MAIN
 from tests.faults.conftest import need
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 SITE = "server {{ listen {address}; location / {{ return 200 '{text}'; }} }}\n"
 

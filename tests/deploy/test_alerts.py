@@ -18,7 +18,7 @@ from kvgossip.store.directory.limits import VALUES_BYTES_MIN
 from tests.deploy.documents import DOCKER, Yaml, at, items, load, mapping
 from tests.deploy.metrics import SCRAPED, check_expression, cluster_mixers, selectors, series_of_a_node
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 DIRECTORY = DOCKER / "observability"
 CASES = Path(__file__).parent / "alerts.test.yml"

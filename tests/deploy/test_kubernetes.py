@@ -21,6 +21,7 @@ from kvgossip.terminal.exit_code import CommandError
 from tests.deploy.documents import DOCKER, Yaml, at, items, load, mapping, settings_of
 from tests.deploy.kustomization import build
 from tests.docs.markdown import read, section
+from tests.suites import cases
 
 K8S = DOCKER / "k8s"
 DIRECTORIES = (K8S / "base", K8S / "overlays" / "example")
@@ -114,8 +115,7 @@ def _claim(document: dict[str, Yaml]) -> dict[str, Yaml]:
     return mapping(at(document, "spec", "volumeClaimTemplates", 0, "spec"))
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize("mistake", MISTAKES, ids=lambda mistake: mistake.name)
+@cases("mistake", MISTAKES, ids=lambda mistake: mistake.name, quick=3)
 def test_schemas_reject_a_mistake(mistake: Mistake) -> None:
     document = copy.deepcopy(statefulset())
     mistake.make(document)
@@ -330,7 +330,7 @@ def test_cert_manager_makes_the_same_secret_for_the_names_of_the_services() -> N
         assert name in read("docs/operations/containers.md") or "." not in name
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["cert-manager.yaml", "containers.md"])
 def test_a_client_accepts_the_certificate_at_the_address_that_members_shows(source: str) -> None:
     if source == "containers.md":

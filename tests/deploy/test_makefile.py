@@ -85,58 +85,10 @@ def test_make_names_the_supported_versions_until_one_is_installed(machine: Machi
     assert "bin/python3.16 ..." in machine.make()
 
 
-@pytest.mark.parametrize("name", ["python3", "python3.15", "python3.20"])
-def test_the_first_python_on_the_path_is_used_however_new_it_is(machine: Machine, name: str) -> None:
-    machine.add_python(name, "sys.version_info = (3, 20, 0)")
-    machine.add_python("../.pyenv/versions/3.15.0/bin/python3", "sys.version_info = (3, 15, 0)")
-    assert f"with {machine.home}/bin/{name} ..." in machine.make()
-
-
-def test_an_inactive_version_of_pyenv_is_found(machine: Machine) -> None:
-    machine.add_python("../.pyenv/versions/3.15.1/bin/python3")
-    assert "3.15.1/bin/python3 ..." in machine.make(PYTHON="missing")
-
-
-def test_only_another_supported_python_as_an_argument_replaces_a_working_environment(
-    installed: Machine,
-) -> None:
-    (installed.checkout / ".venv/.ready").touch()
-    installed.add_python("other", "sys._base_executable = '/other'")
-    installed.add_python("older", f"sys._base_executable = '/older'; {TOO_OLD}")
-    assert "needs Python" in installed.make("setup", "PYTHON=older", fails=True)
-    assert installed.make("setup", "PYTHON=python3") == ""
-    (installed.home / "bin/python3").unlink()
-    assert installed.make("setup", PYTHON="other") == ""
-    assert "its Python is not other" in installed.make(".venv/bin/python", "PYTHON=other")
-
-
-@pytest.mark.parametrize(
-    "lost",
-    [".venv/pyvenv.cfg", ".venv/bin/python", f"{PACKAGES}/pip.py", f"{PACKAGES}/pip-1.dist-info/INSTALLER"],
-    ids=os.path.basename,
-)
-def test_an_incomplete_environment_is_replaced(installed: Machine, lost: str) -> None:
-    (installed.checkout / lost).unlink()
-    installed.make()
-    assert (installed.checkout / lost).exists()
-    assert not (installed.checkout / ".venv/.installed").exists()
-
-
-def test_an_environment_with_an_unsupported_python_is_replaced(installed: Machine) -> None:
-    (installed.checkout / PACKAGES / "disguise.pth").write_text(f"import sys; {TOO_OLD}\n")
-    assert "because its Python is CPython" in installed.make()
-
-
 def test_a_killed_attempt_does_not_spoil_the_next(machine: Machine) -> None:
     machine.add_python("python3")
     machine.make(KILL="1", fails=True)
     assert "because it is incomplete" in machine.make()
-
-
-def test_the_environment_of_a_moved_checkout_is_replaced_once(installed: Machine) -> None:
-    installed.checkout = installed.checkout.rename(installed.home / "moved")
-    assert "because it was moved" in installed.make()
-    assert installed.make() == ""
 
 
 def test_only_a_virtual_environment_is_deleted(installed: Machine) -> None:

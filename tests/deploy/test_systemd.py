@@ -13,6 +13,7 @@ from kvgossip.cli.host.serve import OPEN_FILES_MAX
 from kvgossip.cli.main import build_parser
 from kvgossip.terminal.exit_code import CommandError, ExitCode
 from tests.deploy.documents import DOCKER, settings_of
+from tests.suites import cases
 from tests.waiting import DEADLINE_S
 
 DIRECTORY = DOCKER / "systemd"
@@ -75,8 +76,7 @@ def test_systemd_understands_every_line(tmp_path: Path) -> None:
     assert UNIT.name not in response.stderr, response.stderr
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
+@cases(
     ("line", "wrong"),
     [
         ("ProtectSystem=strict", "ProtectSystem=strictly"),
@@ -84,6 +84,7 @@ def test_systemd_understands_every_line(tmp_path: Path) -> None:
         ("Restart=on-failure", "Restart=on-failures"),
         ("SystemCallFilter=@system-service", "SystemCallFilter=@system-services"),
     ],
+    quick=1,
 )
 def test_systemd_notices_a_mistake(line: str, wrong: str, tmp_path: Path) -> None:
     text = UNIT.read_text()

@@ -11,7 +11,7 @@ import pytest
 from tests.docker.engine import attempt, run
 from tests.waiting import until
 
-pytestmark = pytest.mark.docker
+pytestmark = [pytest.mark.slow, pytest.mark.docker]
 
 OPEN_PEERS = "KVGOSSIP_OPEN_PEERS=true"
 

@@ -13,7 +13,7 @@ from tests.docker.engine import DOCKER, attempt, inspect, run
 from tests.resp.port import Client
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.docker
+pytestmark = [pytest.mark.slow, pytest.mark.docker]
 
 
 def test_write_to_any_node_is_readable_on_all(cluster: Cluster) -> None:

@@ -6,7 +6,7 @@ from tests.docker.cluster import NODES, Cluster
 from tests.docker.engine import inspect, run
 from tests.docker.load import Load, load
 
-pytestmark = pytest.mark.docker
+pytestmark = [pytest.mark.slow, pytest.mark.docker]
 
 WRITES = 300
 

@@ -11,7 +11,7 @@ from tests.docker.engine import ROOT, attempt, base_image, image_bytes, inspect,
 from tests.docs.markdown import read, section
 from tests.waiting import until
 
-pytestmark = pytest.mark.docker
+pytestmark = [pytest.mark.slow, pytest.mark.docker]
 
 ABOVE_BASE_BYTES_MAX = 82e6
 IDLE_MIB_MAX = 70.0

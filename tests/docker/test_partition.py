@@ -12,7 +12,7 @@ from tests.docker.engine import DOCKER, attempt, run
 from tests.docker.load import load
 from tests.waiting import until
 
-pytestmark = pytest.mark.docker
+pytestmark = [pytest.mark.slow, pytest.mark.docker]
 
 LEFT, RIGHT = ("n1", "n2"), ("n3", "n4", "n5")
 

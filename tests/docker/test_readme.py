@@ -16,7 +16,7 @@ from tests.docker.engine import BUILD_TIMEOUT_S, ROOT, attempt, base_image, cann
 from tests.docker.load import load
 from tests.docs.markdown import is_shown, read, scripts, section, steps
 
-pytestmark = pytest.mark.docker
+pytestmark = [pytest.mark.slow, pytest.mark.docker]
 
 README = read("README.md")
 (START, STARTED), *STORY = steps(section(README, "Run a cluster in Docker"))

@@ -15,7 +15,7 @@ from tests.docker.engine import attempt, run
 from tests.resp.port import Client
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.docker
+pytestmark = [pytest.mark.slow, pytest.mark.docker]
 
 NODES = ("n1", "n2", "n3")
 

@@ -62,7 +62,7 @@ class Hosts:
             self.run_once(self.status_for(name, token_file, expected))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @has_curl
 def test_one_command_adds_rotates_and_revokes_on_three_nodes_with_tls(tmp_path: Path) -> None:
     with shell(tmp_path, {}) as terminal:
@@ -103,9 +103,9 @@ def test_one_command_adds_rotates_and_revokes_on_three_nodes_with_tls(tmp_path: 
         assert stat.S_IMODE((tmp_path / name).stat().st_mode) == 0o600, name
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @has_curl
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_an_operator_gets_back_in_and_confirms_a_restored_cluster(tmp_path: Path) -> None:
     umask, add_rescue, *recover = parse_steps(section(PAGE, "Getting back in"))
     with shell(tmp_path, {}) as terminal:
@@ -125,7 +125,7 @@ def test_an_operator_gets_back_in_and_confirms_a_restored_cluster(tmp_path: Path
         hosts.check_everywhere("n1", "app.token", 401)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @has_curl
 def test_the_example_with_a_file_does_what_it_says(tmp_path: Path) -> None:
     run_section(PAGE, "The accounts file", tmp_path, start_node=False, override_default_ports=True)

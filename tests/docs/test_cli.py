@@ -67,28 +67,28 @@ def test_every_exit_code_is_listed() -> None:
     assert [int(row[0]) for row in rows(section(PAGE, "Exit codes"))] == [int(code) for code in ExitCode]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @has_curl
 def test_the_command_line_examples_do_what_they_say(tmp_path: Path) -> None:
     run_section(PAGE, "Examples", tmp_path, start_node=True)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @has_curl
 def test_the_import_and_export_examples_do_what_they_say(tmp_path: Path) -> None:
     run_section(read("docs/guides/import-export.md"), "Examples", tmp_path, start_node=True)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_prefix_is_copied_and_moved_as_shown(tmp_path: Path) -> None:
     run_section(read("docs/guides/import-export.md"), "Copying or moving a prefix", tmp_path, start_node=True)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_configuration_file_example_runs(tmp_path):
     run_section(read("docs/guides/import-export.md"), "Configuration files", tmp_path, start_node=True)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_apply_example_does_what_it_says(tmp_path: Path) -> None:
     run_section(read("docs/guides/sync.md"), "Apply files", tmp_path, start_node=True)

@@ -17,7 +17,7 @@ from tests.waiting import until
 PAGE = read("docs/guides/recipes.md")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @has_curl
 def test_flags_are_switched_and_followed_in_a_shell(tmp_path):
     run_page(section(PAGE, "Feature flags"), tmp_path)
@@ -35,7 +35,7 @@ def test_flags_are_followed_in_python(tmp_path, monkeypatch, capsys):
     assert capsys.readouterr().out == "showing the new UI\n"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_pointer_that_overtakes_its_keys_is_not_followed_until_they_arrive(monkeypatch, capsys):
     publisher, reader = blocks(section(PAGE, "Publishing several keys together"), "python")
     with (

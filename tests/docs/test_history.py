@@ -11,12 +11,12 @@ from tests.docs.nodes import has_curl, run_section
 PAGE = read("docs/guides/history.md")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_guide_undoes_the_mistake(tmp_path):
     run_section(PAGE, "Undoing a mistake", tmp_path, start_node=True)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @has_curl
 def test_the_http_examples_do_what_they_say(tmp_path):
     run_section(PAGE, "HTTP API", tmp_path, start_node=True)

@@ -64,7 +64,7 @@ def test_every_field_of_the_fault_endpoint_is_documented() -> None:
     assert [name for name in response["arrivals"][0] if f"`{name}`" not in text] == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @has_curl
 def test_shell_snippets_print_the_documented_output() -> None:
     printed = {

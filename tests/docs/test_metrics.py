@@ -178,7 +178,7 @@ def test_livez_fails_when_timers_have_not_run_for_long(monkeypatch: pytest.Monke
         assert server.get("/livez").status == 503
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_invalid_reloaded_file_is_reported_until_it_is_fixed(tmp_path: Path) -> None:
     accounts = write_accounts(tmp_path / "accounts", ada=[token("sesame"), "write app/"])
     good, log = accounts.read_text(), StringIO()

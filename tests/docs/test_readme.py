@@ -31,7 +31,7 @@ def commands(script: str) -> list[str]:
     return [line for line in lines if line]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @has_curl
 def test_curl_reads_at_another_node_and_resolves_a_conflict_twice(tmp_path: Path) -> None:
     api, peer, page = on_free_ports(f"127.0.0.1:7700 127.0.0.1:7701 {PAGE}").split(" ", 2)
@@ -53,7 +53,7 @@ def test_curl_reads_at_another_node_and_resolves_a_conflict_twice(tmp_path: Path
     assert sorted(os.listdir(tmp_path / "kvgossip-data")) == [".gitignore", "a", "b"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_merkle_tree_heals_the_benchmarks_gossiping_cluster(tmp_path: Path) -> None:
     ((script, shown),) = steps(section(PAGE, BENCHMARK))
     smaller = ["--keys", "1000", "--duration", "3s"]
@@ -123,7 +123,7 @@ def test_the_example_request_of_each_type_succeeds() -> None:
             assert server.call(*request.strip("`").split()).status in (200, 201), request
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @has_curl
 def test_three_nodes_on_one_machine_work_line_by_line(tmp_path: Path) -> None:
     run_section(read("docs/operations/running.md"), "Three nodes on one host", tmp_path, start_node=False)

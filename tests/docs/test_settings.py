@@ -93,7 +93,7 @@ def test_example_configuration_file_is_valid(tmp_path: Path) -> None:
     assert arguments.tuning["exchange_interval_ms"] == 5_000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_docstring_names_only_settings_and_limits_that_exist() -> None:
     texts = [found.text for owner in ("Tuning", None) for found in documented(config, owner)]
     named = {name for text in texts for name in re.findall(r"`(\w+_\w+)`", text)}

@@ -8,7 +8,7 @@ from tests.docs.markdown import read
 from tests.docs.nodes import has_curl, run_section
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @has_curl
 @pytest.mark.parametrize("title", ["Store a key", "Keep conflicting values"])
 def test_the_requests_get_the_responses_shown(tmp_path: Path, title: str) -> None:

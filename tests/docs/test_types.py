@@ -13,7 +13,7 @@ from tests.docs.nodes import has_curl, run_page
 PAGE = read("docs/reference/data-types.md")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @has_curl
 def test_the_examples_do_what_they_say(tmp_path: Path) -> None:
     run_page(PAGE, tmp_path)

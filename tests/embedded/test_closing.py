@@ -28,7 +28,7 @@ async def count_visits(node_count: int, *, concurrency: int) -> int:
         return int(await survivor.get("visits"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_short_lived_nodes_that_each_add_one_and_close_lose_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(graceful_leave, "LEAVE_TIMEOUT_MS", 120_000)  # seven nodes share one event loop
     assert asyncio.run(count_visits(24, concurrency=6)) == 24

@@ -38,7 +38,7 @@ def test_an_embedded_node_supports_the_client_api():
     asyncio.run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_embedded_nodes_discover_each_other_through_the_default_ports():
     """The first node binds the first port. After it stops, a new node can take over that port."""
 

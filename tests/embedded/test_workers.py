@@ -24,7 +24,7 @@ from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
 from kvgossip.runtime.addresses.seeds import SeedState
 from kvgossip.runtime.health import assess
 from kvgossip.runtime.settings import SettingsError
-from tests.suites import long
+from tests.suites import slow
 from tests.waiting import until, until_async
 
 
@@ -47,7 +47,7 @@ def levels(records: pytest.LogCaptureFixture, event: str) -> list[int]:
     return [record.levelno for record in own if json.loads(record.getMessage())["event"] == event]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nodes_that_have_all_chosen_a_port_before_any_starts_form_one_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -104,7 +104,7 @@ def test_each_event_reaches_logging_at_its_level(records: pytest.LogCaptureFixtu
 
 @pytest.mark.parametrize(
     ("seed", "level"),
-    [("127.0.0.1:{}", logging.WARNING), ("127.0.0.1", logging.INFO), long("localhost", logging.INFO)],
+    [("127.0.0.1:{}", logging.WARNING), ("127.0.0.1", logging.INFO), slow("localhost", logging.INFO)],
 )
 def test_an_unreachable_seed_is_a_warning_and_an_unused_port_of_the_range_is_not(
     records: pytest.LogCaptureFixture, ports: list[int], seed: str, level: int
@@ -117,7 +117,7 @@ def test_an_unreachable_seed_is_a_warning_and_an_unused_port_of_the_range_is_not
     assert set(levels(records, "peer-unreachable")) == {level}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("other_seed", ["", "127.0.0.1:{port}", "seed.invalid"], ids=["none", "port", "name"])
 def test_a_lone_worker_waits_only_if_it_has_a_seed_besides_the_local_ports(
     other_seed: str, ports: list[int], monkeypatch: pytest.MonkeyPatch

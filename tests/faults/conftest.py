@@ -35,7 +35,7 @@ def need(*programs: str, root: bool = False) -> None:
 @pytest.fixture
 def make_cluster(request: pytest.FixtureRequest) -> Iterator[MakeCluster]:
     """``LocalCluster``, stopped and removed at the end of the test. The fault tests fork their nodes."""
-    forks = any(marker.name in ("faults", "faults_long") for marker in request.node.iter_markers())
+    forks = request.node.get_closest_marker("root")
 
     def make(count: int, **options: Any) -> LocalCluster:
         cluster = cleanup.enter_context(LocalCluster(count, **options))

@@ -5,7 +5,7 @@ import pytest
 from bench.serving import delays
 from tests.faults.strace import need_strace
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 def test_a_run_measures_every_figure() -> None:

@@ -12,7 +12,7 @@ from bench.healing.trials import Plan
 from bench.reporting.heal import render_agreement, render_heal
 from tests.faults.conftest import need
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 def test_both_stores_heal_and_only_kvgossip_accepts_writes_on_both_sides() -> None:

@@ -18,7 +18,7 @@ from tests.simulation.executors import SchedulerError, open_executor, package_ve
 from tests.simulation.run import run_case
 from tests.simulation.world.mutant import PACKAGE
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 CASES = [Case(seed, windows=(), clients=(0,), writes_each=20, nodes=2) for seed in range(4)]
 
 
@@ -76,7 +76,7 @@ def uploaded_archive(cluster: DaskCluster) -> str:
     return archive
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_killed_worker_does_not_change_the_results(cluster: DaskCluster) -> None:
     local = [run_case(case).trace for case in CASES]
     with open_executor(1, cluster.address) as executor:

@@ -13,7 +13,7 @@ from tests.faults.calls import get, put
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 MEMORY_BYTES_MAX = 64 << 20
 IDLE_CONNECTIONS = 2_000

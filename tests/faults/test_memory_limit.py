@@ -20,7 +20,7 @@ from tests.faults.conftest import MakeCluster, cannot_run, need
 from tests.resp.port import Client
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 LIMIT_BYTES = 256_000_000
 MB = 1_000_000

@@ -20,7 +20,7 @@ from tests.faults.conftest import MakeCluster
 from tests.middleboxes import CHUNK_BYTES, Tap, running
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 class Link(Tap):

@@ -17,7 +17,7 @@ from tests.faults.calls import call, converged, put
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 KEYS = 40
 ROUNDS = 12

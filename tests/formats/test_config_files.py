@@ -498,7 +498,7 @@ def test_nesting_is_limited_to_200_levels(name: str) -> None:
         read(name, nested(201))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_long_lines_take_linear_time() -> None:
     """With quadratic parsers, each of these files takes many minutes."""
     with pytest.raises(CommandError, match="line 2"):

@@ -15,7 +15,7 @@ from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.page import commands
 from tests.waiting import until
 
-pytestmark = pytest.mark.kubernetes
+pytestmark = [pytest.mark.slow, pytest.mark.kubernetes]
 
 PODS = [f"kvgossip-{number}" for number in range(5)]
 CONVERGED = "converged: all 5 nodes"

@@ -29,7 +29,7 @@ from tests.cli.processes import command, read_until, signal_and_wait
 from tests.docs.markdown import read, scripts
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def nodes_in(directory: Path) -> list[int]:

@@ -11,7 +11,7 @@ from kvgossip.lab.local_cluster import PORT_POOL_COUNT, LocalCluster, free_addre
 from tests.waiting import DEADLINE_S
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_settings_of_the_users_own_nodes_do_not_reach_a_local_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

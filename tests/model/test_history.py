@@ -50,7 +50,7 @@ def test_record_round_trips(record):
     assert decode_record(ROW_KEY, encode_record(record)) == record
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_any_bytes_decode_or_raise_an_encoding_error():
     rng, data = Random(1), encode_record(RECORD)
     for _ in range(20_000):
@@ -92,7 +92,7 @@ def ancestors(records, version):
     return {parents[0].id, *ancestors(records, parents[0].id)} if parents else set()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_with_all_records_exactly_the_overwritten_leaves_have_lost():
     rng, lost_count = Random(2), 0
     for _ in range(2_000):
@@ -105,7 +105,7 @@ def test_with_all_records_exactly_the_overwritten_leaves_have_lost():
     assert lost_count > 1_000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_with_records_missing_or_late_no_ancestor_of_any_record_is_reported_as_lost():
     rng = Random(3)
     for _ in range(5_000):
@@ -120,7 +120,7 @@ def test_with_records_missing_or_late_no_ancestor_of_any_record_is_reported_as_l
             assert not any(loser in ancestors(records, version) for version in subset)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_point_in_time_read_is_correct_or_reported_as_unknown():
     rng, unknown_count = Random(4), 0
     for _ in range(5_000):

@@ -7,6 +7,7 @@ import pytest
 
 from kvgossip.model.master_election import Candidate, MasterElection, ZoneView
 from kvgossip.model.redis_offer import RedisRole
+from tests.suites import cases
 
 TICK_MS = 250
 SETTLE_TICKS = 64
@@ -74,9 +75,8 @@ class Zone:
         self.named[node] = election.update(node, (), view, self.now_ms, is_healthy=node not in self.unfit)
 
 
-@pytest.mark.sampled(12)
-@pytest.mark.parametrize("seed", range(12))
-@pytest.mark.parametrize("fault", ["crash", "freeze", "unfit", "partition"])
+@cases("seed", range(12), ci=1)
+@cases("fault", ["crash", "freeze", "unfit", "partition"], quick=3)
 def test_nodes_agree_and_a_returning_node_leaves_the_master_alone(fault, seed):
     rng = Random(seed)
     zone = Zone(rng, rng.choice([3, 4, 5] if fault == "partition" else [2, 3, 5]))

@@ -60,7 +60,9 @@ def test_later_generation_wins_over_any_version() -> None:
 
 
 @pytest.mark.parametrize(
-    "change", [{"version": 9}, {"health_problems": ("disk-full",)}, {"load": Load(keys=5)}, {"root": 8}], ids=str
+    "change",
+    [{"version": 9}, {"health_problems": ("disk-full",)}, {"load": Load(keys=5)}, {"root": 8}],
+    ids=str,
 )
 def test_volatile_fields_do_not_require_a_disk_write(change: dict[str, object]) -> None:
     assert not replace(MEMBER, **change).differs_durably(MEMBER)  # type: ignore[arg-type]

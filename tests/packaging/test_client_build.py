@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.package
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 ROOT = Path(__file__).parents[2]
 
 

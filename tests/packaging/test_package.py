@@ -19,7 +19,7 @@ import pytest
 from kvgossip.lab.local_cluster import NodeProcess, free_addresses
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.package
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 ROOT = Path(__file__).parents[2]
 NOT_PACKED = (".ci", ".github", ".gitignore")
@@ -109,9 +109,7 @@ def test_the_wheel_has_the_package_and_nothing_else(wheel: Path) -> None:
 
 
 def test_the_wheel_has_no_test_apparatus(wheel: Path) -> None:
-    apparatus = re.compile(
-        r"^tests/|checker|mutant|maelstrom|glomers|/sim/.*(scenario|fault|workload|oracle)"
-    )
+    apparatus = re.compile(r"^tests/|checker|mutant|glomers|/sim/.*(scenario|fault|workload|oracle)")
     assert [name for name in zipfile.ZipFile(wheel).namelist() if apparatus.search(name)] == []
 
 
@@ -133,7 +131,7 @@ def test_every_link_of_the_description_leads_somewhere_on_a_package_index(wheel:
     assert not [link for link in re.findall(r"\]\((.*?)\)", description) if not link.startswith("https://")]
 
 
-@pytest.mark.parametrize("form", [pytest.param("checkout", marks=pytest.mark.extended), "sdist", "wheel"])
+@pytest.mark.parametrize("form", [pytest.param("checkout", marks=pytest.mark.nightly), "sdist", "wheel"])
 def test_a_node_serves_where_it_was_installed(
     form: str, request: pytest.FixtureRequest, environment: Path, tmp_path: Path
 ) -> None:

@@ -3,8 +3,8 @@
 ``make test-redis`` runs them all. Each test starts its own nodes, and installs what it needs on first use
 (see ``installation``). To run one suite, or one unit of Valkey's suite:
 
-    python -m pytest -m redis tests/redis_suites/test_django.py
-    python -m pytest -m redis 'tests/redis_suites/test_valkey.py::test_unit_passes[type/hash]'
+    python -m pytest -m programs tests/redis_suites/test_django.py
+    python -m pytest -m programs 'tests/redis_suites/test_valkey.py::test_unit_passes[type/hash]'
 
 ``REDIS_SUITES_SERVER=HOST:PORT`` points the tests at a server that is already running: a node under a
 debugger, or a real Redis, to tell a bug in kvgossip from a bug in a test. **The tests delete all keys on that

@@ -17,7 +17,7 @@ from tests.redis_suites.servers import Server
 from tests.redis_suites.sites import Visitor, serving
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.redis_programs
+pytestmark = [pytest.mark.nightly, pytest.mark.programs]
 
 HAPROXY_CONFIGURATION = r"""
 defaults

@@ -10,7 +10,7 @@ from tests.redis_suites.installation import python_environment, python_tests
 from tests.redis_suites.runs import SuiteResult, check_suite, run_to_end
 from tests.redis_suites.servers import Server
 
-pytestmark = pytest.mark.redis
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 APPLICATIONS = Path(__file__).parent / "applications"
 CLASSES = (

@@ -16,7 +16,7 @@ from tests.redis_suites.runs import isolated_variables
 from tests.redis_suites.servers import Server, start_with_redis_ports
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.redis
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 APPLICATION = Path(__file__).parent / "applications" / "failover_writers.py"
 WRITERS = 4

@@ -15,7 +15,7 @@ from tests.redis_suites import installation
 from tests.redis_suites.conftest import MakeServers
 from tests.redis_suites.runs import run_to_end
 
-pytestmark = pytest.mark.redis_programs
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 APPLICATIONS = Path(__file__).parent / "applications"
 CHECKS_BY_FILE = {
@@ -40,7 +40,7 @@ def node_flags() -> list[str]:
 def all_checks() -> Iterator[object]:
     for file, checks in CHECKS_BY_FILE.items():
         for check in checks.split():
-            yield pytest.param(file, check, id=check, marks=[pytest.mark.redis] if check in IN_CI else [])
+            yield pytest.param(file, check, id=check, marks=[] if check in IN_CI else [pytest.mark.nightly])
 
 
 def run_check(file: str, check: str, make_servers: MakeServers, directory: Path) -> tuple[int, str]:

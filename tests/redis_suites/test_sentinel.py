@@ -40,7 +40,7 @@ from tests.security.accounts import token, write_accounts
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.redis
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 APPLICATIONS = Path(__file__).parent / "applications"
 SUBSCRIBERS = ("redis-py", "ioredis", "node-redis")
@@ -206,7 +206,7 @@ class Deployment:
     "names",
     [
         pytest.param((*SUBSCRIBERS, "django-redis", "redis-rb"), id="secure"),
-        pytest.param(("predis",), id="predis", marks=pytest.mark.extended),
+        pytest.param(("predis",), id="predis", marks=pytest.mark.nightly),
     ],
 )
 def test_clients_move_on_and_every_acknowledged_write_survives(

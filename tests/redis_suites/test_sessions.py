@@ -13,7 +13,7 @@ from tests.redis_suites.servers import Server
 from tests.redis_suites.sites import Visitor, serving
 from tests.waiting import until
 
-pytestmark = pytest.mark.redis
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 APPLICATIONS = Path(__file__).parent / "applications"
 NODE_CLIENTS = ("node-redis", "ioredis")

@@ -8,7 +8,7 @@ import pytest
 from tests.faults.conftest import need
 from tests.redis_suites.servers import Server
 
-pytestmark = pytest.mark.redis
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 KEYS = [f"key:{number}" for number in range(500)]
 

@@ -13,7 +13,7 @@ from tests.redis_suites.installation import traefik
 from tests.redis_suites.sites import Visitor, serving
 from tests.waiting import until
 
-pytestmark = pytest.mark.redis
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 SERVICE_URL = "traefik/http/services/shop/loadbalancer/servers/0/url"
 

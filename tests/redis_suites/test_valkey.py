@@ -13,7 +13,7 @@ from tests.redis_suites.installation import valkey_tests
 from tests.redis_suites.runs import TIMEOUT_S, SuiteResult, check_suite, read_list, run_to_end
 from tests.redis_suites.servers import Server
 
-pytestmark = pytest.mark.redis
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 PASSED_BY_UNIT = {
     "type/string": 63,  # the suite runs one more on a server that reports jemalloc
@@ -53,7 +53,7 @@ def skip_encoding_settings(helper: Path) -> None:
 
 @pytest.mark.parametrize(
     "unit",
-    [pytest.param(unit, marks=pytest.mark.extended) if unit == "scan" else unit for unit in PASSED_BY_UNIT],
+    [pytest.param(unit, marks=pytest.mark.nightly) if unit == "scan" else unit for unit in PASSED_BY_UNIT],
 )
 def test_unit_passes(
     unit: str, make_servers: MakeServers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -25,7 +25,7 @@ from tests.releases.release import (
 from tests.releases.visible_state import Directory, read_row, take_reading
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 WITH_BACKUPS = RELEASES[1:]
 """The first release had neither command."""

@@ -127,7 +127,7 @@ def test_a_tree_with_another_seed_is_replaced(killed: Path) -> None:
     assert convert(killed) == expected
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_crash_at_any_step_loses_nothing(killed: Path) -> None:
     expected = convert_copy(killed)
     (killed / "node.toml").write_text("a user's file")
@@ -354,7 +354,7 @@ def test_a_node_of_another_cluster_converts_nothing(killed: Path) -> None:
     assert read_files(killed) == before
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_root_hands_the_files_over_before_it_commits(killed: Path) -> None:
     def check_owners(step: Step) -> None:
         if step.description.startswith("converted"):

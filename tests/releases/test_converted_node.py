@@ -15,7 +15,7 @@ from tests.releases.test_conversion import convert
 from tests.store.crashes import crash_images, read_files
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 OPEN_EACH = """
 import sys

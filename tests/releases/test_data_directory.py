@@ -30,14 +30,14 @@ from tests.releases.visible_state import (
 )
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 DIRECTORIES = [
     pytest.param(
         release,
         name,
         id=f"{release.name}-{name}",
-        marks=pytest.mark.extended if name == "stopped" and release in WITH_ROCKSDB[6:-1] else (),
+        marks=pytest.mark.nightly if name == "stopped" and release in WITH_ROCKSDB[6:-1] else (),
     )
     for release in RELEASES
     for name in ("stopped", "killed")
@@ -47,7 +47,6 @@ DIRECTORIES = [
 
 @pytest.mark.usefixtures("keeps_expired")
 @pytest.mark.parametrize(("release", "name"), DIRECTORIES)
-@pytest.mark.every_case
 def test_directory_of_a_release_opens_with_all_its_data(
     release: Release, data: Path, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from tests.releases.history import Timestamp, Write, find_violation
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 EARLY, LATE = (1, 0), (1, 1)
 

@@ -8,7 +8,7 @@ from tests.faults.calls import call
 from tests.releases.nodes import Code, MixedCluster
 from tests.releases.release import CURRENT
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 BOM = b"\xef\xbb\xbf"
 SECRET = b"a secret for this test\r\n"

@@ -129,17 +129,16 @@ def last(shared) -> Version:
     return Version(LAST.build(shared))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("link", LINKS)
 @pytest.mark.parametrize(
     ("name_a", "name_b"),
     [
         ("current", "current"),
         ("current", "last"),
-        pytest.param("last", "current", marks=pytest.mark.extended),
+        pytest.param("last", "current", marks=pytest.mark.nightly),
     ],
 )
-@pytest.mark.every_case
 def test_clusters_merge_exactly_as_the_table_says(request, link, name_a, name_b) -> None:
     version_a, version_b = map(request.getfixturevalue, (name_a, name_b))
     wrong = [

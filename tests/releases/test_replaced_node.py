@@ -13,7 +13,7 @@ from tests.releases.nodes import Code, MixedCluster
 from tests.releases.release import CURRENT
 from tests.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def names(node: NodeProcess) -> list[str]:

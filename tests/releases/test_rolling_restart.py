@@ -12,7 +12,7 @@ from tests.releases.nodes import MixedCluster
 from tests.releases.release import CURRENT, LAST
 from tests.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def test_a_rolling_restart_loses_nothing_and_a_new_node_catches_up_from_old_ones(

@@ -23,7 +23,7 @@ from tests.releases.secured import (
     wait_converged,
 )
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 WITH_INIT = [release for release in RELEASES if release.has_init]
 
@@ -59,7 +59,6 @@ def test_the_directories_and_credentials_files_of_a_release_stay_in_use(old: Rel
 
 
 @pytest.mark.parametrize("issuer", ["old", "new"])
-@pytest.mark.every_case
 def test_either_release_invites_the_other(released: Code, tmp_path: Path, issuer: str) -> None:
     """The commands are those of the release that the node does not run."""
     code, other = (released, CURRENT) if issuer == "old" else (CURRENT, released)

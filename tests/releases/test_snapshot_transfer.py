@@ -12,7 +12,7 @@ from tests.releases.release import CURRENT, RELEASES, Release, cases_of
 from tests.releases.test_data_directory import check_readings, check_rows
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 CASES = [
     *(pytest.param(release, id=release.name) for release in RELEASES if not release.has_replicated_accounts),

@@ -14,7 +14,7 @@ from tests.releases.release import CURRENT, FOURTH, LAST_REFUSED, RELEASES, Rele
 from tests.releases.test_data_directory import check_readings, check_rows
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.usefixtures("keeps_expired")

@@ -9,7 +9,7 @@ from tests.releases.nodes import Code, MixedCluster
 from tests.releases.release import CURRENT
 from tests.security.certificates import write_authority, write_certificate
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def test_links_between_versions_that_both_have_a_certificate_are_encrypted(

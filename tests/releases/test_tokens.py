@@ -10,7 +10,7 @@ from tests.releases.nodes import Code, MixedCluster
 from tests.releases.release import CURRENT
 from tests.releases.visible_state import read_watch
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def test_client_continues_on_a_node_of_another_version(released: Code, tmp_path: Path) -> None:

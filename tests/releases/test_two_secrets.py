@@ -9,7 +9,7 @@ from tests.releases.nodes import Code, MixedCluster
 from tests.releases.release import CURRENT
 from tests.secret_rotation import check_tokens_are_accepted, rotation_files
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(

@@ -56,7 +56,7 @@ def test_transient_read_failure_is_not_reported_as_corruption() -> None:
     assert [event.name for event in events if isinstance(event, Event)] == ["read-failed", "row-corrupt"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_transient_read_failure_during_gc_is_not_reported_as_corruption() -> None:
     store = CorruptingStore()
     node = ManualReplica("n1", store=store)

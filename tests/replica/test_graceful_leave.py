@@ -116,7 +116,7 @@ def test_two_leaving_nodes_wait_for_a_paused_remaining_node() -> None:
     assert n1.store.tree.root.row_count == 20
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_writes_inherited_from_a_departed_node_are_handed_over_or_counted() -> None:
     n1, n2, n3 = three_nodes()
     n1.write(kv("old"), b"v")

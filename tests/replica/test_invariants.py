@@ -29,6 +29,7 @@ from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.pending_batch import MergeJob, RumorOrigin
 from kvgossip.wire.messages import WriteAsk
 from tests.replica.manual_replica import ManualReplica, kv, run
+from tests.suites import cases
 
 UNKNOWN_PEER, OTHER = Address("away:1"), Address("n2:1")
 R9 = ReplicaId(9)
@@ -218,8 +219,7 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
 }
 
 
-@pytest.mark.sampled(7)
-@pytest.mark.parametrize("message", VIOLATIONS)
+@cases("message", VIOLATIONS, quick=3)
 def test_invariant_violation_is_detected(message: str) -> None:
     node = busy_node()
     node.replica.check_invariants()

@@ -1,24 +1,23 @@
 """The setting ``mechanism`` decides how writes travel, and the status says how they did."""
 
-import pytest
-
 from kvgossip.config import Mechanism, Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
 from tests.simulation.experiments.harness import Harness
 from tests.simulation.world.network import WanLink
+from tests.suites import cases
 
 SIZES = (10, 10, 10, 300_000)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
+@cases(
     ("mechanism", "zones", "expected"),
     [
         (Mechanism.RUMORS, (), {"rumors": 8}),
         (Mechanism.ANTI_ENTROPY, (), {"anti-entropy": 8}),
         (Mechanism.ANTI_ENTROPY, ("a", "b", "b"), {"anti-entropy": 8}),
     ],
+    quick=1,
 )
 def test_each_entry_is_counted_once_for_the_mechanism_that_delivered_it(mechanism, zones, expected):
     link = WanLink(5_000, 10**8) if zones else None

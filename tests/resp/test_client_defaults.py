@@ -99,7 +99,7 @@ def test_spop_chooses_uniformly(port, monkeypatch):
     assert all(35 < counts[member] < 65 for member in (b"a", b"b", b"c"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_concurrent_large_pops_share_no_member(port):
     clients = [port.connect() for _ in range(3)]
     clients[0]("sadd s", *range(4_500))

@@ -36,7 +36,7 @@ def test_both_protocols_read_each_others_values():
         assert client.pipeline("del b", "type b") == [1, "none"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_three_nodes_end_with_the_exact_totals_after_a_partition():
     with cluster(3) as ports:
         clients = [port.connect() for port in ports]
@@ -71,7 +71,7 @@ def test_an_nx_write_that_is_replaced_in_order_is_no_conflict():
         assert [port.node.counters()["nx_writes_lost"] for port in ports] == [0, 0]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_wait_counts_only_nodes_that_have_all_writes_of_the_connection(tmp_path):
     with cluster(3, [tmp_path / "0", tmp_path / "1"]) as ports:
         client = ports[0].connect()
@@ -93,7 +93,7 @@ def test_wait_counts_only_nodes_that_have_all_writes_of_the_connection(tmp_path)
         assert "runs in memory" in ports[2].connect()("waitaof 1 0 0")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_session_token_makes_another_node_wait():
     with cluster(2) as ports:
         client, peer_client = (port.connect() for port in ports)
@@ -113,7 +113,7 @@ def test_a_cursor_continues_at_another_node():
         assert (last_cursor, len(first + rest), len({*first, *rest})) == (b"0", 200, 200)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_notifications_report_the_changes_of_another_node():
     with cluster(2) as ports:
         writer, subscriber = (port.connect() for port in ports)

@@ -114,7 +114,7 @@ def test_permissions_name_the_database_and_cover_binary_keys(tmp_path):
         assert re.match("NOPERM .*write @kvgossip-db/2/", app.pipeline("select 2", "flushdb")[1])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_scan_pages_through_all_ranges_of_database_0(port):
     client = port.connect()
     names = [b"%b%d" % (start, index) for start in (b"!", b"\xff", b"z") for index in range(150)]
@@ -127,7 +127,7 @@ def test_scan_pages_through_all_ranges_of_database_0(port):
     assert sorted(scanned) == sorted(names)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_info_counts_small_databases_and_estimates_large_ones(port):
     client = port.connect()
     client.pipeline("set a 1", "hset h f 1 g 2", "expire h 1000", "select 2")
@@ -137,7 +137,7 @@ def test_info_counts_small_databases_and_estimates_large_ones(port):
     assert int(re.fullmatch(r"db2:keys=(\d+),expires=0,avg_ttl=0", large)[1]) == pytest.approx(3_000, abs=30)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_keys_flushes_and_notifications_reach_other_nodes():
     with cluster(2) as (first, second):
         writer, reader, subscriber = first.connect(), second.connect(), second.connect()

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from tests.resp.port import Client, Error, Members, cluster, redis_port
-from tests.suites import long
+from tests.suites import cases, slow
 from tests.tools.data.redis_server import running_redis
 
 FAR_S = 4_000_000_000
@@ -121,7 +121,7 @@ def compare(reference, seed, count):
                     )
 
 
-@pytest.mark.parametrize("seed", [0, *map(long, range(1, 30))])
+@cases("seed", [0, *map(slow, range(1, 30))], ci=2)
 def test_the_replies_equal_those_of_redis(reference, seed):
     compare(reference, seed, 400)
 
@@ -149,8 +149,7 @@ def pubsub_transcript(publisher, subscriber, protocol):
     return transcript
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("protocol", [2, 3])
+@cases("protocol", [2, 3], quick=1)
 def test_pubsub_across_two_nodes_equals_that_of_one_redis(reference, protocol, monkeypatch):
     monkeypatch.setattr("kvgossip.replica.pubsub.stream.UNRESPONSIVE_MS", 30_000)
     reference.pipeline("reset", "flushall")
@@ -167,7 +166,7 @@ def test_a_string_deletes_the_hash_that_it_replaces():
         assert [port.http.get(f"/v1/map/{name}?field=f").status for name in "ab"] == [404, 200]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "mutant"),
     [

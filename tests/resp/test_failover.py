@@ -110,7 +110,7 @@ def next_switch(listener, service="mymaster"):
     return int(words[2]), int(words[4])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_by_default_nodes_name_one_master_which_keeps_the_role(make_unfit):
     with cluster(3) as ports:
         wait_for_roles(ports)
@@ -135,7 +135,7 @@ def test_by_default_nodes_name_one_master_which_keeps_the_role(make_unfit):
         assert b"replica" in misplaced("hello 2")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_master_that_was_cut_off_sends_its_clients_to_its_successor():
     with cluster(3, redis_master="shared") as ports:
         wait_for_roles(ports)
@@ -162,7 +162,7 @@ def test_a_master_that_was_cut_off_sends_its_clients_to_its_successor():
         assert pooled.is_closed()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_ordinary_connection_keeps_its_master_role_when_its_host_asks_a_sentinel(monkeypatch):
     monkeypatch.setattr(discoveries, "DISCOVERY_WINDOW_S", -1)
     with cluster(2, redis_master="shared") as ports:
@@ -182,7 +182,7 @@ def test_the_repeats_recognize_a_refused_connection():
     assert REFUSED in connect_failure_reason(error, hint_if_running="").lower()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_survivors_announce_one_successor_for_a_service_that_only_the_failed_node_was_asked_for():
     with cluster(3, redis_master="self") as ports:
         wait_for_roles(ports)
@@ -206,7 +206,7 @@ def test_survivors_announce_one_successor_for_a_service_that_only_the_failed_nod
         assert application("ping") == [b"pong", b""]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_closes_the_clients_that_another_node_has_sent(make_unfit, monkeypatch):
     monkeypatch.setattr(discoveries, "DISCOVERY_WINDOW_S", 1e6)
     with cluster(2, redis_master="self") as (first, second):
@@ -233,7 +233,7 @@ def test_a_node_closes_the_clients_that_another_node_has_sent(make_unfit, monkey
             assert asking("ping") == "PONG"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_each_zone_has_a_master_and_prefers_a_shared_node(capsys):
     with redis_port("a", zone="eu", redis_master="self") as first:
         settings = {"seeds": (str(first.node.peer_bound),), "redis_master": "shared"}

@@ -11,8 +11,9 @@ from kvgossip.runtime import startup
 from kvgossip.store import element_index
 from kvgossip.store.memory import MemoryStore
 from tests.resp.port import Error, redis_port
+from tests.suites import cases
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 SIZE = 2_000
 NAMES = [f"{number:04}" for number in range(SIZE)]
@@ -149,7 +150,7 @@ def test_indexes_follow_the_memory_limit(monkeypatch):
         assert 0 < port.node.replica._components.element_indexes.memory_bytes <= 64 << 10
 
 
-@pytest.mark.parametrize("set_count", [2, 5, 10])
+@cases("set_count", [2, 5, 10], ci=2)
 def test_an_intersection_of_500_members_in_total_is_atomic(monkeypatch, set_count):
     names, size, interrupted = NAMES[:set_count], 500 // set_count, []
     with redis_port() as port:

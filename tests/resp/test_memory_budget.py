@@ -8,6 +8,7 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.resp import memory_budget, pipeline
 from tests.resp.port import encode, redis_port
+from tests.suites import cases
 from tests.waiting import until
 
 VALUE = b"v" * 500_000
@@ -21,7 +22,7 @@ def port():
         yield port
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_requests_that_each_exceed_the_budget_all_succeed(port, monkeypatch):
     # Half of the budget must hold what the waiting connections have buffered, however slow their clients are.
     port.listener._connections.memory.bytes_max = 12 << 20
@@ -39,7 +40,7 @@ def test_a_transaction_gets_the_overdraft_even_if_every_run_is_out_of_time(port,
     assert port.connect().pipeline("multi", *[("set", "j", VALUE)] * 20, "exec")[-1] == ["OK"] * 20
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_stalled_client_delays_only_large_requests_and_only_for_a_while(port, monkeypatch):
     memory = port.listener._connections.memory
     stalled, waiting, other = port.connect(), port.connect(), port.connect()
@@ -67,8 +68,7 @@ def waiting_for_memory(port, client, *command):
     stalled("discard")
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("reads", [[LARGE_READ], ["get k"] * 30, ["getex k"] * 30])
+@cases("reads", [[LARGE_READ], ["get k"] * 30, ["getex k"] * 30], quick=1)
 def test_a_transaction_waits_for_memory_and_takes_effect_once(port, reads):
     client, other, subscriber = port.connect(), port.connect(), port.connect()
     subscriber("subscribe news")
@@ -100,7 +100,7 @@ def test_a_transaction_that_cannot_be_undone_waits_before_it_starts(port):
     assert client.read() == [None, "OK", [VALUE] * 30]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_script_waits_for_memory_and_takes_effect_once(port):
     client, other = port.connect(), port.connect()
     increment = "return redis.call('incr', 'n')"

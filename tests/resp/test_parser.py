@@ -84,7 +84,7 @@ def test_a_sole_command_parses_the_same_whole_as_byte_by_byte():
     assert fast_path_count > 100
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_corrupt_input_parses_the_same_however_it_is_split():
     outcomes = set()
     for rng in map(Random, range(4_000)):
@@ -98,7 +98,7 @@ def test_corrupt_input_parses_the_same_however_it_is_split():
     assert len(outcomes) >= 5
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "large", [[b"x" * (VALUE_BYTES_MAX + 1), b"y"], [b"x" * VALUE_BYTES_MAX] * 17, [b""] * 200_000]
 )

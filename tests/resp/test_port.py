@@ -82,7 +82,7 @@ def test_the_port_needs_an_address_of_its_own():
         Settings(redis_listen="127.0.0.1:7700")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_errors_name_the_remedy(port):
     client = port.connect()
     assert "--redis-flush" in client("flushdb")
@@ -101,7 +101,7 @@ def test_errors_name_the_remedy(port):
     assert "kvgossip_redis_connections 1.0" in metrics
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_account_reaches_only_its_keys_with_every_command(accounts):
     with redis_port(accounts=accounts, redis_flush=True) as port:
         root, app = port.connect(), port.connect()
@@ -189,7 +189,7 @@ def test_a_client_that_closes_its_side_gets_its_replies(port):
     assert client.file.read() == b"+OK\r\n$1\r\nv\r\n"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_pipeline_may_be_sent_whole_before_its_replies_are_read(port):
     word = b"x" * 100_000
     assert port.connect().pipeline(*[("echo", word)] * 200) == [word] * 200

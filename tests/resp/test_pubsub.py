@@ -38,7 +38,7 @@ def test_a_confirmed_subscription_is_counted_and_served_by_another_node():
         until(lambda: publisher("publish news 3") == 0, "the subscriber is gone")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_script_publishes_to_another_node():
     with cluster(2) as ports:
         publisher, subscriber = (port.connect() for port in ports)
@@ -71,7 +71,7 @@ def test_a_subscriber_can_read_what_was_written_before_the_message():
             assert reader("get", subscriber.read()[2]) == value
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_burst_larger_than_the_queues_arrives_complete_and_in_order(monkeypatch):
     monkeypatch.setattr("kvgossip.runtime.node.read_memory_limit", lambda: 64 << 20)
     payloads = [b"%04d" % number * (1 if number % 500 else 1 << 18) for number in range(5_000)]
@@ -85,7 +85,7 @@ def test_a_burst_larger_than_the_queues_arrives_complete_and_in_order(monkeypatc
         assert set(counts.result()) == {1}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_order_holds_when_a_link_fails_over_to_a_relay_and_back():
     with cluster(3) as (hub, first, second):
         publisher, subscriber = first.connect(), second.connect()
@@ -99,7 +99,7 @@ def test_order_holds_when_a_link_fails_over_to_a_relay_and_back():
         assert hub.connect()("pubsub numsub news") == [b"news", 1]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_messages_of_an_inner_node_pass_through_its_border():
     async def is_inner(node):
         return node.replica.members(node.now())[0].member.is_inner

@@ -4,6 +4,7 @@ import pytest
 
 from tests.resp.port import cluster, redis_port
 from tests.resp.test_cluster import heal, partition
+from tests.suites import cases
 from tests.waiting import until
 
 
@@ -19,7 +20,7 @@ def expiry(port, target):
     return response.headers.get("kv-expires")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_deletes_and_replacements_cover_earlier_writes_that_have_not_arrived():
     with cluster(2) as ports:
         early, late = (port.connect() for port in ports)
@@ -95,7 +96,7 @@ def test_a_change_of_type_is_not_reported_as_a_deletion(port):
         assert subscriber.read()[3] == event, command
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["del s", "srem s m", "flushdb"])
 def test_a_delete_covers_an_expired_set_that_another_node_renews(command):
     with cluster(2, redis_flush=True) as ports:
@@ -142,7 +143,7 @@ def test_removing_the_ttl_of_a_set_is_not_reported_as_an_expiry(port):
     assert subscriber.read()[2] == b"marker"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_ttl_that_runs_out_before_its_commit_is_reported_as_an_expiry(port, monkeypatch):
     client, subscriber = port.connect(), port.connect()
     client.pipeline("set a v", "incr b", "sadd c m")
@@ -172,9 +173,8 @@ def test_deleting_a_missing_key_is_not_a_change(port, history):
     assert events_until_marker(client, subscriber) == []
 
 
-@pytest.mark.sampled(7)
-@pytest.mark.parametrize("history", MISSING_KEYS, ids=", ".join)
-@pytest.mark.parametrize("create", ["set k v", "incr k", "sadd k m"])
+@cases("history", MISSING_KEYS, ids=", ".join, quick=3)
+@cases("create", ["set k v", "incr k", "sadd k m"], ci=1)
 def test_creating_and_deleting_a_key_in_one_commit_is_a_change(port, history, create):
     client, subscriber = port.connect(), port.connect()
     client.pipeline(*history)
@@ -184,7 +184,7 @@ def test_creating_and_deleting_a_key_in_one_commit_is_a_change(port, history, cr
     assert b"del" in events_until_marker(client, subscriber)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_clock_wrong", [False, True])
 def test_a_replacement_that_leaves_no_string_covers_earlier_fields(is_clock_wrong, monkeypatch):
     with cluster(2) as ports:
@@ -204,7 +204,7 @@ def test_a_replacement_that_leaves_no_string_covers_earlier_fields(is_clock_wron
         assert late.pipeline("type a", "type b", "type c") == expected
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_replacement_covers_earlier_elements_that_arrive_after_a_restart(tmp_path):
     with cluster(2, data_dirs=[tmp_path / "early", tmp_path / "late"]) as ports:
         early, late = (port.connect() for port in ports)

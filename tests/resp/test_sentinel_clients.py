@@ -79,7 +79,7 @@ def read_topology(sentinel, ports):
     return find(ports, master[b"ip"], master[b"port"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @in_both_modes
 def test_lettuce_is_disconnected_from_a_sick_node_which_then_names_a_healthy_one(mode, monkeypatch):
     with cluster(2, redis_master=mode, tuning=NO_TIMEOUT) as ports:
@@ -97,7 +97,6 @@ def test_lettuce_is_disconnected_from_a_sick_node_which_then_names_a_healthy_one
             assert connect_lettuce(successor)("SET cart 1") == "OK"
 
 
-@pytest.mark.sampled(1)
 @in_both_modes
 def test_lettuce_with_read_from_is_told_to_refresh_by_a_node_that_it_never_asked(mode):
     with cluster(2, redis_master=mode, tuning=NO_TIMEOUT) as ports:
@@ -128,7 +127,7 @@ def poll_as_redisson(sentinel, ports):
     return master, [find(ports, entry[b"ip"], entry[b"port"]) for entry in usable]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_redisson_finds_enough_sentinels_and_follows_whichever_it_polls():
     with cluster(3, redis_master="shared", tuning=NO_TIMEOUT) as ports:
         first = settled_master(ports, "shared")

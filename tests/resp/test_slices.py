@@ -13,6 +13,7 @@ from kvgossip.resp.client_state import CommandMode, RedisCommand
 from kvgossip.resp.commands.table import COMMANDS
 from kvgossip.runtime import graceful_leave
 from tests.resp.port import encode, redis_port
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
 
 
@@ -100,7 +101,7 @@ def test_the_failure_of_an_earlier_commit_discards_the_transaction(port, gate, m
     assert client.pipeline("incr a", "get b") == [1, None]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_shutdown_discards_a_transaction_that_does_not_finish(gate, monkeypatch, tmp_path):
     monkeypatch.setattr(graceful_leave, "PENDING_WRITES_TIMEOUT_S", 0.0)
     with redis_port(data_dir=tmp_path) as port:
@@ -123,7 +124,7 @@ def test_a_long_read_never_sees_a_part_of_a_transaction(port, gate):
     assert reader.read() == [b"1", b"1"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_large_transaction_keeps_the_merkle_tree_right(tmp_path):
     with redis_port(data_dir=tmp_path) as port:
         assert port.connect().pipeline("multi", ("sadd", "s", *range(4_200)), "exec")[-1] == [4_200]
@@ -134,8 +135,7 @@ def test_a_large_transaction_keeps_the_merkle_tree_right(tmp_path):
         port.run(check())
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize("command", ["scan 0 match", "hscan h 0 match", "sscan s 0 match", "event"])
+@cases("command", ["scan 0 match", "hscan h 0 match", "sscan s 0 match", "event"], quick=2)
 def test_other_work_runs_between_costly_matches(port, monkeypatch, command):
     client, names = port.connect(), [f"{number:a>900}" for number in range(64)]
     client("sadd", "s", *names)

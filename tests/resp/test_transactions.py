@@ -9,6 +9,7 @@ from kvgossip.errors import CommitRefusedError, StoreFullError
 from kvgossip.resp import pipeline
 from kvgossip.resp.commands import transactions
 from tests.resp.port import redis_port
+from tests.suites import cases
 from tests.waiting import DEADLINE_S
 
 
@@ -70,7 +71,7 @@ def test_a_failed_commit_fails_every_reply_that_depended_on_it(port, monkeypatch
     assert client.pipeline("mget k n", "set k w", "get k") == [[None, None], "OK", b"w"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_long_command_that_fails_halfway_reports_a_partial_write(port, monkeypatch):
     def fail_second(keys):
         batches.append(keys)
@@ -92,7 +93,7 @@ def test_a_full_disk_accepts_deletes_but_not_partial_transactions(port):
     assert client.pipeline("del b", "mget a b c") == [1, [b"1", None, None]]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_commands_give_the_same_results_when_they_are_interrupted_at_every_step(port, monkeypatch):
     monkeypatch.setattr(pipeline, "RUN_COST", 1)
     monkeypatch.setattr(pipeline, "ATOMIC_COST", 1)
@@ -110,7 +111,7 @@ def test_commands_give_the_same_results_when_they_are_interrupted_at_every_step(
     assert port.connect().pipeline(*commands, "keys *") == ["OK", 300, "OK", 300, 301, "OK", "OK", []]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_transaction_is_one_commit_however_large_and_has_a_limit(port, monkeypatch):
     batches, client = [], port.connect()
     intercept(port, monkeypatch, batches.append)
@@ -122,8 +123,7 @@ def test_a_transaction_is_one_commit_however_large_and_has_a_limit(port, monkeyp
     assert aborted.startswith("EXECABORT")
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize(
+@cases(
     ("before", "change", "is_aborted"),
     [
         ("set k 1", ["set k 1"], True),
@@ -135,6 +135,7 @@ def test_a_transaction_is_one_commit_however_large_and_has_a_limit(port, monkeyp
         ("sadd k a b", ["srem k a"], True),
         ("sadd k a", ["srem k b", "set kk 1", "sadd kk2 a"], False),
     ],
+    quick=3,
 )
 def test_watch_notices_every_change_of_its_key(port, before, change, is_aborted):
     client = port.connect()
@@ -143,7 +144,7 @@ def test_watch_notices_every_change_of_its_key(port, before, change, is_aborted)
     assert client.pipeline("multi", "set done 1", "exec")[-1] == (None if is_aborted else ["OK"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_scan_returns_each_name_once_and_survives_the_deletion_of_what_it_returned(port):
     client = port.connect()
     client.pipeline(*[f"set k{n} v" for n in range(300)], *[f"sadd s{n} a b" for n in range(200)])

@@ -33,6 +33,7 @@ from kvgossip.runtime.telemetry.log import Log, LogHandler
 from kvgossip.store.sqlite.store import SqliteStore
 from tests.runtime.nodes import FAST_TUNING, kv
 from tests.security.certificates import write_certificate
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until, until_async
 
 INTERVALS = (
@@ -317,8 +318,8 @@ SCENARIOS = (
 )
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("error", ["ENOSPC", "EMFILE", "EIO"])
+@pytest.mark.slow
+@cases("error", ["ENOSPC", "EMFILE", "EIO"], ci=1)
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
 def test_an_activity_outlives_a_passing_error(
     scenario: Callable[[Trial], Awaitable[None]], error: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -335,7 +336,7 @@ def test_an_activity_outlives_a_passing_error(
     (asyncio.run if scenario.__name__.endswith("on_asyncio") else run)(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("activity", ["logging", "measuring-resources", "compacting"])
 def test_a_lasting_error_is_a_health_problem(
     activity: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -368,7 +369,7 @@ def test_a_lasting_error_is_a_health_problem(
     run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_logs_that_clients_have_taken_all_its_descriptors(tmp_path: Path) -> None:
     log_path = tmp_path / "log"
     serve = [sys.executable, "-m", "kvgossip", "serve", "--data-dir", str(tmp_path / "data")]

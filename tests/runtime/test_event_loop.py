@@ -9,7 +9,7 @@ from kvgossip.runtime.event_loop import LARGE_COMMIT_ROWS, freeze_startup_object
 from tests.waiting import until_async
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_startup_objects_are_excluded_from_collection() -> None:
     startup_objects: list[list[int]] = [[] for _ in range(10_000)]
     assert len(gc.get_objects()) > len(startup_objects)

@@ -14,7 +14,7 @@ def states(node: LoopbackNode) -> dict[str, str]:
     return {status.member.name: status.state for status in node.replica.members(node.now())}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_drained_node_hands_off_its_writes_and_is_marked_as_left() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:

@@ -44,7 +44,7 @@ def all_alive(*nodes: LoopbackNode) -> bool:
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("leaves", [True, False], ids=["after a leave", "after a crash"])
 def test_node_restarted_at_a_new_address_rejoins_without_a_periodic_round(
     tmp_path: Path, leaves: bool
@@ -93,7 +93,7 @@ def test_node_joins_if_any_of_its_seeds_is_up() -> None:
     run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("quick_redial")
 def test_two_groups_merge_through_a_seed_that_starts_late() -> None:
     async def main() -> None:
@@ -131,7 +131,7 @@ def test_node_of_another_cluster_is_rejected_and_both_sides_log_why() -> None:
     run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_running_copy_of_a_data_directory_is_detected_and_logged(tmp_path: Path) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:

@@ -50,7 +50,7 @@ def test_standalone_node_serves_writes_and_reads() -> None:
     run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nodes_converge_by_gossip_and_by_anti_entropy_after_a_partition() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
@@ -158,7 +158,7 @@ def test_a_transaction_that_raises_is_not_reported_as_successful(error: type[Exc
     run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_whose_log_lost_records_writes_under_a_new_id(tmp_path: Path) -> None:
     async def main() -> None:
         node = LoopbackNode("n1", data_dir=tmp_path / "data")
@@ -242,7 +242,7 @@ def test_node_started_on_a_failing_disk_is_read_only_until_it_recovers(
     run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_restarted_node_is_found_again_under_its_old_address(tmp_path: Path) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
@@ -299,7 +299,7 @@ def test_port_in_use_raises_a_one_line_error() -> None:
     run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_restarted_node_reuses_its_counter_shard(tmp_path: Path) -> None:
     """Each additional shard permanently adds 48 bytes to a counter."""
 

@@ -22,7 +22,7 @@ def can_partition() -> bool:
 
 
 @pytest.mark.linux
-@pytest.mark.long
+@pytest.mark.slow
 def test_links_survive_a_partition_and_low_bandwidth() -> None:
     if not can_partition():
         cannot_run("cannot create a network namespace with a packet filter")

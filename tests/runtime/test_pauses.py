@@ -250,7 +250,7 @@ def test_write_whose_body_ends_during_the_pause_is_abandoned(port):
     assert value(port) == b"new"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_write_that_waits_for_its_session_through_the_pause_is_abandoned():
     with cluster(2) as (port, other):
         port.http.in_loop(lambda: port.node.faults.replace(to=[], from_=[str(other.node.peer_bound)]))

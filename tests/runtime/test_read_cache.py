@@ -33,7 +33,7 @@ def test_key_is_cached_on_its_second_miss_and_invalidated_for_all_requests() -> 
     assert (cache.find(b"a"), cache.find(b"other a"), cache.size_bytes) == (None, None, 0)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_cold_keys_do_not_evict_hot_ones() -> None:
     rng, hot = Random(1), [b"hot %d" % index for index in range(100)]
     cache = ReadCache(3 * len(hot) * (OVERHEAD_BYTES + KEY_OVERHEAD_BYTES + 120))

@@ -16,7 +16,7 @@ from tests.faults.peers.test_secret_changes import REJECTION_EVENTS, events, kno
 from tests.secret_rotation import check_tokens_are_accepted, rotation_files, wrap
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def test_nine_restarts_keep_all_links_writes_and_tokens(tmp_path: Path) -> None:

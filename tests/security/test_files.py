@@ -10,7 +10,7 @@ import pytest
 from kvgossip.security.files import locked, write_atomically
 from kvgossip.store.sqlite.live_files import LockedDirectory
 from tests.faults.conftest import need
-from tests.suites import long
+from tests.suites import slow
 
 
 def test_new_file_has_mode_0600(tmp_path: Path) -> None:
@@ -20,7 +20,7 @@ def test_new_file_has_mode_0600(tmp_path: Path) -> None:
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
-@pytest.mark.parametrize("has_other_owner", [False, long(True)])
+@pytest.mark.parametrize("has_other_owner", [False, slow(True)])
 def test_a_file_keeps_its_mode_its_owner_and_its_link(tmp_path: Path, has_other_owner: bool) -> None:
     path, link = tmp_path / "accounts", tmp_path / "link"
     path.write_text("")

@@ -21,7 +21,7 @@ NOBODY = Redemption("0" * 32, at_s=1.0)
 ADDRESSES = st.lists(st.sampled_from(["n1:7701", "10.0.0.1:7701", "[fd78::1]:7701"]), min_size=1, max_size=8)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(st.binary(min_size=4, max_size=4), st.binary(min_size=16, max_size=16), ADDRESSES)
 def test_invitation_text_round_trips(id_: bytes, key: bytes, addresses: list[str]) -> None:
     invitation = Invitation(id_.hex(), key, tuple(addresses))
@@ -66,7 +66,7 @@ def test_str_and_repr_omit_the_key() -> None:
     assert repr(KEY) not in f"{invitation!r} {issued!r}"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(st.floats(0, 4e9), st.floats(1, 1e6), st.none() | st.text(max_size=5))
 def test_invitation_file_round_trips(created_s: float, ttl_s: float, node: str | None) -> None:
     issued = IssuedInvitation.generate(created_s, ttl_s)

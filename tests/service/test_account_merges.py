@@ -31,7 +31,7 @@ from tests.service.account_cluster import (
 )
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 RESCUE = f"account rescue\n{token('rescue')}\nwrite\noperate\n"
 
 

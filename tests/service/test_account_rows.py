@@ -182,7 +182,7 @@ def test_an_undecodable_row_suspends_the_node_and_hides_no_revocation(cluster: A
         assert [login_statuses(name, port)[0] for name in ("admin", "app", "odd")] == [200, 401, 401]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_rows_that_could_not_be_read_are_read_again_before_the_node_resumes(
     cluster: AccountCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -29,6 +29,7 @@ from tests.api.fake_authenticator import TrustingAuthenticator
 from tests.api.fast_path_fuzzing import DATE, FakeTransport
 from tests.api.server import memory_node
 from tests.resp.port import encode
+from tests.suites import cases
 
 HOUR_MS = 3_600_000
 NAMES = ("a", "b", "large")
@@ -169,13 +170,13 @@ def test_the_comparison_covers_every_cacheable_command():
     assert {command.split()[0].lower() for command in COMMANDS} == CACHEABLE_COMMANDS
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.slow
+@cases("seed", range(4), ci=2)
 def test_cached_reads_equal_uncached_ones(seed):
     assert asyncio.run(compare(seed)) > 500
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [

@@ -20,6 +20,7 @@ from kvgossip.replica.writes.operations import Increment, Touch, Write
 from tests.api.fake_authenticator import TrustingAuthenticator
 from tests.api.fast_path_fuzzing import DATE, FakeTransport
 from tests.api.server import memory_node, serving
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until, until_async
 
 NAMES = (b"a/1", b"a/2", b"b/1")
@@ -124,13 +125,13 @@ async def compare(seed):
         await asyncio.gather(node.stop(), other.stop())
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(n, marks=pytest.mark.long) for n in range(2, 12))])
+@pytest.mark.slow
+@cases("seed", [0, 1, *(pytest.param(n, marks=pytest.mark.slow) for n in range(2, 12))], ci=2)
 def test_cached_responses_equal_uncached_ones(seed):
     assert asyncio.run(compare(seed)) > 10
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "mutant"),
     [

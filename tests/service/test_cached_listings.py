@@ -21,6 +21,7 @@ from kvgossip.service import ranges, read_recorder
 from tests.api.fake_authenticator import TrustingAuthenticator
 from tests.api.server import memory_node
 from tests.service.test_cached_collections import HOUR_MS, SESSION, front_ends
+from tests.suites import cases
 
 NAMES = ("a", "a/", "a/1", "a/2", "a/b/1", "a0", "b/1", "é +/1")
 PREFIXES = ("", "a", "a/", "a%2Fb/", "b/", "%C3%A9+%2B")
@@ -106,13 +107,13 @@ async def compare(seed):
         return node.read_cache.hit_count
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
+@cases("seed", range(3), ci=2)
 def test_cached_listings_equal_uncached_ones(seed):
     assert asyncio.run(compare(seed)) > 100
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [

@@ -259,7 +259,7 @@ async def use_everything(kv):
     return results
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_embedded_node_returns_what_the_client_returns():
     async def main():
         # One batch waits for 1,200 consecutive commits, which can exceed the default timeout under load.

@@ -335,7 +335,7 @@ def test_saving_needs_allow_partial_and_comparing_fails(port, tmp_path):
         assert run("diff", export) == ExitCode.UNHEALTHY
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_watch_command_waits_until_the_copy_is_declared_complete(tmp_path):
     with redirect_stderr(StringIO()) as stderr, interrupted(tmp_path) as port, ThreadPoolExecutor(1) as pool:
         events = follow(CommandClient(url_of(port)), "/v1/kv?watch")

@@ -26,6 +26,7 @@ from tests.service.account_cluster import (
     status_of,
     wait_replicating,
 )
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
 
 RESCUE = [token("rescue"), "write", "operate"]
@@ -76,7 +77,7 @@ def test_the_handshake_alone_closes_a_new_node(cluster: AccountCluster) -> None:
     assert cluster.start("n1", is_on_disk=True).http.get("/v1/kv/a").status == 401
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_member_with_another_file_blocks_opting_in(cluster: AccountCluster) -> None:
     first = cluster.start("n0", accounts=cluster.file("n0", leaked=[token("leaked")]))
     second = cluster.start("n1", first, accounts=cluster.file("n1"))
@@ -99,7 +100,7 @@ def test_a_new_node_meets_its_members_before_it_opts_in(cluster: AccountCluster)
     assert not second.node.accounts.ledger
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_opted_in_again_from_its_old_file_is_no_survivor(cluster: AccountCluster) -> None:
     (first,) = cluster.replicating(1)
     secret = call(first, "PUT", "/v1/accounts/leaked", {"token": True}).json()["token"]
@@ -132,7 +133,7 @@ def test_a_removal_returns_once_all_members_enforce_it(cluster: AccountCluster) 
     assert login_statuses(response.json()["token"], *ports) == [200] * 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_removal_names_the_members_that_may_not_enforce_it(cluster: AccountCluster) -> None:
     first, partitioned = cluster.replicating(2)
     stopped = cluster.start("n2", first, is_on_disk=True)
@@ -170,8 +171,7 @@ def test_the_digest_of_many_accounts_is_published(
     until(lambda: on_loop(port, is_published), "the member record has the digest")
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("has_survivor", [True, False])
+@cases("has_survivor", [True, False], quick=1)
 def test_a_restored_node_waits_for_a_survivor_or_an_operator(
     cluster: AccountCluster, has_survivor: bool
 ) -> None:
@@ -202,7 +202,7 @@ def test_a_restored_node_waits_for_a_survivor_or_an_operator(
     assert login_statuses("app", restored) == [401]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_new_name_in_a_file_gets_an_operator_back_in(cluster: AccountCluster) -> None:
     first, second = cluster.replicating(2)
     assert call(first, "DELETE", "/v1/accounts/admin").status == 409
@@ -214,7 +214,7 @@ def test_a_new_name_in_a_file_gets_an_operator_back_in(cluster: AccountCluster) 
     assert login_statuses(secret, first, second) == [200, 200]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_prefix_granted_at_another_node_reaches_an_open_watch(cluster: AccountCluster) -> None:
     first, second = cluster.replicating(2)
     assert call(second, "PUT", "/v1/kv/shared/old", b"1").status == 201

@@ -22,6 +22,7 @@ from kvgossip.service.watch import Watcher
 from tests.api.fake_authenticator import authorization_for, trusting_node
 from tests.api.fast_path_fuzzing import NO_GC
 from tests.api.server import stopped_wall_clock
+from tests.suites import cases
 from tests.waiting import until_async
 
 KINDS = (Kind.KV, Kind.MV, Kind.SET, Kind.MAP)
@@ -207,8 +208,8 @@ async def compare(seed, clock):
         await asyncio.gather(node.stop(), peer.stop())
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.slow
+@cases("seed", range(8), ci=2)
 def test_shared_watches_equal_single_ones(seed, clock):
     asyncio.run(compare(seed, clock))
 
@@ -220,7 +221,7 @@ def find_for_any_queue(shared_reads, target, round_, offset):
     return read if read and all(key in keys for key, _ in read.taken) else None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "mutant"),
     [

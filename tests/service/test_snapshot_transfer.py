@@ -52,7 +52,7 @@ def test_a_revoked_account_is_never_accepted(tmp_path: Path, monkeypatch: pytest
         assert local.redis is not None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_joining_node_confirms_a_revocation_before_its_copy_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -75,7 +75,7 @@ def test_a_joining_node_confirms_a_revocation_before_its_copy_ends(
         assert login_statuses("app", joining.result()) == [401]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.linux
 def test_a_link_that_the_transport_finds_slow_gets_no_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -46,7 +46,7 @@ def test_two_nodes_that_are_cut_off_together_do_not_vouch_for_each_other(nodes):
     assert until(lambda: (read := nodes["d"].get(f"{READ}1")).status == 200 and read.body) == b"off"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_reaches_only_a_hub_serves_the_read(nodes):
     block(nodes["e"], "bcd")
     until(lambda: nodes["e"].get(f"{READ}1").body == b"on", "its probes have passed through the hub")

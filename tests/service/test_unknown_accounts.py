@@ -8,7 +8,7 @@ from tests.security.accounts import token
 from tests.service.account_cluster import AccountCluster, call, login_statuses, wait_replicating
 from tests.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def test_an_account_in_the_file_of_another_node_is_removed(

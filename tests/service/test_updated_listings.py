@@ -16,6 +16,7 @@ from kvgossip.runtime import listing_index
 from kvgossip.runtime.listing_index import CHANGES_MAX, UPDATED_ROWS_MAX, ListingIndex
 from tests.service.test_cached_collections import HOUR_MS, SESSION, front_ends
 from tests.service.test_cached_listings import body_of, count_hits, each_connection, put
+from tests.suites import cases
 
 NAMES = ("a", "a/", "a/1", "a/2", "a/3", 'a/", "]', "a/é[", "a0")
 QUERIES = ("", "&values", "&keys&reverse", "&count", "&start=a/2&end=a0&values")
@@ -66,12 +67,12 @@ async def compare(kind, connection, turns):
 
 @each_connection
 @pytest.mark.parametrize("kind", [Kind.KV, Kind.MV])
-@pytest.mark.parametrize("turns", [6, pytest.param(100, marks=pytest.mark.long)])
+@cases("turns", [6, pytest.param(100, marks=pytest.mark.slow)], ci=1)
 def test_updated_listings_equal_uncached_ones(kind, connection, turns):
     asyncio.run(compare(kind, connection, turns))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "mutant"),
     [
@@ -194,7 +195,7 @@ def test_growing_listings_stay_within_the_memory_limit():
     asyncio.run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_listing_is_charged_for_the_memory_that_it_holds():
     async def main():
         async with front_ends() as ends:

@@ -4,11 +4,11 @@ import pytest
 
 from kvgossip.runtime.telemetry.log import Level, level_of
 from tests.sim.churn import KEPT_KEYS, NODE_COUNT, Churn, key_of
-from tests.suites import long
+from tests.suites import slow
 
 
 @pytest.mark.timeout(2_400)  # a thousand replacements can exceed the default on a busy machine
-@pytest.mark.parametrize("replacements", [long(60), pytest.param(1_000, marks=pytest.mark.faults_long)])
+@pytest.mark.parametrize("replacements", [slow(60), pytest.param(1_000, marks=pytest.mark.nightly)])
 def test_member_lists_tombstones_and_tokens_stay_bounded(replacements: int) -> None:
     report = Churn(seed=1).run(replacements)
     assert len(report.crashed) > replacements // 10

@@ -9,7 +9,7 @@ import pytest
 from tests.simulation.__main__ import main
 from tests.simulation.world.mutant import TESTS
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def test_a_seed_is_reported_with_its_trace_and_faults(capsys: pytest.CaptureFixture[str]) -> None:

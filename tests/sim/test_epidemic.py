@@ -14,8 +14,9 @@ import pytest
 from kvgossip.config import RumorDirection, RumorTargets, Tuning
 from kvgossip.lab.sim.epidemic import Epidemic
 from tests.simulation.experiments.paper_epidemic import PAPER, PaperEpidemic
+from tests.suites import cases
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 NODES = 1_000
 SEEDS = range(3)
@@ -40,14 +41,14 @@ def spread(tuning: Tuning) -> Means:
     )
 
 
-@pytest.mark.parametrize(("k", "residue", "traffic"), [(1, 0.18, 1.7), (2, 0.037, 3.3), (3, 0.011, 4.5)])
+@cases(("k", "residue", "traffic"), [(1, 0.18, 1.7), (2, 0.037, 3.3), (3, 0.011, 4.5)], ci=2)
 def test_push_with_feedback_and_counter_matches_table_1(k: int, residue: float, traffic: float) -> None:
     measured = spread(replace(PAPER, rumor_k=k))
     assert measured.residue == pytest.approx(residue, rel=0.4, abs=0.004)
     assert measured.traffic == pytest.approx(traffic, rel=0.1)
 
 
-@pytest.mark.parametrize(("k", "residue", "traffic"), [(1, 0.96, 0.04), (2, 0.20, 1.6), (3, 0.060, 2.8)])
+@cases(("k", "residue", "traffic"), [(1, 0.96, 0.04), (2, 0.20, 1.6), (3, 0.060, 2.8)], ci=2)
 def test_blind_push_with_coin_matches_table_2(k: int, residue: float, traffic: float) -> None:
     measured = spread(replace(PAPER, rumor_k=k, rumor_feedback=False, rumor_coin=True))
     assert measured.residue == pytest.approx(residue, rel=0.4, abs=0.05)

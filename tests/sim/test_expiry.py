@@ -3,9 +3,10 @@
 import pytest
 
 from tests.simulation.expiry import partitions
+from tests.suites import cases
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.slow
+@cases("seed", range(8), ci=2)
 def test_ttls_neither_destroy_nor_revive_data(seed: int) -> None:
     assert partitions.run(seed)["requests"] > 0

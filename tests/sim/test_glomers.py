@@ -44,12 +44,12 @@ def test_nodes_that_start_together_send_each_peer_few_messages(
     assert score.messages[message] <= per_peer_max * SMALL.node_count * (SMALL.node_count - 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_same_game_has_the_same_score(score: Score) -> None:
     assert play(SMALL) == score
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nothing_is_lost_after_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(glomers, "NEMESIS_US", 2 * SECOND)
     game = Game("mail", node_count=7, duration_s=8, rate_per_s=20, has_partitions=True)
@@ -60,7 +60,7 @@ def test_nothing_is_lost_after_partitions(monkeypatch: pytest.MonkeyPatch) -> No
     assert score.lost_count == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_lost_broadcast_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without time to recover, some nodes still lack what the partition kept from them."""
     monkeypatch.setattr(glomers, "NEMESIS_US", 2 * SECOND)
@@ -68,7 +68,7 @@ def test_a_lost_broadcast_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     assert play(Game("mail", node_count=7, duration_s=4, rate_per_s=20, has_partitions=True)).lost_count > 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_report_is_written_in_an_empty_directory(
     score: Score, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

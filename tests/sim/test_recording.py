@@ -11,7 +11,7 @@ from tests.simulation.__main__ import main
 from tests.simulation.case import Case
 from tests.simulation.recording import FROZEN, TEMPLATE, UNKNOWN_KIND, Recording, page, record
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 SEED = 20
 """A short run with partitions."""
@@ -48,7 +48,7 @@ def test_embedded_text_cannot_close_the_script_element() -> None:
     assert text.count("</script>") == TEMPLATE.read_text().count("</script>")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_recording_does_not_change_the_trace(recording: Recording) -> None:
     assert recording.trace == run_once(Case(SEED)).trace
 
@@ -71,7 +71,7 @@ def test_events_are_ordered_and_within_the_run(recording: Recording) -> None:
     assert all(0 <= state <= FROZEN for _, _, state in recording.states)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_recording_includes_joining_nodes_and_unknown_frames() -> None:
     recording = record(SEED_WITH_JOINS)
     assert recording.broken == ""
@@ -103,7 +103,7 @@ def test_blocked_links_coincide_with_partition_faults(recording: Recording) -> N
         assert any(begin <= time <= begin + sample_interval for time in blocked_times)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_the_command_writes_the_same_bytes_for_the_same_seed(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], text: str
 ) -> None:

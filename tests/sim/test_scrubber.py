@@ -25,7 +25,7 @@ def test_scrubber_detects_a_diverged_merkle_tree(monkeypatch: pytest.MonkeyPatch
     assert "tree-mended" in str(report.violation)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_scrubber_runs_and_finds_nothing_in_a_correct_run(monkeypatch: pytest.MonkeyPatch) -> None:
     scrubbers: list[Scrubber] = []
     original_init = Scrubber.__init__

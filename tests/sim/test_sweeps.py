@@ -13,7 +13,7 @@ from tests.simulation.sweeps import Totals, page
 from tests.simulation.world.checker import Violation
 from tests.simulation.world.fault import Fault
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 SMALL = small_case(17)
 

@@ -13,6 +13,7 @@ from tests.simulation.ttl.cluster import Cluster, Scenario
 from tests.simulation.ttl.node import merge, read
 from tests.simulation.ttl.search import SCENARIOS, check, explore, random_walk
 from tests.simulation.world.mutant import Mutant
+from tests.suites import cases
 
 EXPIRING_SET = Scenario("set", "SADD x + EXPIRE short", is_partitioned=True, skews_ms=(0, 0))
 EXPIRING_MAP = Scenario("map", "HINCRBY x + EXPIRE short", is_partitioned=True, skews_ms=(0, 0))
@@ -88,21 +89,20 @@ for violation in find_violations(reduce(Cluster.after, {history!r}, Cluster.star
 """
 
 
-@pytest.mark.sampled(12)
-@pytest.mark.parametrize("scenario", SCENARIOS, ids=str)
+@cases("scenario", SCENARIOS, ids=str, quick=3)
 def test_rules_hold_in_every_history_of_two_steps(scenario: Scenario) -> None:
     for cluster in explore(Cluster.start(scenario), depth=2):
         check(cluster)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", [s for s in SCENARIOS if s.data_type == "set"], ids=str)
 def test_rules_hold_for_sets_in_every_history_of_three_steps(scenario: Scenario) -> None:
     for cluster in explore(Cluster.start(scenario), depth=3):
         check(cluster)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_each_rule_catches_its_mutant(mutant: Mutant) -> None:
     scenario, history = HISTORIES[mutant.invariant]
@@ -113,13 +113,13 @@ def test_each_rule_catches_its_mutant(mutant: Mutant) -> None:
     assert mutant.invariant in violated.split()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_rules_hold_for_an_expiring_set_in_every_history_of_four_steps() -> None:
     for cluster in explore(Cluster.start(EXPIRING_SET), depth=4):
         check(cluster)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_rules_hold_in_random_histories_on_three_nodes() -> None:
     for seed in range(1_000):
         for cluster in random_walk(Random(seed), length=10):

@@ -60,7 +60,7 @@ def test_zero_is_rejected(flag: str, capsys: pytest.CaptureFixture[str]) -> None
     assert flag in capsys.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_command_fails_only_with_a_bug() -> None:
     command = [*COMMAND, "--depth", "2", "-j", "2"]
     assert subprocess.check_output(command, text=True).endswith(" histories, 0 broken\n")

@@ -20,7 +20,7 @@ Each question has its own action of ``python -m tests.simulation``, which commen
     (others)   How fast do writes spread, and at what cost?    experiments
 
 Most of them run whole replicas in ``world``. ``swim`` borrows only its network, and ``ttl`` needs immutable
-states in order to branch. ``maelstrom`` runs a replica under Jepsen's Maelstrom instead.
+states in order to branch.
 
 Other tests cover what is not simulated: older releases, Redis commands, reverts, compression (except in the
 partition benchmark), ``--wait-for-seeds``, ``--repair-bandwidth``, what is withheld from a peer with a full

@@ -68,7 +68,7 @@ def test_a_removal_is_not_seen_before_it_is_published(store: Store) -> None:
     assert store.get(key("a")) is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_store_can_shrink_to_nothing_and_grow_again(disk: Disk) -> None:
     store = disk.open()
     names = [f"{i}" for i in range(9_000)]
@@ -134,7 +134,7 @@ def test_gc_index_survives_a_reseed(disk: Disk, seed: int) -> None:
     store.check_invariants()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_random_writes_and_removals_keep_the_index_right(disk: Disk) -> None:
     rng, store = Random(5), disk.open()
     for _ in range(40):

@@ -13,6 +13,7 @@ from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
 from kvgossip.store.interface import HASH_MAX, CommitBatch, HashRow, RowChange, RowSummary, Store
 from tests.store.conftest import Disk
 from tests.store.rows import SEED, all_hash_rows, change, commit, key, put, value
+from tests.suites import cases
 
 MANY = 1 << 30
 
@@ -189,9 +190,8 @@ def test_position_scan_resumes_after_any_row(store: Store, rows_max: int) -> Non
         )
 
 
-@pytest.mark.sampled(6)
-@pytest.mark.parametrize("stored", [None, 0, 50, 99])
-@pytest.mark.parametrize("is_in_order", [True, False])
+@cases("stored", [None, 0, 50, 99], quick=3)
+@cases("is_in_order", [True, False], ci=1)
 def test_clustered_lookups_find_exactly_the_published_rows(
     store: Store, stored: int | None, is_in_order: bool
 ) -> None:
@@ -300,7 +300,7 @@ def test_a_batch_that_was_only_prepared_is_gone_after_a_crash(disk: Disk) -> Non
     assert after.tree.root == store.tree.root
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_crash_after_every_commit_loses_nothing(disk: Disk) -> None:
     rng = Random(3)
     store, expected = disk.open(), {}

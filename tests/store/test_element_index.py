@@ -22,6 +22,7 @@ from kvgossip.replica.writes.committed_rows import RowReader
 from kvgossip.store import element_index
 from kvgossip.store.element_index import ElementIndexes
 from kvgossip.store.interface import RowChange, StoredRow
+from tests.suites import cases
 
 MAP = make_key(Kind.MAP, b"m")
 START, END = element_bounds(MAP)
@@ -59,8 +60,7 @@ def random_row(rng, now_ms):
     return START + b"%d" % rng.randrange(20), rng.choice(versions)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("seed", range(3))
+@cases("seed", range(3), quick=1, ci=2)
 def test_an_index_follows_commits_rollbacks_and_expiry(seed, monkeypatch):
     monkeypatch.setattr(element_index, "PAGE_ROWS", 6)
     rng, store = Random(seed), Rows()

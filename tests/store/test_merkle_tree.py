@@ -10,6 +10,7 @@ from kvgossip.store.memory import MemoryStore
 from kvgossip.store.merkle_tree import MerkleTree
 from tests.store.conftest import Disk
 from tests.store.rows import SEED, all_hash_rows, commit, key, naive_fingerprint, random_batch
+from tests.suites import cases
 
 
 @pytest.fixture
@@ -24,8 +25,8 @@ def fill(store: Store, rng: Random, *, row_count: int) -> None:
         commit(store, random_batch(store, rng, row_count=rng.randrange(1, 200), name_count=row_count))
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("rng_seed", range(3))
+@pytest.mark.slow
+@cases("rng_seed", range(3), ci=1)
 @pytest.mark.usefixtures("small_leaves")
 def test_tree_matches_its_rows_while_it_grows(store: Store, rng_seed: int) -> None:
     rng = Random(rng_seed)
@@ -36,8 +37,8 @@ def test_tree_matches_its_rows_while_it_grows(store: Store, rng_seed: int) -> No
     assert store.tree.leaf_count > 1_024
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("rows_per_leaf", [1, 32])
+@pytest.mark.slow
+@cases("rows_per_leaf", [1, 32], ci=1)
 def test_rows_that_come_in_order_of_hash_are_counted_in_their_own_leaves(
     store: Store, monkeypatch: pytest.MonkeyPatch, rows_per_leaf: int
 ) -> None:
@@ -66,7 +67,7 @@ def test_fingerprints_equal_a_naive_sum_at_all_depths(store: Store) -> None:
             )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_leaves")
 def test_may_contain_has_no_false_negatives(store: Store) -> None:
     """Scans skip the ranges that it reports as empty."""
@@ -98,7 +99,7 @@ def test_children_of_several_ranges_may_be_requested_in_any_order(store: Store) 
     assert store.tree.children_of_each(parents) == [store.tree.children(*parent) for parent in parents]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_leaves")
 def test_children_are_the_fingerprints_of_the_ranges_below(store: Store) -> None:
     rng = Random(2)
@@ -152,7 +153,7 @@ def test_rows_of_one_hash_fill_one_leaf(store: Store) -> None:
     store.tree.check_invariants()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_leaves")
 def test_a_start_reads_the_tree_and_no_row(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     store = disk.open()
@@ -177,7 +178,7 @@ def test_a_start_reads_the_tree_and_no_row(disk: Disk, monkeypatch: pytest.Monke
     after.check_invariants()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_leaves")
 def test_commit_cost_is_proportional_to_its_rows() -> None:
     store = MemoryStore(SEED)
@@ -191,7 +192,7 @@ def test_commit_cost_is_proportional_to_its_rows() -> None:
     assert store.tree.leaf_count <= before + 10
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_splits_left_over_from_a_large_batch_happen_in_the_next(store: Store) -> None:
     rng = Random(8)
     commit(store, random_batch(store, rng, row_count=20_000, name_count=20_000))
@@ -211,7 +212,7 @@ def stream(store: Store, numbers: range, *, old_digest: int | None = None) -> li
     return leaf_counts
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_empty_tree_presplits_for_expected_rows(store: Store) -> None:
     store.tree.expect(32_768)
     assert stream(store, range(4_096)) == [384, 512, 640, 768, 896, 1_024, 1_024, 1_024]

@@ -235,7 +235,7 @@ def test_a_loss_stays_marked_after_a_second_repair(tmp_path: Path) -> None:
     assert read_repaired(tmp_path)[1] is not None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_no_flipped_bit_makes_a_repair_fail_invent_a_row_or_lose_one_silently(tmp_path: Path) -> None:
     fill(tmp_path / "intact")
     intact, rng, loss_count = (tmp_path / "intact" / DATABASE).read_bytes(), Random(1), 0
@@ -255,7 +255,7 @@ def test_no_flipped_bit_makes_a_repair_fail_invent_a_row_or_lose_one_silently(tm
     assert loss_count > 30
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_interrupted_repair_is_finished_by_the_next_start_or_repair(tmp_path: Path) -> None:
     fill(path := tmp_path / "data")
     flip_bit_in(path / DATABASE, ROWS[KEYS[0]])

@@ -21,6 +21,7 @@ from kvgossip.wire import messages as m
 from kvgossip.wire.adapters import adapter_of
 from tests.hypothesis_inputs import examples
 from tests.model.strategies import LAWS, mutated
+from tests.suites import cases
 from tests.wire.strategies import MESSAGES, member_updates, messages
 
 VERSION = bytes([WIRE_VERSION])
@@ -82,7 +83,7 @@ def test_message_round_trips_and_may_be_extended_but_not_truncated(
         codec.decode(frame(*fields[: required_count - 1]))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @LAWS
 @given(
     st.binary(max_size=200)
@@ -345,7 +346,7 @@ def test_field_of_another_type_or_out_of_bounds_is_rejected(fields: list[Any]) -
         codec.decode(frame(*fields))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @LAWS
 @given(data=st.data())
 def test_any_field_replaced_by_anything_is_rejected_or_of_its_type(data: st.DataObject) -> None:
@@ -379,7 +380,7 @@ def test_members_in_one_message_are_bounded() -> None:
 # -- piggybacked membership updates ----------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @LAWS
 @given(messages, member_updates)
 def test_piggybacked_updates_round_trip(message: m.Message, updates: m.MemberNews) -> None:
@@ -389,7 +390,7 @@ def test_piggybacked_updates_round_trip(message: m.Message, updates: m.MemberNew
     assert codec.decode_frame(codec.encode(message)) == (message, None)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @LAWS
 @given(messages, member_updates, st.data())
 def test_frame_truncated_within_its_piggyback_is_rejected(
@@ -467,8 +468,7 @@ def peak_memory(decode: Callable[[], object]) -> int:
     return peak_bytes
 
 
-@pytest.mark.sampled(8)
-@pytest.mark.parametrize("name", BOMBS)
+@cases("name", BOMBS, quick=3)
 def test_a_hostile_frame_costs_a_bounded_amount_of_memory(name: str) -> None:
     raw = BOMBS[name]
     assert len(raw) <= FRAME_BYTES_MAX
@@ -491,7 +491,7 @@ def test_small_frame_with_large_declared_lengths_is_cheap() -> None:
     assert peak_memory(decode) < 200_000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_most_expensive_valid_frame_is_within_the_memory_bound() -> None:
     dots = b"\x92\x01\x01" * MANY
     raw = VERSION + PUSH + b"\x90" + array(21) + (OFFER + array(MANY) + dots) * 21

@@ -41,7 +41,7 @@ def stalled_backup_client(server: RunningServer) -> socket.socket:
     return sock
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_backup_is_point_in_time_while_node_keeps_serving() -> None:
     with serving(memory_node()) as server:
         fill(server)
@@ -78,7 +78,7 @@ def _decode_chunked(response: bytes) -> bytes:
     return b"".join(parts)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_disconnect_releases_snapshot(tmp_path: Path) -> None:
     with serving(disk_node(tmp_path)) as server:
         fill(server)
@@ -88,7 +88,7 @@ def test_disconnect_releases_snapshot(tmp_path: Path) -> None:
         assert not server.node._store._database.snapshots
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_client_that_stops_reading_loses_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(response_writer, "WRITE_TIMEOUT_S", 0.2)
     with serving(memory_node()) as server:
@@ -98,7 +98,7 @@ def test_a_client_that_stops_reading_loses_the_connection(monkeypatch: pytest.Mo
         sock.close()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_concurrent_backups_are_limited() -> None:
     with serving(memory_node()) as server:
         fill(server)
@@ -112,7 +112,7 @@ def test_concurrent_backups_are_limited() -> None:
         assert server.get("/v1/backup").status == 200
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_backup_records_that_node_was_stopped() -> None:
     with serving(memory_node()) as server:
         fill(server)
@@ -128,7 +128,7 @@ def test_backup_records_that_node_was_stopped() -> None:
             pass
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_backup_taken_while_clients_write_has_a_clock_that_covers_every_entry(tmp_path: Path) -> None:
     with serving(disk_node(tmp_path)) as server:
         has_ended = threading.Event()
@@ -156,7 +156,7 @@ def test_a_backup_taken_while_clients_write_has_a_clock_that_covers_every_entry(
     assert counts[0] < counts[-1]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_filling_disk_aborts_slow_backup_to_accept_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -172,7 +172,7 @@ def test_filling_disk_aborts_slow_backup_to_accept_writes(
     assert b"the disk is full" in rest[-200:]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_backup_of_full_disk_completes_despite_deletes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

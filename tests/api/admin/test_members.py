@@ -166,7 +166,7 @@ def test_only_live_healthy_peers_are_sampled(n1: RunningServer) -> None:
     until(lambda: n1.get("/gossip/get-peer").status == 404)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_samples_are_independent_and_cover_all_peers(n1: RunningServer) -> None:
     with joined(n1, "n2"), joined(n1, "n3"):
         names = [cast(Member, n1.get("/gossip/get-peer").json()["peer"])["name"] for _ in range(40)]
@@ -174,7 +174,7 @@ def test_samples_are_independent_and_cover_all_peers(n1: RunningServer) -> None:
     assert any(first == second for first, second in pairwise(names)), "no round-robin"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_init_lists_members_known_at_startup(n1: RunningServer) -> None:
     with joined(n1):
         assert set(members_of(n1, "/gossip/init")) == {"n1"}
@@ -213,7 +213,7 @@ def test_unhealthy_member_is_reported_everywhere_and_not_sampled(
         until(lambda: members_of(n1)["n2"]["is_fit"] is True)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_check_reports_silence_of_unresponsive_member(
     n1: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -258,7 +258,7 @@ def test_only_departed_member_can_be_forgotten(n1: RunningServer) -> None:
     assert n1.call("POST", "/v1/cluster/forget/n2").problem == "unknown-member"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_forget_by_shared_name_removes_only_departed_member(n1: RunningServer) -> None:
     with joined(n1, "same") as first:
         gone = members_of(first)["same"]["replica"]
@@ -311,7 +311,7 @@ def test_tags_that_are_not_allowed_are_400_and_change_nothing(n1: RunningServer,
     assert members_of(n1)["n1"]["tags"] == {"kept": "yes"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_bytes_between_zones_are_counted_and_those_within_are_not(n1: RunningServer) -> None:
     def crossed() -> bool:
         text = n1.get("/metrics").body.decode()

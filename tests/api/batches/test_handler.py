@@ -23,6 +23,7 @@ from kvgossip.replica.writes.operations import Write
 from kvgossip.runtime.writes.write_batcher import Reply
 from kvgossip.service import pipeline
 from tests.api.server import HttpResult, RunningServer, memory_node, read_to_end, serving
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
 
 Line = dict[str, object]
@@ -89,7 +90,7 @@ def test_siblings_and_contexts_behave_as_in_single_requests(server: RunningServe
     assert gone["context"] == deleted["context"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_get_sees_earlier_writes_but_not_later_ones(server: RunningServer) -> None:
     documents: list[object] = []
     for number in range(200):
@@ -137,8 +138,7 @@ BAD_LINES: list[tuple[object, int, str]] = [
 ]
 
 
-@pytest.mark.sampled(12)
-@pytest.mark.parametrize(("line", "status", "name"), BAD_LINES, ids=lambda value: str(value)[:40])
+@cases(("line", "status", "name"), BAD_LINES, ids=lambda value: str(value)[:40], quick=3)
 def test_invalid_line_fails_without_affecting_others(
     server: RunningServer, line: object, status: int, name: str
 ) -> None:
@@ -275,7 +275,7 @@ def test_a_garbled_body_ends_the_batch_with_a_problem(server: RunningServer) -> 
     assert b"/problems/bad-request" in response or response.startswith(b"HTTP/1.1 400 ")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_lines_in_flight_are_bounded_and_results_stay_ordered(monkeypatch: pytest.MonkeyPatch) -> None:
     node = memory_node()
     in_flight = peak = 0
@@ -303,7 +303,7 @@ def test_lines_in_flight_are_bounded_and_results_stay_ordered(monkeypatch: pytes
     assert 1 < peak <= 7
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_client_that_does_not_read_causes_backpressure(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pipeline, "BYTES_IN_FLIGHT_MAX", 1 << 20)
     read_count = 0

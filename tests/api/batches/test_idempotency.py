@@ -40,7 +40,7 @@ def test_retry_applies_nothing_and_returns_same_results(server: RunningServer, k
     assert server.call("GET", f"/v1/map/{key}?field=hits").body == b"6"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_concurrent_repeats_of_a_long_batch_count_once(server: RunningServer, key: str) -> None:
     lines = [add(f"{key}/{number % 3}") for number in range(900)]
     with ThreadPoolExecutor(3) as pool:
@@ -108,7 +108,7 @@ def test_increments_beyond_key_limit_are_rejected_individually(
     assert server.call("GET", f"/v1/kv/{key}/3").status == 404
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_openapi_document_names_the_header(server: RunningServer) -> None:
     document = json.loads(server.call("GET", "/openapi.json").body)
     assert "Idempotency-Key" in json.dumps(document["paths"]["/v1/batch"]["post"]["parameters"])

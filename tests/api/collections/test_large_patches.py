@@ -32,7 +32,7 @@ def record_commits(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> li
     return sizes
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_thousand_small_fields_are_one_commit(
     server: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -43,7 +43,7 @@ def test_a_thousand_small_fields_are_one_commit(
     assert sizes == [1_000, 1_000]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_large_fields_are_replaced_in_bounded_commits(
     server: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -64,7 +64,7 @@ def test_a_full_disk_rejects_all_commits_of_a_patch(
     assert server.get(f"{path}?count").json() == {"count": len(LARGE)}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_error_after_the_first_commit_is_an_unknown_outcome(
     server: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -59,7 +59,7 @@ def test_a_resumed_watch_reports_a_delete_that_a_new_ttl_conceals(server, prefix
     assert poll(server, prefix, resume_token)[0] == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_delete_that_arrives_after_a_later_ttl_is_reported():
     with running_cluster(2, allow_faults=True) as cluster:
         first, second = cluster.nodes

@@ -301,7 +301,7 @@ def test_writes_on_the_redis_port_are_recorded():
         ]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_revert_first_syncs_with_reachable_members(monkeypatch):
     with serving(memory_node("n1", tuning=QUICK)) as n1, joined(n1) as n2:
         n1.put("/v1/history/kv?prefix=&keep=1h", b"")

@@ -36,7 +36,7 @@ def test_a_chunked_body_needs_no_length(server: RunningServer) -> None:
     assert server.get("/v1/kv/chunked").body == b"x" * VALUE_BYTES_MAX
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_endless_chunked_body_is_read_up_to_the_limit_and_closed(server: RunningServer) -> None:
     head = b"PUT /v1/kv/endless HTTP/1.1\r\nHost: n\r\nTransfer-Encoding: chunked\r\n\r\n"
     chunk = b"10000\r\n" + b"x" * 0x10000 + b"\r\n"

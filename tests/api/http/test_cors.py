@@ -14,6 +14,7 @@ from kvgossip.api.routes.openapi import HEADERS
 from kvgossip.api.routes.table import METHODS
 from kvgossip.runtime.addresses.origin import WebOrigin
 from tests.api.server import RunningServer, memory_node, serving
+from tests.suites import cases
 from tests.waiting import DEADLINE_S
 
 EVIL = "http://evil.example"
@@ -328,9 +329,8 @@ def test_names_and_addresses_are_hosts() -> None:
     assert [text for text in INVALID if is_valid_host(text)] == []
 
 
-@pytest.mark.sampled(16)
-@pytest.mark.parametrize("request_line", [b"GET /v1/kv/a", b"PUT /v1/kv/host", b"GET /livez"])
-@pytest.mark.parametrize("host", INVALID)
+@cases("request_line", [b"GET /v1/kv/a", b"PUT /v1/kv/host", b"GET /livez"], quick=1)
+@cases("host", INVALID, quick=3)
 def test_an_invalid_host_is_400(server: RunningServer, request_line: bytes, host: str) -> None:
     head = b"%b HTTP/1.1\r\nHost: %b\r\nContent-Length: 0\r\n\r\n" % (request_line, host.encode())
     if request_line.startswith(b"GET"):

@@ -17,6 +17,7 @@ from tests.api.fast_path_fuzzing import FakeTransport
 from tests.api.http.call_counts import count_calls
 from tests.api.server import memory_node
 from tests.security.accounts import basic, password, token, write_accounts
+from tests.suites import cases
 
 GET = b"GET /v1/kv/k/%018d HTTP/1.1\r\nHost: n\r\n\r\n"
 PUT = b"PUT /v1/kv/k/%018d HTTP/1.1\r\nHost: n\r\nContent-Length: 100\r\n\r\n" + b"v" * 100
@@ -70,8 +71,7 @@ def test_cached_credentials_add_few_calls(tmp_path: Path, method: str, secret: s
     assert calls <= calls_max + ACCOUNT_CALLS_MAX
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize("kind", VARIANTS)
+@cases("kind", VARIANTS, quick=2)
 def test_a_condition_a_session_a_ttl_or_an_mv_key_costs_little(kind: str) -> None:
     request, header, extra_calls_max = VARIANTS[kind]
     request = (request % 1).replace(b"Host: n", b"Host: n\r\n" + header)

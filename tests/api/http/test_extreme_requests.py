@@ -13,6 +13,7 @@ from kvgossip.api.routes.route import Route
 from kvgossip.api.routes.table import ROUTES
 from tests.api.server import RunningServer, memory_node, serving
 from tests.security.accounts import token, write_accounts
+from tests.suites import cases
 from tests.waiting import DEADLINE_S
 
 DIGITS = "9" * 5_000
@@ -106,7 +107,7 @@ def path_of(route: Route, name: str = "a") -> str:
     return route.prefix + name * (route.prefix != route.path)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", HEADER_TEMPLATES)
 def test_an_absurd_header_gets_a_response(
     node: RunningServer, caplog: pytest.LogCaptureFixture, name: str
@@ -118,8 +119,7 @@ def test_an_absurd_header_gets_a_response(
                 check(node, caplog, *line.split(), **{name: template.replace("{}", text)})
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(
+@cases(
     "route",
     [
         r
@@ -127,6 +127,7 @@ def test_an_absurd_header_gets_a_response(
         if r.method != "HEAD" and r.path not in EXCLUDED_PATHS and (r.query or r.path != r.prefix)
     ],
     ids=lambda route: f"{route.method} {route.path}",
+    quick=3,
 )
 def test_an_absurd_parameter_or_name_gets_a_response(
     faults_server: RunningServer, caplog: pytest.LogCaptureFixture, route: Route

@@ -58,7 +58,7 @@ def test_flag_without_value_is_true() -> None:
 # -- keys are opaque bytes: the raw target is decoded once and never normalized
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(st.binary(), st.sampled_from(["", "/", "/%"]))
 def test_every_name_survives_percent_encoding(name: bytes, safe: str) -> None:
     safe = safe.replace("%", "")
@@ -66,7 +66,7 @@ def test_every_name_survives_percent_encoding(name: bytes, safe: str) -> None:
     assert decode_name("".join(f"%{byte:02x}" for byte in name)) == name
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(st.text(alphabet="%0aFg ", max_size=8))
 def test_decoding_is_total(text: str) -> None:
     with suppress(ProblemError):

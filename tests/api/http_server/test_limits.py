@@ -127,7 +127,7 @@ def test_connections_over_the_limit_are_503(monkeypatch: pytest.MonkeyPatch) -> 
         until(lambda: server.send_raw(last).startswith(b"HTTP/1.1 200"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_client_that_never_reads_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(response_writer, "WRITE_TIMEOUT_S", 0.3)
     with serving(memory_node()) as server:

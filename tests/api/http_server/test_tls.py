@@ -249,7 +249,7 @@ def test_idle_connection_is_closed_cleanly(directory: Path, context: ssl.SSLCont
         assert sock.recv(100) == b""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_renewed_certificate_is_served_without_dropping_connections(
     directory: Path, context: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:

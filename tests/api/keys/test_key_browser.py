@@ -11,6 +11,7 @@ from kvgossip.service import key_browser
 from tests.api.fake_authenticator import request_as, trusting_node
 from tests.api.server import RunningServer, serving
 from tests.node_fixtures import server_per_test
+from tests.suites import cases
 
 KINDS = ("kv", "mv", "set", "map")
 Page = dict[str, Any]
@@ -102,8 +103,7 @@ def test_deleted_keys_and_emptied_collections_are_not_listed(node: RunningServer
     assert names(node) == names(node, separator="/") == [("kept", "kv")]
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("seed", range(4))
+@cases("seed", range(4), quick=1, ci=2)
 def test_pages_of_any_size_add_up_to_the_sorted_listing(
     node: RunningServer, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -153,7 +153,7 @@ def test_a_page_can_end_among_the_tombstones_of_a_set(
     assert last["items"] == [{"key": "s", "kind": "set", "count": 3, "is_count_exact": True}]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_count_of_a_large_collection_is_a_lower_bound(node: RunningServer) -> None:
     maximum = key_browser.COUNTED_ROWS_MAX
     store(node, *(line("set", "full", str(n)) for n in range(maximum)))

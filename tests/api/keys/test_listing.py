@@ -11,6 +11,7 @@ import pytest
 from kvgossip.replica.reads import scan
 from kvgossip.service import ranges
 from tests.api.server import RunningServer, memory_node, serving
+from tests.suites import cases
 from tests.waiting import until
 
 NAMES = ["a", "a/1", "a/2", "a/b/1", "a/b/2", "a0", "b", "b/", "c//d", "ä/1", "\x00", "\U0001f600"]
@@ -62,10 +63,9 @@ def test_live_keys_are_listed_in_order_of_their_bytes(server: RunningServer, kin
     assert keys(server, kind, reverse="true") == in_order(NAMES)[::-1]
 
 
-@pytest.mark.sampled(9)
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("reverse", ["true", "false"])
-@pytest.mark.parametrize("limit", ["1", "2", "5", "11", "12", "1000"])
+@cases("kind", KINDS, quick=1)
+@cases("reverse", ["true", "false"], quick=1)
+@cases("limit", ["1", "2", "5", "11", "12", "1000"], quick=3)
 def test_pages_of_any_size_concatenate_to_full_listing(
     server: RunningServer, kind: str, reverse: str, limit: str
 ) -> None:

@@ -127,7 +127,7 @@ def test_a_forged_or_foreign_context_is_400_and_changes_nothing(server: RunningS
     assert (after.status, after.headers["etag"]) == (200, before.headers["etag"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_too_many_siblings_are_409_until_a_reader_resolves_them(server: RunningServer) -> None:
     for number in range(SIBLINGS_MAX):
         assert server.put("/v1/mv/many", b"%d" % number).status in (201, 204)
@@ -140,7 +140,7 @@ def test_too_many_siblings_are_409_until_a_reader_resolves_them(server: RunningS
     assert server.get("/v1/mv/many").body == b"all"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_sibling_limit_does_not_block_deletes(server: RunningServer) -> None:
     """Merges may leave more siblings than a write may add, and a delete of other values adds none."""
     seen = server.put("/v1/mv/full", b"seen").headers["kv-context"]
@@ -152,7 +152,7 @@ def test_sibling_limit_does_not_block_deletes(server: RunningServer) -> None:
     assert len(siblings_of(server.get("/v1/mv/full"))) == SIBLINGS_MAX
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_too_large_entry_is_413_until_a_reader_resolves_it(server: RunningServer) -> None:
     for number in range(3):
         assert server.put("/v1/mv/large", bytes([number]) * VALUE_BYTES_MAX).status in (201, 204)

@@ -5,6 +5,7 @@ from http.client import HTTPConnection
 import pytest
 
 from tests.api.server import HttpResult, RunningServer
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
 
 KINDS = ("kv", "mv")
@@ -96,11 +97,8 @@ def test_missing_key_is_404_regardless_of_condition(server: RunningServer, kind:
         server.call("DELETE", target)
 
 
-@pytest.mark.sampled(9)
-@pytest.mark.parametrize("header", ["If-Match", "If-None-Match"])
-@pytest.mark.parametrize(
-    "tags", ["", "a", '"a', 'a"', '"a" "b"', '*, "a"', '"a", *', 'w/"a"', 'W/ "a"', ",", "W/*"]
-)
+@cases("header", ["If-Match", "If-None-Match"], quick=1)
+@cases("tags", ["", "a", '"a', 'a"', '"a" "b"', '*, "a"', '"a", *', 'w/"a"', 'W/ "a"', ",", "W/*"], quick=3)
 def test_a_malformed_list_is_400_and_changes_nothing(server: RunningServer, header: str, tags: str) -> None:
     before = server.put("/v1/kv/malformed", b"x").headers["etag"]
     for method in ("GET", "PUT", "DELETE"):

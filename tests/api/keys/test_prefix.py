@@ -10,6 +10,7 @@ from kvgossip.errors import CorruptRowError
 from kvgossip.replica.reads import scan
 from kvgossip.service import ranges
 from tests.api.server import HttpResult, RunningServer
+from tests.suites import cases
 
 KINDS = ["kv", "mv"]
 LINES = {"Accept": "application/x-ndjson"}
@@ -70,9 +71,8 @@ def test_page_with_values_is_limited_in_bytes(server: RunningServer, monkeypatch
     assert len(items(server, "/v1/kv?prefix=bytes/")) == 5
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("options", ["", "&values", "&keys", "&keys&separator=1", "&reverse"])
+@cases("kind", KINDS, quick=1)
+@cases("options", ["", "&values", "&keys", "&keys&separator=1", "&reverse"], quick=3)
 def test_a_stream_has_all_items_of_all_pages(
     server: RunningServer, monkeypatch: pytest.MonkeyPatch, kind: str, options: str
 ) -> None:

@@ -13,6 +13,7 @@ from kvgossip.model.ids import Key
 from kvgossip.replica.writes.committed_rows import RowReader
 from tests.api.fake_authenticator import request_as, trusting_node
 from tests.api.server import RunningServer, serving
+from tests.suites import cases
 
 NAMES = sorted(
     ("".join(letters) for size in (1, 2, 3, 4) for letters in product("aä/", repeat=size)), key=str.encode
@@ -58,8 +59,7 @@ def expected(prefixes: list[str], requested_prefix: str, separator: str, is_reve
     return names[::-1] if is_reverse else names
 
 
-@pytest.mark.sampled(12)
-@pytest.mark.parametrize("rng_seed", range(SEEDS))
+@cases("rng_seed", range(SEEDS), quick=3, ci=13)
 def test_listing_omits_unreadable_keys(server: RunningServer, rng_seed: int) -> None:
     rng = Random(rng_seed)
     kind, is_reverse = rng.choice(["kv", "mv"]), rng.random() < 0.5
@@ -100,7 +100,7 @@ def test_cursor_from_another_account_grants_no_access(server: RunningServer) -> 
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_unreadable_keys_are_not_scanned(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(server, "kv", [f"many/{number:04}" for number in range(2_000)])
     fill(server, "kv", ["many/0500/mine", "many/1500/mine"])

@@ -34,7 +34,7 @@ def pair(request_path_mode):
             yield node_a, other
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_read_your_writes_holds_across_nodes(pair):
     session = "new"
     for number in range(100):
@@ -156,7 +156,7 @@ def trailing_token(response):
     return loads(response.body.splitlines()[-1])["session"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_listing_reads_your_writes_on_any_node(pair):
     session = "new"
     for number in range(50):
@@ -312,7 +312,7 @@ def test_unsatisfiable_cookie_session_is_reset(server):
     assert cookie_of(restarted) == session_of(restarted) != session_of(lost)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_wait_timeouts_hold_under_concurrent_writes(server):
     with serving(memory_node("alone")) as other:
         session = session_of(other.put("/v1/kv/a", b"1", Kv_Session="new"))

@@ -4,6 +4,7 @@ import pytest
 
 from kvgossip.config import Tuning
 from tests.api.server import memory_node, serving
+from tests.suites import cases
 from tests.waiting import until
 
 
@@ -25,9 +26,8 @@ def knows_all(server):
     return len([m for m in server.node.replica.members(server.node.now()) if m.state == "alive"]) == 3
 
 
-@pytest.mark.sampled(5)
-@pytest.mark.parametrize("path", ["/v1/kv/k", "/v1/mv/k"])
-@pytest.mark.parametrize("copies", ["2", "3", "majority", "all", "zone:far", "zone:"])
+@cases("path", ["/v1/kv/k", "/v1/mv/k"], quick=1)
+@cases("copies", ["2", "3", "majority", "all", "zone:far", "zone:"], quick=3)
 def test_write_waits_for_requested_acks(cluster, path, copies):
     if copies == "zone:":
         rejected = cluster[0].put(f"{path}?copies={copies}", b"1")
@@ -95,7 +95,7 @@ def test_a_node_alone_is_never_stale(server):
     assert server.get("/v1/kv?max-staleness=5s").status == 200
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_max_staleness_triggers_anti_entropy(cluster):
     cluster[0].put("/v1/kv/fresh?copies=all&max-wait=60", b"1")
     for server in cluster:

@@ -37,7 +37,7 @@ def replica_id(server: RunningServer) -> str:
     return format_id(server.node.replica.status().replica)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_status_and_check_name_both_processes_until_one_stops() -> None:
     with (
         serving(memory_node("first")) as first,
@@ -56,7 +56,7 @@ def test_status_and_check_name_both_processes_until_one_stops() -> None:
         until(lambda: "address-conflict" not in reactions(first))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_no_command_advises_forgetting_the_refused_member() -> None:
     with (
         serving(memory_node("first", tuning=TUNING)) as first,

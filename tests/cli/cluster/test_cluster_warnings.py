@@ -16,6 +16,7 @@ from kvgossip.wire.messages import MemberRecord
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.cluster.test_fault_rules import output
 from tests.runtime.nodes import FAST_TUNING
+from tests.suites import cases
 from tests.waiting import until
 
 
@@ -60,8 +61,7 @@ def test_forget_all_down_gives_the_command_for_a_stopped_member(n1: RunningServe
     assert n1.get("/v1/status").json()["members"]["stopped"] == ["old"]
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("is_stopped", [True, False])
+@cases("is_stopped", [True, False], quick=1)
 def test_no_report_advises_starting_a_member_whose_name_is_in_use(
     n1: RunningServer, is_stopped: bool
 ) -> None:
@@ -73,7 +73,7 @@ def test_no_report_advises_starting_a_member_whose_name_is_in_use(
         assert "start " not in text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_refused_merge_fails_only_status_until_the_clusters_merge(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster_check, "LOG_DELAY_MS", 0)
     monkeypatch.setattr(cluster_check, "SILENT_ROUNDS_MAX", 1_000)

@@ -18,7 +18,7 @@ from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 ANY = "127.0.0.1:0"
 QUICK_RETRIES = {"KVGOSSIP_TUNING_SEED_INTERVAL_MS": "300"}

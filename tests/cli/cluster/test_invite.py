@@ -29,7 +29,7 @@ from tests.secret_rotation import rotation_files
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @dataclass
@@ -237,7 +237,6 @@ def as_of_last_release(invitation: str) -> str:
 
 
 @pytest.mark.parametrize("is_recorded", [True, False], ids=["recorded", "joined-under-0.17.0"])
-@pytest.mark.every_case
 def test_a_member_refuses_only_an_invitation_that_is_known_to_be_for_another_cluster(
     nodes: list[NodeSpec], start: Start, tmp_path: Path, is_recorded: bool
 ) -> None:

@@ -32,7 +32,7 @@ def test_check_names_the_links_that_a_silent_member_needs() -> None:
     assert "the nodes of each zone can reach each other" in convergence_summary(members, None)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_status_and_check_name_only_seeds_that_were_never_reached(capsys: pytest.CaptureFixture[str]) -> None:
     [absent] = free_addresses(1)
     with (

@@ -35,7 +35,7 @@ def canned_server(response: bytes) -> Iterator[tuple[str, list[bytes]]]:
             listening.shutdown(socket.SHUT_RDWR)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_seed_that_redirects_is_not_followed() -> None:
     with canned_server(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n") as (
         redirect_target,
@@ -51,7 +51,7 @@ def test_a_seed_that_redirects_is_not_followed() -> None:
     assert not followed
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_pure_python_and_c_msgpack_interoperate() -> None:
     """As on a platform for which msgpack has no wheel."""
     with LocalCluster(2) as cluster:

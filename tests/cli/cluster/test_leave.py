@@ -28,7 +28,7 @@ def wait_for(url: str, name: str, state: str) -> None:
     until(lambda: state_at(url, name) == state, f"{name} is {state}")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_terminated_node_has_left_a_killed_one_is_down_and_both_come_back(tmp_path: Path) -> None:
     peer, address = free_addresses(2)
     first_arguments = ("serve", "--listen", "127.0.0.1:0", "--peer-listen", peer, "--node", "n1")
@@ -52,7 +52,7 @@ def url_in(ready_line: str) -> str:
     return ready_line.split("API ")[1].split(",")[0]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [(), ("--wait", "3m")])
 def test_a_single_node_leaves_after_a_failed_join(
     flags: tuple[str, ...], tmp_path: Path, capsys: pytest.CaptureFixture[str]
@@ -65,7 +65,7 @@ def test_a_single_node_leaves_after_a_failed_join(
         assert capsys.readouterr().err.endswith("keep its data directory\n")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_leave_wait_times_out_in_a_partition_and_then_drains_over_a_slow_link(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

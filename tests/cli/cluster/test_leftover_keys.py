@@ -25,7 +25,7 @@ def production(tmp_path):
         yield server
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_stays_unready_and_names_both_remedies_until_a_join(production, tmp_path, capsys):
     seed = str(production.node.peer_bound)
     settings = replace(disk_node(tmp_path).settings, seeds=(seed,))

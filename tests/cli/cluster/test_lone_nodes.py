@@ -11,7 +11,7 @@ from tests.api.server import memory_node, serving
 from tests.cli.cluster.test_fault_rules import TUNING, members, output
 from tests.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 WAITS = "collects no garbage and confirms no majority"
 REMOVE_SEED = "if it is gone for good, remove it from --seeds"

@@ -181,7 +181,7 @@ def test_a_replaced_member_is_shown_as_an_earlier_instance(n1: RunningServer, ca
     assert "1 of 1 alive (an earlier instance of n1 is still listed)" in out
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("output", ["plain", "json", "table"])
 def test_events_prints_one_line_per_event_until_the_node_stops(output: str) -> None:
     with (
@@ -206,7 +206,7 @@ def test_events_prints_one_line_per_event_until_the_node_stops(output: str) -> N
         assert re.match(r"\d\d:\d\d:\d\d  leave    n2  127\.0\.0\.1:\d+  [0-9a-f]{16}  ", line)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_events_exits_when_the_observe_permission_is_revoked() -> None:
     with serving(memory_node()) as server, command("events", "--url", url_of(server)) as events:
         until(lambda: bool(server.node.member_feed._subscriptions))
@@ -220,7 +220,7 @@ def test_events_exits_when_the_observe_permission_is_revoked() -> None:
         )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_members_watch_reprints_on_changes_until_interrupted() -> None:
     with (
         serving(memory_node("n1", tuning=QUICK)) as n1,
@@ -235,7 +235,7 @@ def test_members_watch_reprints_on_changes_until_interrupted() -> None:
         assert watching.stdout.read() == "", "nothing has changed since"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_leave_makes_the_node_leave_and_exit(capfd: Captured) -> None:
     [peer] = free_addresses(1)
     arguments = ("serve", "--listen", "127.0.0.1:0", "--node")
@@ -258,7 +258,7 @@ def test_leave_makes_the_node_leave_and_exit(capfd: Captured) -> None:
         )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_leave_prints_how_many_writes_a_paused_peer_has_not_confirmed_and_exits_7(capfd: Captured) -> None:
     [peer] = free_addresses(1)
     arguments = ("serve", "--listen", "127.0.0.1:0", "--node")

@@ -13,7 +13,7 @@ from tests.resp.port import redis_port
 from tests.security.chains import Issued, save
 from tests.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def test_expiring_ca_and_refused_file_are_reported_by_a_healthy_node(

@@ -18,7 +18,7 @@ from tests.cli.cluster.test_leave import ON_FREE_PORTS, url_in, wait_for
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 NAME = "nö%2"
 MISSING = f"{NAME} (stopped); start or reconnect each absent node, or run `kvgossip forget NAME`"

@@ -323,7 +323,7 @@ def secured(certificates: Path) -> Iterator[RunningServer]:
         yield server
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_local_commands_need_only_the_settings_of_the_node(
     secured: RunningServer, certificates: Path, monkeypatch: pytest.MonkeyPatch, capfd: Captured
 ) -> None:
@@ -344,7 +344,7 @@ def test_local_health_check_passes_despite_a_certificate_mismatch(
     assert main(["status", "--local"]) == ExitCode.OK
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_batch_streams_in_both_directions_over_tls(
     secured: RunningServer,
     certificates: Path,

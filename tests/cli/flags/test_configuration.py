@@ -15,6 +15,7 @@ from kvgossip.config import Tuning
 from kvgossip.runtime.settings import Settings
 from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.terminal.variables import PREFIX
+from tests.suites import cases
 
 Captured = pytest.CaptureFixture[str]
 Write = Callable[[str], str]
@@ -103,7 +104,7 @@ def test_tuning_is_a_table_of_the_file_and_variables_of_serve(
     assert config["rumor_k"] == f"5  # file {file}"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_tunable_with_a_flag_can_also_be_set_by_variable_and_file(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -179,7 +180,7 @@ def test_print_config_round_trips(capfd: Captured, write: Write) -> None:
     assert config["seeds"].startswith('["a:1", "b:2"]')
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_sim_settings_do_not_collide_with_serve_settings(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -190,7 +191,7 @@ def test_sim_settings_do_not_collide_with_serve_settings(
     assert printed(capfd, "serve", "--config", file)["seeds"].startswith('["a:1"]')
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_print_config_needs_no_other_arguments(capfd: Captured) -> None:
     for path in TABLES:
         assert main([*path.split(), "--print-config"]) == ExitCode.OK
@@ -203,8 +204,7 @@ def test_unknown_variable_is_rejected_with_a_suggestion(
     assert "KVGOSSIP_LISEN is not a setting: did you mean KVGOSSIP_LISTEN?" in usage_error(capfd, "get")
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(
+@cases(
     ("text", "message"),
     [
         ("lisen = 'x'", "lisen is not a setting: did you mean listen?"),
@@ -222,6 +222,7 @@ def test_unknown_variable_is_rejected_with_a_suggestion(
         ("= 1", "is not valid TOML"),
         ("a = '\udcff'", "is not valid UTF-8 at line 1"),
     ],
+    quick=3,
 )
 def test_invalid_file_gives_a_one_line_error(
     capfd: Captured, tmp_path: Path, text: str, message: str
@@ -236,10 +237,10 @@ def test_invalid_file_gives_a_one_line_error(
     assert err.count("\n") == 1 or "TOML" in err
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
+@cases(
     ("encoding", "line_end"),
     [("utf-8-sig", "\n"), ("utf-8-sig", "\r\n"), ("utf-8", "\r\n"), ("utf-8", "  \n \n")],
+    quick=1,
 )
 def test_file_may_have_a_bom_or_crlf(capfd: Captured, tmp_path: Path, encoding: str, line_end: str) -> None:
     file = tmp_path / "settings.toml"
@@ -283,7 +284,7 @@ def test_variables_are_stripped_of_bom_and_carriage_returns(
     assert config["zone"] == '""'
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_tilde_is_the_home_directory_wherever_a_path_comes_from(
     capfd: Captured, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -317,7 +318,7 @@ def test_every_flag_has_a_variable_and_key_of_the_same_name(path: str) -> None:
             assert name in ["_".join(spelling.path) for spelling in setting.spellings()]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_variable_named_after_a_flag_is_read_as_the_flag(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -376,8 +377,7 @@ def test_invalid_tuning_makes_serve_exit_with_2(capfd: Captured, monkeypatch: py
     assert "tuning fanout: 0 must be greater than 0" in capfd.readouterr().err
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(
+@cases(
     "name",
     [
         "KVGOSSIP_SERVICE_HOST",
@@ -391,6 +391,7 @@ def test_invalid_tuning_makes_serve_exit_with_2(capfd: Captured, monkeypatch: py
         "KVGOSSIP_REDIS_SERVICE_HOST",
         "KVGOSSIP_REDIS_SERVICE_PORT_REDIS",
     ],
+    quick=3,
 )
 def test_variables_that_kubernetes_sets_are_left_alone(
     capfd: Captured, monkeypatch: pytest.MonkeyPatch, name: str
@@ -415,7 +416,7 @@ def test_the_printed_tuning_is_valid_toml(capfd: Captured) -> None:
     assert tomllib.loads(capfd.readouterr().out)["tuning"]["fanout"] == Tuning().fanout
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_several_urls_may_be_an_array_and_no_message_has_their_password(
     capfd: Captured, write: Write
 ) -> None:
@@ -424,7 +425,7 @@ def test_several_urls_may_be_an_array_and_no_message_has_their_password(
     assert "secret" not in usage_error(capfd, "get", "--config", write('url = ["http://ops:secret@b", 1]\n'))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_repair_bandwidth_takes_a_unit_as_a_flag_a_variable_and_a_key(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

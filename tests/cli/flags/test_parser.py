@@ -8,6 +8,7 @@ from kvgossip.cli.flags.parser import ALIASES, move_command_first, subcommands_o
 from kvgossip.cli.main import build_parser, main
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
+from tests.suites import cases
 
 Captured = pytest.CaptureFixture[str]
 
@@ -20,7 +21,7 @@ def usage_error(capfd: Captured, *argv: str) -> str:
     return capfd.readouterr().err.splitlines()[-1]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_options_may_precede_the_command(server: RunningServer, capfd: Captured) -> None:
     server.put("/v1/kv/words", b"x")
     url = f"http://127.0.0.1:{server.port}"
@@ -47,8 +48,7 @@ def test_only_options_before_the_command_are_moved(argv: str, expected: str) -> 
     assert move_command_first(build_parser(), argv.split()) == expected.split()
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(
+@cases(
     ("suggestion", "attempts"),
     [
         ("list", ["lsit"]),
@@ -58,14 +58,14 @@ def test_only_options_before_the_command_are_moved(argv: str, expected: str) -> 
         ("map-get", ["map-gte", "help map-gte"]),
         ("set-add", ["setadd"]),
     ],
+    quick=3,
 )
 def test_unknown_command_gets_a_suggestion(capfd: Captured, suggestion: str, attempts: list[str]) -> None:
     for argv in attempts:
         assert usage_error(capfd, *argv.split()).endswith(f"Did you mean `kvgossip {suggestion}`?"), argv
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(
+@cases(
     ("argv", "advice"),
     [
         ("leav", "`kvgossip help`"),
@@ -81,6 +81,7 @@ def test_unknown_command_gets_a_suggestion(capfd: Captured, suggestion: str, att
         ("delete -key", "Put -- before"),
         ("\x1b[2J", r"'\x1b[2J'"),
     ],
+    quick=3,
 )
 def test_other_usage_errors_get_advice(capfd: Captured, argv: str, advice: str) -> None:
     assert advice in usage_error(capfd, *argv.split())
@@ -119,8 +120,7 @@ def test_gc_is_an_alias_of_retirement(server: RunningServer, capfd: Captured) ->
     assert "held_up_by" in json.loads(capfd.readouterr().out)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("path", [["get"], ["sim"], ["sim", "spread"]])
+@cases("path", [["get"], ["sim"], ["sim", "spread"]], quick=1)
 def test_help_prints_what_the_flag_prints(capfd: Captured, path: list[str]) -> None:
     assert main(["help", *path]) == ExitCode.OK
     printed = capfd.readouterr().out

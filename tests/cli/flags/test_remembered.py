@@ -102,7 +102,7 @@ def test_an_advertised_address_stays_only_with_its_listening_address(
     assert not is_kept(**{variable: ":7802"})
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_start_names_the_flags_that_it_drops_and_why(data: Path) -> None:
     api, peer = free_addresses(2)
     flags = ("--listen", api, "--peer-listen", peer)
@@ -132,7 +132,7 @@ def test_init_overrides_the_profile_of_a_trial(tmp_path: Path) -> None:
     assert (config["profile"], config["zone"]) == ("wan", "oslo")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_plain_start_repeats_the_flags_but_no_variable_and_no_opt_out(data: Path) -> None:
     api, peer = free_addresses(2)
     flags = ("--listen", api, "--peer-listen", peer, "--tag", "a=1", "--tag", "b=2", "--profile", "wan")
@@ -147,7 +147,7 @@ def test_a_plain_start_repeats_the_flags_but_no_variable_and_no_opt_out(data: Pa
     assert config_of(data) == config, "the next start would refuse that tag in a file"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_invitation_overrides_the_profile_of_a_trial(data: Path, tmp_path: Path) -> None:
     api, peer, *own = free_addresses(4)
     (trial := tmp_path / "trial").mkdir()
@@ -161,7 +161,7 @@ def test_an_invitation_overrides_the_profile_of_a_trial(data: Path, tmp_path: Pa
     assert config_of(trial)["profile"] == "lan"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_without_its_secret_a_directory_remembers_no_address(tmp_path: Path) -> None:
     run_node(tmp_path, "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--zone", "oslo")
     assert remembered.read_flags(tmp_path) == {("zone",): "oslo"}

@@ -19,6 +19,7 @@ from kvgossip.terminal.output import display_width
 from tests.cli.history.conftest import Run
 from tests.cli.terminal import on_terminal
 from tests.client.timestamps import moment
+from tests.suites import cases
 
 
 def cells(text: str) -> list[list[str]]:
@@ -190,8 +191,7 @@ def test_a_key_without_versions_is_not_found_but_an_empty_selection_is_no_error(
     assert (code, "history is off for other; to switch it on" in err) == (ExitCode.NOT_FOUND, True)
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize(
+@cases(
     "argv",
     [
         "history {}a",
@@ -200,6 +200,7 @@ def test_a_key_without_versions_is_not_found_but_an_empty_selection_is_no_error(
         "revert {}a --to 1s",
         "revert --prefix {} --to 1s",
     ],
+    quick=2,
 )
 def test_a_policy_for_the_other_type_of_key_is_mentioned(kv: Client, run: Run, argv: str) -> None:
     kv.mv.history.enable("m/", keep="1d")
@@ -208,7 +209,7 @@ def test_a_policy_for_the_other_type_of_key_is_mentioned(kv: Client, run: Run, a
     assert "--mv" not in run(*argv.format("other/").split())[2]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_purge_of_an_unknown_name_warns_first(kv: Client) -> None:
     code, output = on_terminal("history", "--purge", "c/pasword")
     assert (code, b"no versions of c/pasword" in output.splitlines()[0]) == (ExitCode.OK, True)
@@ -253,8 +254,7 @@ def test_an_unrecorded_delete_is_reported(kv: Client, run: Run, monkeypatch: pyt
     assert "could not record the delete of 2 keys" in run("delete", "--prefix", "c/", "--yes")[2]
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(
+@cases(
     ("argv", "message"),
     [
         ("history a --prefix b", "no KEY"),
@@ -284,6 +284,7 @@ def test_an_unrecorded_delete_is_reported(kv: Client, run: Run, monkeypatch: pyt
         ("revert --prefix a/ --to 10m --ttl 1h", "single key"),
         ("revert --prefix a/ --to 2026-12-26 10:04:11", "in quotes"),
     ],
+    quick=3,
 )
 def test_contradictory_flags_are_a_usage_error(kv: Client, run: Run, argv: str, message: str) -> None:
     code, _, err = run(*argv.split())

@@ -163,7 +163,7 @@ def test_a_confirmed_revert_goes_to_the_time_of_its_preview(
     assert (code, "would restore 1 key" in err, kv.get("c/a")) == (ExitCode.OK, True, "old")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_revert_asks_for_confirmation_on_a_terminal(kv: Client) -> None:
     to = moment().isoformat()
     kv.set("c/a", 1)

@@ -64,7 +64,7 @@ def isolate(url: str, names: list[str]) -> None:
     client.close()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_prefix_delete_and_a_lost_write_are_undone(urls: list[str], run: Run) -> None:
     def succeed(node: int, *argv: str) -> str:
         code, out, err = run(*argv, "--url", urls[node])

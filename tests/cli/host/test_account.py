@@ -100,7 +100,7 @@ def test_a_password_that_cannot_be_used_changes_nothing(
     assert not path.exists()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_password_is_prompted_twice_without_echo(path: Path) -> None:
     first, again = b"New password for ada: ", b"Repeat the password: "
     code, output = conversation(
@@ -291,7 +291,7 @@ def test_file_defaults_to_the_accounts_setting(
     assert "ada" in capsys.readouterr().out
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_does_not_start_without_its_accounts(path: Path) -> None:
     serve = ("serve", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--accounts", path)
     with command(*serve) as process:

@@ -21,7 +21,7 @@ from tests.cli.processes import command, read_until
 from tests.faults import calls
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 VALUE = os.urandom(500_000)
 

@@ -135,7 +135,7 @@ def test_init_makes_an_existing_default_directory_private(capsys: Captured) -> N
     assert main(["serve", "--print-config"]) == ExitCode.OK
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 @pytest.mark.parametrize("directory", [PARENT, PARENT / "default"], ids=str)
 def test_a_default_directory_of_a_stranger_is_refused(directory: Path, capsys: Captured) -> None:

@@ -16,7 +16,7 @@ from tests.faults.conftest import need
 from tests.faults.strace import injecting, injecting_into_commits, need_strace
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 VALUE = "x" * 100_000
 """About a hundred of them start a fold."""

@@ -177,7 +177,7 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
         yield Nodes(tmp_path, cleanup)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_solitary_node_is_secured_with_its_keys_but_not_while_it_runs(nodes: Nodes, tmp_path: Path) -> None:
     node = nodes.start("a")
     assert run_in_process("set", "k", "v", "--url", nodes.addresses["a"][0]).returncode == 0
@@ -203,7 +203,7 @@ def test_a_solitary_node_is_secured_with_its_keys_but_not_while_it_runs(nodes: N
     assert "already belongs to a cluster" in init(tmp_path / "a").stderr, "its new token would not work"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_any_member_passes_on_the_profile_and_the_ca_but_no_local_account(
     nodes: Nodes, tmp_path: Path
 ) -> None:
@@ -222,7 +222,7 @@ def test_any_member_passes_on_the_profile_and_the_ca_but_no_local_account(
     assert json.loads(run_in_process(*status).stdout)["cluster"] == "shop"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_saved_credentials_file_is_private_and_replaces_only_its_own_account(
     nodes: Nodes, tmp_path: Path
 ) -> None:
@@ -258,7 +258,7 @@ def test_a_saved_credentials_file_is_private_and_replaces_only_its_own_account(
     assert "name the same node" in same.stderr
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_first_node_that_has_lost_its_database_founds_no_second_cluster(
     nodes: Nodes, tmp_path: Path
 ) -> None:
@@ -285,7 +285,7 @@ def test_a_first_node_that_has_lost_its_database_founds_no_second_cluster(
         )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_command_without_credentials_is_told_what_it_lacks(nodes: Nodes) -> None:
     nodes.init()
     nodes.start("a")

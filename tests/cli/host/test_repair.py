@@ -58,9 +58,8 @@ def test_a_second_repair_keeps_the_files_of_the_first(
     assert "DAMAGED.1" in capsys.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["cluster", "replica", "types", "clock-rest"])
-@pytest.mark.every_case
 def test_a_member_rejoins_with_its_rows_after_losing_a_metadata_record(tmp_path: Path, lost: str) -> None:
     with serving(memory_node("peer")) as peer:
         settings = replace(disk_node(tmp_path).settings, seeds=(str(peer.node.peer_bound),))

@@ -14,7 +14,7 @@ from tests.cli.in_process import run_in_process
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 EPHEMERAL_PORTS = ("--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0")
 

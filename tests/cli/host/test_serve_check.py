@@ -64,7 +64,7 @@ def test_a_refused_value_is_reported(flags: str, reason: str, capsys: Captured) 
     assert "hunter2" not in line
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [flags for flags, _ in REFUSED.values()], ids=REFUSED)
 def test_the_report_is_the_error_of_serve(flags: str, capsys: Captured) -> None:
     flags = f"--listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 {flags}"

@@ -16,7 +16,7 @@ from tests.cli.processes import ROOT, command, read_until
 from tests.faults.calls import WriteLoad, call, check_writes_survive
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def test_stalled_connections_do_not_block_a_graceful_shutdown() -> None:

@@ -45,7 +45,7 @@ UNNEEDED_MODULES = {
 """A node without TLS, an invitation or a Redis port has no use for these."""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_starting_node_imports_nothing_once_its_watchdog_runs(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(REPORT_LATE_IMPORTS)
     ports = [f"--{name}=127.0.0.1:0" for name in ("listen", "peer-listen", "redis-listen")]
@@ -54,7 +54,7 @@ def test_a_starting_node_imports_nothing_once_its_watchdog_runs(tmp_path: Path) 
         assert read_until(node, "is ready").partition(" is ready")[0] == "hook installed; n1"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_loads_no_unneeded_modules_or_system_certificates(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(REPORT_AT_EXIT)
     env = {"PYTHONPATH": str(tmp_path), "SSL_CERT_FILE": str(write_authority(tmp_path))}

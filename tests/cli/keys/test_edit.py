@@ -12,6 +12,7 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
+from tests.suites import cases
 
 Captured = pytest.CaptureFixture[str]
 Edit = Callable[..., int]
@@ -100,8 +101,7 @@ def test_a_text_that_is_unchanged_is_not_written(edit: Edit, server: RunningServ
     assert leftover_drafts(tmp_path) == []
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize(
+@cases(
     ("old", "typed", "new"),
     [
         (b"old", b"new\n", b"new"),
@@ -111,6 +111,7 @@ def test_a_text_that_is_unchanged_is_not_written(edit: Edit, server: RunningServ
         (b"old\r", b"new\r\n", b"new\r"),
         (b"old\r", b"old\r", b"old\r"),
     ],
+    quick=2,
 )
 def test_newline_added_by_the_editor_is_stripped(
     edit: Edit, server: RunningServer, old: bytes, typed: bytes, new: bytes

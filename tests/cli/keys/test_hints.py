@@ -13,6 +13,7 @@ from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.remote.client import Client
 from tests.api.server import RunningServer, memory_node, serving
 from tests.api.stub_server import respond_with, stub_server
+from tests.suites import cases
 
 Captured = pytest.CaptureFixture[str]
 PROBLEM = {"Content_Type": "application/problem+json"}
@@ -46,8 +47,7 @@ def suggested_commands(text: str) -> list[str]:
     return re.findall(r"`kvgossip ([^`]*)`", text)
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize(
+@cases(
     ("argv", "code", "out", "advice"),
     [
         ("get online", 3, "", "set-list online"),
@@ -61,6 +61,7 @@ def suggested_commands(text: str) -> list[str]:
         ("map-get online ada", 3, "", "set-list online"),
         ("get flags/*", 3, "", "get --prefix flags/"),
     ],
+    quick=3,
 )
 def test_the_hint_names_the_command_to_use(
     capfd: Captured, argv: str, code: int, out: str, advice: str
@@ -98,8 +99,7 @@ def test_deleting_a_missing_key_still_writes_a_tombstone(server: RunningServer) 
     assert server.get("/v1/kv/none").headers["kv-deleted"] == "true"
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize(
+@cases(
     "argv",
     [
         *(
@@ -121,6 +121,7 @@ def test_deleting_a_missing_key_still_writes_a_tombstone(server: RunningServer) 
             "map-incr site n",
         ),
     ],
+    quick=3,
 )
 def test_a_command_that_succeeds_sends_one_request_and_gets_no_hint(
     requests: list[str], capfd: Captured, argv: str

@@ -84,7 +84,7 @@ def test_missing_permission_is_an_error(tmp_path: Path, monkeypatch: pytest.Monk
         assert main(words) == ExitCode.FAILURE
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM])
 def test_signal_deletes_the_key(start: Start, log: Path, signum: signal.Signals) -> None:
     with serving(memory_node()) as server:
@@ -94,7 +94,7 @@ def test_signal_deletes_the_key(start: Start, log: Path, signum: signal.Signals)
         assert server.get(TARGET).headers["kv-deleted"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_key_is_handed_back_with_a_permission_for_it_alone(start: Start, log: Path, tmp_path: Path) -> None:
     accounts = write_accounts(tmp_path / "accounts", app=[token("sesame"), "write services/a"])
     headers = {"Authorization": "Bearer sesame"}
@@ -107,7 +107,7 @@ def test_key_is_handed_back_with_a_permission_for_it_alone(start: Start, log: Pa
     assert "handed over" in log.read_text()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_replacement_stays(start: Start, log: Path) -> None:
     with serving(memory_node()) as server:
         process = start(server)
@@ -117,7 +117,7 @@ def test_replacement_stays(start: Start, log: Path) -> None:
     assert "not deleted, because another client" in log.read_text()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_permission_for_its_key_suffices_and_a_rotated_token_is_read(start: Start, tmp_path: Path) -> None:
     admin, headers = [token("admin"), "write"], {"Authorization": "Bearer admin"}
     accounts = write_accounts(tmp_path / "accounts", admin=admin, app=[token("old"), "write services/a"])
@@ -134,7 +134,7 @@ def test_permission_for_its_key_suffices_and_a_rotated_token_is_read(start: Star
         assert server.call("GET", TARGET, headers=headers).status == 404
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_stopping_without_a_node_says_so(start: Start, log: Path) -> None:
     with serving(memory_node()) as server:
         process = start(server)
@@ -143,7 +143,7 @@ def test_stopping_without_a_node_says_so(start: Start, log: Path) -> None:
     assert "not deleted, so it expires within 1000s" in log.read_text()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_second_signal_ends_the_wait_for_a_frozen_node(start: Start, log: Path) -> None:
     with serving(memory_node()) as server:
         process = start(server, "--timeout", "10m")

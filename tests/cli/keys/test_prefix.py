@@ -10,6 +10,7 @@ from kvgossip.client import listings
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
 from tests.cli.terminal import on_terminal
+from tests.suites import cases
 
 Captured = pytest.CaptureFixture[str]
 Run = Callable[..., int]
@@ -184,10 +185,7 @@ def test_delete_ignores_a_prefix_from_the_environment(
     assert remaining_keys(server) == ["p/a", "p/b", "p/c"]
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
-    ("typed", "code", "count"), [("y\n", 0, 1), ("\n", 1, 4), ("n\n", 1, 4), ("\x04", 1, 4)]
-)
+@cases(("typed", "code", "count"), [("y\n", 0, 1), ("\n", 1, 4), ("n\n", 1, 4), ("\x04", 1, 4)], quick=1)
 def test_delete_asks_for_confirmation_on_a_terminal(
     run: Run, server: RunningServer, typed: str, code: int, count: int
 ) -> None:

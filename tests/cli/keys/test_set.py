@@ -156,7 +156,7 @@ def test_siblings_are_not_copied_as_one_value(run: Run, capfd: Captured, tmp_pat
     assert "the key has 2 siblings" in capfd.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_put_from_a_terminal_shows_a_prompt(run: Run, server: RunningServer) -> None:
     code, output = on_terminal("put", "set/typed", typed="hello\n\x04")
     assert code == ExitCode.OK

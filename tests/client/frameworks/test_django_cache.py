@@ -15,6 +15,7 @@ from django.core.exceptions import ImproperlyConfigured
 from kvgossip import Client
 from kvgossip.client.errors import Unavailable, UnreachableError
 from kvgossip.django.cache import COUNTER_MAX, Cache
+from tests.suites import cases
 
 KEY = "cache/:1:k"
 PREFIXED = {"OPTIONS": {"PREFIX": "cache/"}}
@@ -27,13 +28,12 @@ def cache(configure):
     return Cache("cache/", {})
 
 
-@pytest.mark.sampled(5)
-@pytest.mark.parametrize(
+@cases(
     "value",
     [0, -1, COUNTER_MAX, -COUNTER_MAX, 2**59, -(2**70), True, False, HTTPStatus.OK, 1.0, "1", b"1", None],
     ids=repr,
+    quick=3,
 )
-@pytest.mark.every_case
 def test_a_value_keeps_its_type_and_only_small_integers_are_counters(cache, store, value):
     cache.set("k", value)
     assert cache.add("added", value)
@@ -43,16 +43,15 @@ def test_a_value_keeps_its_type_and_only_small_integers_are_counters(cache, stor
     assert (store.get_entry(KEY).type != PICKLED) == (type(value) is int and abs(value) < 2**59)
 
 
-@pytest.mark.sampled(7)
-@pytest.mark.parametrize("is_pickled", [False, True])
-@pytest.mark.parametrize(
+@cases("is_pickled", [False, True], quick=1)
+@cases(
     ("value", "delta"),
     [
         *((41, 1), (0, -5), (7, 0), (True, 1), (1, True), (1.5, 1), (1, 0.5), (Decimal(2), 1)),
         *((COUNTER_MAX, 1), (-COUNTER_MAX, -1), (2**59, -1), (2**70, 1), (1, 2**70), (-5, 2**59)),
     ],
+    quick=3,
 )
-@pytest.mark.every_case
 def test_incr_adds_as_python_does_and_keeps_the_expiry(cache, store, value, delta, is_pickled):
     if is_pickled:  # as 0.3.0 stores it
         store.set(KEY, pickle.dumps(value), type=PICKLED, ttl=10_000)
@@ -182,8 +181,7 @@ def test_an_outage_is_an_error_or_by_option_a_miss(configure, dead_url, caplog):
     assert caplog.text.count("the cache is unavailable") == 1
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(
+@cases(
     ("method", "call", "result"),
     [
         ("PUT", lambda cache: cache.add("new", 1), True),
@@ -196,6 +194,7 @@ def test_an_outage_is_an_error_or_by_option_a_miss(configure, dead_url, caplog):
         ("POST", lambda cache: cache.set_many({"k": 2}), []),
         ("POST", lambda cache: cache.delete_many(["k"]), None),
     ],
+    quick=3,
 )
 def test_a_lost_response_changes_no_result(configure, proxy, method, call, result):
     cache = Cache(proxy.urls, PREFIXED)

@@ -11,6 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from kvgossip.django.sessions import SessionStore
 from tests.client.frameworks.django_settings import PREFIX
+from tests.suites import cases
 
 pytestmark = pytest.mark.usefixtures("configure")
 LEGACY_ID = "a1" * 16
@@ -64,7 +65,7 @@ def test_the_async_methods_work(cookie):
     asyncio.run(login_and_logout())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_no_part_of_a_key_is_a_cookie(store):
     id_ = saved(user="ada").session_key.partition(".")[0]
     key = only_entry(store).key
@@ -127,8 +128,7 @@ def test_saving_an_unchanged_session_renews_it_without_overwriting_it(cookie, st
     assert read(cookie) == {"user": "ada", "page": 2}
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize("expiry", [-1, timedelta(days=-1), timedelta(0)])
+@cases("expiry", [-1, timedelta(days=-1), timedelta(0)], quick=2)
 def test_an_expiry_in_the_past_ends_the_session(cookie, expiry):
     for session in (SessionStore(cookie), SessionStore()):
         session.set_expiry(expiry)

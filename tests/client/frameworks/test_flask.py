@@ -13,6 +13,7 @@ from flask.sessions import SecureCookieSessionInterface
 
 from kvgossip import AsyncClient, Client
 from kvgossip.flask import Sessions
+from tests.suites import cases
 
 
 class Site:
@@ -100,10 +101,9 @@ SLOW_REQUESTS = {
 }
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize("is_permanent", [False, True])
-@pytest.mark.parametrize("slow", SLOW_REQUESTS)
-@pytest.mark.parametrize("logout", LOGOUTS)
+@cases("is_permanent", [False, True], quick=1)
+@cases("slow", SLOW_REQUESTS, ci=1)
+@cases("logout", LOGOUTS, quick=3)
 def test_a_slow_request_does_not_undo_a_logout(site, logout, slow, is_permanent):
     site.login(theme="dark", _permanent=is_permanent)
     stolen = site.other_tab()
@@ -342,8 +342,7 @@ def test_requests_that_use_no_session_need_no_node(dead_url, tmp_path):
     assert "Set-Cookie" not in failed.headers, "an outage logs nobody out"
 
 
-@pytest.mark.sampled(8)
-@pytest.mark.parametrize(
+@cases(
     "use",
     [
         *(len, bool, list, dict, copy.copy, copy.deepcopy),
@@ -362,6 +361,7 @@ def test_requests_that_use_no_session_need_no_node(dead_url, tmp_path):
         lambda session: (session.__setitem__("user", "eve"), session["user"]),
         lambda session: (session.__ior__({"a": 1}), dict(session))[1],
     ],
+    quick=3,
 )
 def test_every_first_use_loads_the_session(site, use):
     site.login()
@@ -434,8 +434,7 @@ STEPS = [
 ]
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(
+@cases(
     "config",
     [
         {},
@@ -448,6 +447,7 @@ STEPS = [
         {"PERMANENT_SESSION_LIFETIME": timedelta(days=9_999)},
     ],
     ids=lambda config: ",".join(config),
+    quick=3,
 )
 def test_headers_match_flasks_built_in_session_interface(store, config, monkeypatch):
     monkeypatch.setattr("kvgossip.client.web_session.STALLED_READ_S", float("inf"))

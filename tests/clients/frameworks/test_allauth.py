@@ -15,7 +15,7 @@ from tests.faults.calls import converged
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 REQUIREMENTS = ("django==6.1.4", "django-allauth==65.24.0", "django-axes==9.1.1")
 

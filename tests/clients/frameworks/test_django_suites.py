@@ -9,7 +9,7 @@ from tests.clients.environments import build_environment
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 
 def test_djangos_own_suites_pass(make_cluster: MakeCluster, tmp_path: Path) -> None:

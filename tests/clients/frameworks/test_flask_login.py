@@ -10,7 +10,7 @@ from kvgossip.lab.local_cluster import LocalCluster
 from tests.clients.workers import example
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 
 class User(UserMixin):

@@ -21,7 +21,7 @@ from tests.client.frameworks.test_flask import Site
 from tests.faults.calls import call, converged, members
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 
 @pytest.fixture(scope="module")

@@ -15,7 +15,7 @@ from tests.faults.conftest import need
 from tests.node_fixtures import server_per_module
 from tests.security.accounts import password, write_accounts
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 BUTTONS = """
 var calls = [], response = null;

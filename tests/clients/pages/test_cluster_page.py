@@ -20,7 +20,7 @@ from tests.clients.tab import Tab, open_tab
 from tests.faults.conftest import need
 from tests.waiting import until
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 POLL = "document.dispatchEvent(new Event('visibilitychange'))"
 RESULT = "document.querySelector('.health output').textContent"

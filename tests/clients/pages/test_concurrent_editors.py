@@ -17,7 +17,7 @@ from tests.faults.conftest import need
 from tests.faults.forked_nodes import ForkedNode
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 NAMES = count()
 UNCHECKED = "could not check for changes on other nodes"

@@ -15,7 +15,7 @@ from tests.clients.pages.test_pages import key_screen, page
 from tests.clients.tab import Tab, open_tab
 from tests.faults.conftest import need
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 FOLDERS = count()
 CHANGED = "has changed since you opened"

@@ -16,7 +16,7 @@ from tests.faults.conftest import need
 from tests.security.accounts import password, write_accounts
 from tests.waiting import until
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 ROWS = "[...document.querySelectorAll('.versions tbody tr')]"
 CELLS = f"{ROWS}.map((row) => [...row.cells].slice(2).map((cell) => cell.textContent))"

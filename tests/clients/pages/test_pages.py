@@ -21,7 +21,7 @@ from tests.other_host import from_another_host
 from tests.security.accounts import password, write_accounts
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 MARKUP = "<img src=x onerror=document.title='ran'>"
 SCREENS = {

@@ -17,7 +17,7 @@ from tests.clients.tab import Tab, open_tab
 from tests.faults.conftest import need
 from tests.security.accounts import password, write_accounts
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 ADA, BOB = ([password(name), "write", "operate"] for name in ("ada", "bob"))
 SECRET = "a-confidential-value"

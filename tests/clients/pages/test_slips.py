@@ -20,7 +20,7 @@ from tests.faults.conftest import need
 from tests.security.accounts import basic, password, token, write_accounts
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 ELEMENTS = "[...document.querySelectorAll('.elements th')].map((cell) => cell.textContent)"
 VALUE = "document.querySelector('pre')?.textContent"
@@ -158,7 +158,7 @@ def test_a_filter_hides_no_change_from_the_delete_of_a_set(
             tab.shows(text)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_the_delete_of_a_large_set_leaves_neither_members_nor_a_ttl(tab: Tab, server: RunningServer) -> None:
     for part in range(11):
         add_members(server, "huge", add=[f"{part}-{number}" for number in range(1_000)])

@@ -23,7 +23,7 @@ from tests.clients.environments import build_environment
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 KEYS = 200
 UWSGI = "uwsgi --http-socket {address} --virtualenv {venv} --module application:wsgi --need-app --processes 3"

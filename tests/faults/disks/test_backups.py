@@ -14,7 +14,7 @@ from tests.faults.conftest import MakeCluster
 from tests.faults.forked_nodes import ForkedNode
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 def kvgossip(*argv: object) -> None:

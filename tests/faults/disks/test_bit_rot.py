@@ -45,14 +45,16 @@ NO_GC = {"frontier_interval_ms": 3_600_000}
 """Collecting the tombstones would change the Merkle root, which each recovery compares."""
 
 
-@pytest.mark.faults
+@pytest.mark.slow
+@pytest.mark.root
 def test_flipped_bit_is_never_served_or_replicated_and_the_peer_restores_all_data(
     make_cluster: MakeCluster,
 ) -> None:
     flip_bits(make_cluster, FLIPS, RNG_SEED)
 
 
-@pytest.mark.faults_long
+@pytest.mark.nightly
+@pytest.mark.root
 def test_two_hundred_flipped_bits_are_never_served_or_spread(make_cluster: MakeCluster) -> None:
     flip_bits(make_cluster, FLIPS_LONG, time.time_ns() % 1_000_000)
 

@@ -18,7 +18,7 @@ from tests.faults.calls import (
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 def write(node: NodeProcess, prefix: str, count: int = 20) -> dict[str, str]:

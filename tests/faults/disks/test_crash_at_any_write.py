@@ -17,17 +17,20 @@ CALLS_MAX = 200
 SPREAD = (*range(1, 10, 2), *range(12, 40, 8), *range(44, CALLS_MAX + 1, 18))
 
 
-@pytest.mark.faults
+@pytest.mark.slow
+@pytest.mark.root
 def test_a_kill_at_a_write_system_call_loses_nothing_acknowledged(make_cluster: MakeCluster) -> None:
     crash_at(make_cluster, SPREAD)
 
 
-@pytest.mark.faults_long
+@pytest.mark.nightly
+@pytest.mark.root
 def test_a_kill_at_each_write_system_call_loses_nothing_acknowledged(make_cluster: MakeCluster) -> None:
     crash_at(make_cluster, range(1, CALLS_MAX + 1))
 
 
-@pytest.mark.faults
+@pytest.mark.slow
+@pytest.mark.root
 @pytest.mark.parametrize(
     ("calls", "file", "number"),
     [

@@ -9,7 +9,7 @@ from tests.faults.calls import ACKNOWLEDGED, Client, check_writes_survive, put
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 VALUE_BYTES = 1_000_000
 DELETED = 150

@@ -35,7 +35,7 @@ from tests.faults.conftest import MakeCluster, cannot_run, need
 from tests.faults.strace import injecting, need_strace
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 DISK_BYTES = SMALL_DISK_BYTES
 VALUE_BYTES = 250_000

@@ -17,7 +17,7 @@ from tests.faults.disks.test_full_disk import fill, small_disk
 from tests.store.rows import SEED, change, commit, key
 from tests.waiting import until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 DISK_BYTES = 500 << 20
 QUIET_S = 180.0

@@ -8,7 +8,7 @@ from tests.faults.calls import Client, call, get, put, status
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 KEYS = 20_000
 

@@ -7,7 +7,7 @@ from tests.faults.calls import ACKNOWLEDGED, WriteLoad, check_writes_survive, co
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 @pytest.mark.parametrize("pattern", ["journal.0", DATABASE, f"{DATABASE}-wal", "*"])

@@ -18,7 +18,7 @@ from tests.simulation.mutants.runner import mutated_package
 from tests.simulation.world.mutant import Mutant
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 WRITES_MIN = 100
 NO_SYNC_MUTANT = Mutant(

@@ -25,7 +25,7 @@ from tests.faults.conftest import MakeCluster
 from tests.faults.strace import injecting, injecting_into_commits, need_strace
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 LARGE_VALUE = "x" * 100_000
 """About a hundred of them start a fold."""

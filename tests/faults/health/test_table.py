@@ -14,7 +14,7 @@ from tests.faults.health.table import HEALTHY, TABLE
 from tests.releases.nodes import check_no_errors
 from tests.waiting import until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 @pytest.mark.parametrize("condition", TABLE, ids=lambda name: name.replace(" ", "-"))

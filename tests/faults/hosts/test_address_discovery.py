@@ -21,7 +21,7 @@ from tests.faults.namespaces import network
 from tests.forked_process import with_host_name
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 def on_machine(node: NodeProcess, host_name: str) -> str:

@@ -9,7 +9,7 @@ import pytest
 from tests.faults.virtual_hosts import Machine, machines
 from tests.waiting import until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 PORTS = ("--listen", "[::]:7700", "--redis-listen", "[::]:6379")
 REDIS = """

@@ -14,7 +14,7 @@ from tests.faults.virtual_hosts import Machine, machines
 from tests.forked_process import with_host_name
 from tests.waiting import until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 APPLICATION = """
 import sys

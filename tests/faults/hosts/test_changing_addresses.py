@@ -11,7 +11,7 @@ import pytest
 from tests.faults.virtual_hosts import Machine, converged, machines
 from tests.waiting import until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 LIST_SENTINELS = """
 import redis

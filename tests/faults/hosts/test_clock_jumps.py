@@ -17,7 +17,7 @@ from tests.faults.calls import Client, Response, call, converged, get, has_key, 
 from tests.faults.conftest import MakeCluster, cannot_run, need
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 LIBRARIES = (
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",

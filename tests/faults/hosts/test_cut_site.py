@@ -14,7 +14,7 @@ from tests.faults.conftest import need
 from tests.faults.virtual_hosts import Machine, machines
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 API_PORT = 8700
 

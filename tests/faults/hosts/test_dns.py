@@ -8,7 +8,7 @@ from tests.faults.name_server import name_server
 from tests.faults.namespaces import network
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 def test_hanging_dns_lookups_delay_neither_joining_nor_stopping(

@@ -8,7 +8,7 @@ from tests.faults.virtual_hosts import CLOUD_NAT, HOME_NAT, Machine, converged, 
 from tests.releases.release import RELEASES
 from tests.waiting import until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 DEBIAN = "127.0.1.1 {me}\n"
 ALL = "{0} n1\n{1} n2\n{2} n3\n"

@@ -15,7 +15,7 @@ from tests.faults.conftest import need
 from tests.faults.virtual_hosts import Machine, converged, machines
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 SERVE = "kvgossip serve --data-dir data"
 WRITTEN = "hello-from-the-first"

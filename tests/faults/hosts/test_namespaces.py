@@ -5,7 +5,7 @@ import pytest
 from tests.faults.conftest import MakeCluster
 from tests.faults.namespaces import network
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 def test_a_network_can_follow_another_at_once(make_cluster: MakeCluster) -> None:

@@ -12,7 +12,7 @@ from tests.docs.console import ConsoleStep, Shell
 from tests.docs.markdown import ROOT, read, scripts, section
 from tests.faults.systemd_host import SystemdHost, booted, connect
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 PAGE = read("docs/start/tour.md")
 START, VERIFY = scripts(section(PAGE, "Run a cluster on three machines"))

@@ -23,7 +23,7 @@ from tests.faults.namespaces import network
 from tests.timers import DEFAULT_TIMERS
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 STARVED_PROBES = 6
 """A node stays starved until a peer has sent this many probes, half of them to it."""

@@ -15,7 +15,7 @@ from tests.faults.conftest import need
 from tests.faults.virtual_hosts import Machine, machines
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 PAGE = read("docs/operations/security.md")
 SIX = [line.partition("#")[0].strip(" &") for line in scripts(PAGE)[0].splitlines()]

@@ -22,7 +22,7 @@ from tests.faults.namespaces import network
 from tests.forked_process import split_prefixes, with_host_name
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 RECIPE = section(read("docs/guides/recipes.md"), "Service discovery")
 SETTINGS, INSTANCE, BALANCER = blocks(RECIPE, "sh")

@@ -11,7 +11,11 @@ from tests.docs.markdown import read, scripts, section
 from tests.faults.systemd_host import SystemdHost, booted, connect
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = [pytest.mark.faults, pytest.mark.xdist_group("systemd")]  # the machines start once
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.root,
+    pytest.mark.xdist_group("systemd"),
+]  # the machines start once
 
 PAGE = section(read("docs/operations/running.md"), "Running under systemd")
 PROGRAM, FOUND, JOIN, NODE, REPAIR = scripts(PAGE)

@@ -11,7 +11,7 @@ from tests.forked_process import PROGRAM
 from tests.releases.release import LAST
 from tests.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 def test_a_secured_cluster_needs_no_step(tmp_path: Path) -> None:

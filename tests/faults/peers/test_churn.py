@@ -74,7 +74,10 @@ def fleet(tmp_path: Path) -> Iterator[Fleet]:
 
 @pytest.mark.parametrize(
     "replacements",
-    [pytest.param(20, marks=pytest.mark.faults), pytest.param(100, marks=pytest.mark.faults_long)],
+    [
+        pytest.param(20, marks=[pytest.mark.slow, pytest.mark.root]),
+        pytest.param(100, marks=[pytest.mark.nightly, pytest.mark.root]),
+    ],
 )
 def test_churn_keeps_members_tombstones_and_tokens_bounded_without_false_warnings(
     fleet: Fleet, replacements: int

@@ -20,7 +20,7 @@ from tests.faults.hostile_frames import BOMBS, BROKEN, FRAMES, authenticated_pee
 from tests.faults.raw_peer import TEXT, RawPeer, cluster_secret
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 MEMORY_BYTES_MAX = 64 << 20
 EXAMPLES, RNG_SEED = 40, 1

@@ -13,7 +13,7 @@ from tests.faults.conftest import MakeCluster
 from tests.middleboxes import Decrypter, Denier, Resetter, Stripper, Tap, running
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 @contextmanager

@@ -7,7 +7,7 @@ from tests.faults.calls import call, members
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 TARGET = "/v1/kv/k?copies=majority&max-wait=30"
 

@@ -10,7 +10,7 @@ from tests.faults.calls import call, converged, get, has_key, members, status
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 TUNING = {"frontier_interval_ms": 1_000}
 SLOW_REPAIR = {**TUNING, "repair_bytes_per_s": 1_000}

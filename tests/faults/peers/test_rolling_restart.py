@@ -12,7 +12,7 @@ from tests.faults.name_server import UNKNOWN, name_server
 from tests.faults.namespaces import network
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 def test_rolling_restart_loses_nothing_despite_a_dead_seed_an_unknown_host_and_a_stray_file(

@@ -14,7 +14,7 @@ from tests.faults.peers.test_majority_reads import write_and_read
 from tests.timers import DEFAULT_TIMERS
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 def test_gossiping_cluster_keeps_its_guarantees_under_faults(make_cluster: MakeCluster) -> None:

@@ -13,7 +13,7 @@ from tests.faults.conftest import MakeCluster
 from tests.faults.failover_clients import FailoverLoad
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 OLD, NEW = "the old secret of this cluster", "the new secret of this cluster"
 STEPS = (f"kvgossip-secrets\n{OLD}\n{NEW}\n", f"kvgossip-secrets\n{NEW}\n{OLD}\n", f"{NEW}\n")

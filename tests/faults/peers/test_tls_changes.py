@@ -19,7 +19,7 @@ from tests.faults.conftest import MakeCluster
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 PROBLEM_EVENTS = (
     "library",

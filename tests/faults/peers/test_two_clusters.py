@@ -7,7 +7,7 @@ from tests.cli.cluster.test_clusters import put
 from tests.tools.data.test_cluster_copies import NodeProcesses, cluster_id, keys, nodes
 from tests.waiting import until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 __all__ = ["nodes"]
 
 

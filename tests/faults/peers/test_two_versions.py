@@ -12,7 +12,7 @@ from tests.simulation.mutants.runner import mutated_package
 from tests.simulation.world.mutant import Mutant
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 LATER_MINOR = Mutant(
     name="later-minor",

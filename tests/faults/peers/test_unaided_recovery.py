@@ -7,7 +7,7 @@ from tests.faults.calls import call, members, status, wait_for_state
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 def start_without_seeds(node: NodeProcess) -> None:

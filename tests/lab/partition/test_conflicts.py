@@ -24,7 +24,7 @@ def policies(cluster: RunningCluster) -> list[Any]:
     return [policy for node in cluster.nodes for policy in node.get("/v1/history").json()["policies"]]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_it_reports_the_lost_writes_and_removes_its_policy(
     cluster: RunningCluster, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -43,7 +43,7 @@ def test_it_reports_the_lost_writes_and_removes_its_policy(
     until(lambda: not policies(cluster) and not cluster.count_keys())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_history_that_contradicts_the_acknowledged_writes_fails_the_run(
     cluster: RunningCluster, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -76,7 +76,7 @@ def test_a_history_that_contradicts_the_acknowledged_writes_fails_the_run(
     assert "Run 2/2" not in err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_interrupted_run_removes_its_policy(cluster: RunningCluster) -> None:
     until(lambda: not policies(cluster))
     with command(*cluster.argv("--conflicts", "--duration", "1h")) as process:
@@ -86,7 +86,7 @@ def test_an_interrupted_run_removes_its_policy(cluster: RunningCluster) -> None:
     until(lambda: not policies(cluster) and not cluster.count_keys())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_policy_of_the_user_is_used_if_it_keeps_enough_and_is_never_changed(capsys: Captured) -> None:
     with running_cluster(2, allow_faults=True) as cluster:
         for keep, code in (("10s", ExitCode.CONFLICT), ("1h", ExitCode.OK)):

@@ -9,6 +9,7 @@ import pytest
 
 from kvgossip.lab.partition.effects import Comparison, compare_points, critical_t
 from kvgossip.lab.partition.findings import FIGURES, changes_of
+from tests.suites import cases
 
 Noise = Callable[[Random, int], list[float]]
 """Draws the times of one seed at this many points, without any effect."""
@@ -56,9 +57,8 @@ def thousand_sweeps(noise: Noise, factors: Sequence[float], run_count: int) -> l
     return sweeps
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("noise", [independent, shared, skewed, retransmitted, uneven])
-@pytest.mark.parametrize(("point_count", "run_count"), [(2, 3), (4, 3), (2, 10), (4, 10)])
+@cases("noise", [independent, shared, skewed, retransmitted, uneven], quick=1)
+@cases(("point_count", "run_count"), [(2, 3), (4, 3), (2, 10), (4, 10)], ci=1)
 def test_noise_is_rarely_called_an_effect(noise: Noise, point_count: int, run_count: int) -> None:
     sweeps = thousand_sweeps(noise, [1] * point_count, run_count)
     false_count = sum(any(each.is_effect for each in sweep) for sweep in sweeps)
@@ -67,8 +67,7 @@ def test_noise_is_rarely_called_an_effect(noise: Noise, point_count: int, run_co
     assert false_count <= (90 if (noise, point_count, run_count) == (uneven, 4, 3) else 70)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
+@cases(
     ("noise", "factors", "run_count", "missed_max"),
     [
         (shared, [1, 1.3], 10, 10),
@@ -79,6 +78,7 @@ def test_noise_is_rarely_called_an_effect(noise: Noise, point_count: int, run_co
         (independent, [1, 2], 3, 680),
         (independent, [1, 2], 10, 10),
     ],
+    quick=1,
 )
 def test_a_real_effect_is_found_or_left_open_but_not_denied(noise, factors, run_count, missed_max):
     sweeps = thousand_sweeps(noise, factors, run_count)
@@ -111,9 +111,9 @@ def named_figures(noise: Noise, factors: Sequence[float], run_count: int) -> lis
     return sweeps
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("noise", [independent, shared, skewed, retransmitted, bimodal])
-@pytest.mark.parametrize(("point_count", "run_count"), [(2, 3), (4, 3), (2, 5), (2, 10)])
+@cases(("point_count", "run_count"), [(2, 3), (4, 3), (2, 5), (2, 10)], ci=1)
 def test_false_findings_among_all_figures_are_bounded(noise: Noise, point_count: int, run_count: int) -> None:
     sweeps = named_figures(noise, [1] * point_count, run_count)
     rate = fmean(map(bool, sweeps))
@@ -125,7 +125,7 @@ def test_false_findings_among_all_figures_are_bounded(noise: Noise, point_count:
     assert rate <= other_rate + 0.08
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("noise", "factor", "run_count", "power_min"),
     [

@@ -15,7 +15,7 @@ from kvgossip.model.ids import ReplicaId, make_key
 from tests.lab.partition.results import outcome
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "target",
     [

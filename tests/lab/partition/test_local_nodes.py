@@ -25,7 +25,7 @@ from tests.waiting import DEADLINE_S
 
 
 @pytest.mark.linux
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_differences_cross_the_emulated_link_compressed(tmp_path: Path) -> None:
     size = ("--nodes", 3, "--keys", 600, "--differences", 600, "--duration", "8s")
     link = ("--rtt", "40ms", "--bandwidth", "2Mbit", "--loss", "10%")
@@ -45,7 +45,7 @@ def test_the_differences_cross_the_emulated_link_compressed(tmp_path: Path) -> N
 
 
 @pytest.mark.linux
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("signum", "step"), [(signal.SIGINT, "Starting"), (signal.SIGTERM, "Changing")])
 def test_an_interrupted_run_leaves_nothing(tmp_path: Path, signum: signal.Signals, step: str) -> None:
     flags = ("--nodes", 2, "--keys", 10, "--duration", "1h", "--rtt", "10ms")
@@ -57,7 +57,7 @@ def test_an_interrupted_run_leaves_nothing(tmp_path: Path, signum: signal.Signal
     check_nothing_is_left(tmp_path)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_sweep_of_the_mechanism_changes_what_delivers_the_entries(tmp_path: Path) -> None:
     size = ("--nodes", 2, "--keys", 100, "--differences", "20%", "--duration", "200ms", "--runs", 1)
     flags = ("--vary", "mechanism=rumors,anti-entropy", "--anti-entropy-interval", "200ms", "-o", "json")
@@ -96,7 +96,7 @@ def start_on_a_taken_port(address: str, index: int, monkeypatch: pytest.MonkeyPa
     return asyncio.run(start())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_run_whose_port_was_taken_is_retried_a_limited_number_of_times(monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as other:
         address = f"127.0.0.1:{other.getsockname()[1]}"
@@ -106,13 +106,13 @@ def test_a_run_whose_port_was_taken_is_retried_a_limited_number_of_times(monkeyp
             start_on_a_taken_port(address, 1, monkeypatch)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_another_clusters_node_on_the_port_is_not_measured(cluster: RunningCluster, monkeypatch):
     address = cluster.urls[0].removeprefix("http://")
     assert address not in start_on_a_taken_port(address, 0, monkeypatch)[1]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_run_is_retried_if_the_server_on_its_port_is_ready_and_then_gone(monkeypatch):
     (address,) = local_cluster.free_addresses(1)
     wait_ready = LocalCluster.wait_ready

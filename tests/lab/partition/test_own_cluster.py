@@ -35,7 +35,7 @@ FOREIGN = json.dumps({"drop_to": ["127.0.0.1:1"]}).encode()
 HEALED = [[], [], []]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_it_reports_every_run_and_leaves_only_the_keys_of_others(
     cluster: RunningCluster, capsys: Captured
 ) -> None:
@@ -64,7 +64,7 @@ def test_it_reports_every_run_and_leaves_only_the_keys_of_others(
     until(lambda: not cluster.count_keys())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_table_and_the_plot_work_while_other_clients_write(
     cluster: RunningCluster, capsys: Captured, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -78,7 +78,7 @@ def test_the_table_and_the_plot_work_while_other_clients_write(
     assert "seconds since the partition ended" in (tmp_path / "heal.svg").read_text()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_sweep_that_fails_prints_its_completed_runs_and_says_so(
     cluster: RunningCluster, capsys: Captured, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -126,7 +126,7 @@ def other_client(cluster: RunningCluster) -> Iterator[None]:
         thread.join()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_verification_finds_changed_lost_and_resurrected_keys(
     cluster: RunningCluster, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -151,7 +151,7 @@ def test_the_verification_finds_changed_lost_and_resurrected_keys(
     until(lambda: not cluster.count_keys())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_lost_response_counts_as_a_client_error_and_not_as_a_wrong_key(
     cluster: RunningCluster, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -168,7 +168,7 @@ def test_lost_response_counts_as_a_client_error_and_not_as_a_wrong_key(
     assert "5 requests failed: the response was lost" in capsys.readouterr().out
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_run_heals_and_deletes_its_keys(
     cluster: RunningCluster, number: signal.Signals
@@ -234,7 +234,7 @@ def test_existing_fault_rules_are_left_alone(cluster: RunningCluster, capsys: Ca
     cluster.nodes[1].call("DELETE", "/v1/faults")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("duration", ["100ms", "1h"], ids=["at the heal", "at a renewal"])
 def test_fault_rules_set_during_a_run_abort_it_and_are_preserved(
     cluster: RunningCluster, capsys: Captured, monkeypatch: pytest.MonkeyPatch, duration: str
@@ -260,7 +260,7 @@ def test_no_node_may_be_listed_twice(cluster: RunningCluster, capsys: Captured) 
     assert "both point to n1" in capsys.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nodes_must_allow_faults(capsys: Captured) -> None:
     with running_cluster(2) as closed:
         assert main(closed.argv()) == ExitCode.USAGE
@@ -268,7 +268,7 @@ def test_nodes_must_allow_faults(capsys: Captured) -> None:
         assert closed.nodes[0].get("/v1/status").json()["entries"] == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_it_uses_tls_and_needs_only_its_own_prefix_and_the_operate_permission(
     tmp_path: Path, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -295,7 +295,7 @@ def test_it_uses_tls_and_needs_only_its_own_prefix_and_the_operate_permission(
         assert main(argv) == ExitCode.OK
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_chaos_script_works_with_a_subset_of_the_nodes(cluster: RunningCluster) -> None:
     script = [sys.executable, str(ROOT / "docker" / "chaos.py"), "--rounds", "2", "--cut-s", "0.1"]
     done = subprocess.run(

@@ -23,8 +23,9 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import ReplicaId
 from kvgossip.terminal.exit_code import CommandError, ExitCode
 from tests.lab.partition.results import TUNING, figures, outcome, sweep
+from tests.suites import cases
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def drawn(results: list[BenchmarkResult], monkeypatch: pytest.MonkeyPatch, *names: str) -> Figure:
@@ -186,7 +187,7 @@ def test_the_phases_of_a_short_heal_are_not_rounded_to_zero(monkeypatch: pytest.
 PARAMETERS = {"nodes": "4,8,16", "fanout": "1,2,3", "loss": "0%,5%", "profile": "lan,wan"}
 
 
-@pytest.mark.parametrize(("count", "facet_count"), [(1, 1), (2, 1), (3, 2), (4, 4)])
+@cases(("count", "facet_count"), [(1, 1), (2, 1), (3, 2), (4, 4)], ci=2)
 def test_a_sweep_shows_time_and_traffic_of_every_point_and_no_prose(count, facet_count, monkeypatch):
     results = sweep(dict(list(PARAMETERS.items())[:count]))
     figure = drawn(results, monkeypatch)

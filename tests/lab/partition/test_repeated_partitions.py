@@ -25,7 +25,7 @@ def output_of(flags: str, capsys: Captured) -> str:
     return capsys.readouterr().out
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_each_run_lists_its_heals_and_the_first_equals_a_single_partition(capsys: Captured) -> None:
     single = json.loads(output_of("--duration 2s -o json", capsys))
     result = json.loads(output_of("--partitions 3 --runs 2 -o json", capsys))
@@ -43,7 +43,7 @@ def test_each_run_lists_its_heals_and_the_first_equals_a_single_partition(capsys
         assert 5.001 < later["started_s"] - end_s < 6
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", ["--rtt 80ms --runs 2", "--one-way"])
 def test_the_table_and_the_plot_name_the_longest_heal(flags: str, capsys: Captured, tmp_path: Path) -> None:
     text = output_of(f"--partitions 2 {flags} --plot {tmp_path}/heals.svg", capsys)
@@ -53,14 +53,14 @@ def test_the_table_and_the_plot_name_the_longest_heal(flags: str, capsys: Captur
     assert summary in (tmp_path / "heals.svg").read_text()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_sweep_has_a_row_for_each_heal_but_judges_runs(capsys: Captured, tmp_path: Path) -> None:
     text = output_of(f"--vary partitions=3,4 --runs 1 -o csv --plot {tmp_path}/sweep.svg", capsys)
     assert [row["partition"] for row in csv.DictReader(text.splitlines())] == list("1231234")
     assert "needs at least 3 runs" in (tmp_path / "sweep.json").read_text()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_conflicts_are_counted_once_and_the_cluster_is_cleaned(
     cluster: RunningCluster, capsys: Captured
 ) -> None:
@@ -91,7 +91,7 @@ def test_a_wrong_key_ends_the_run() -> None:
     assert [heal.verification.wrong_count for heal in run.heals] == [0, 1]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("second_heal_is_wrong")
 def test_a_wrong_key_after_a_later_heal_fails_the_command(cluster: RunningCluster, capsys: Captured) -> None:
     assert main(cluster.argv("--partitions", "3", "--pause", "1ms", "--runs", "2", "-o", "json")) == 1

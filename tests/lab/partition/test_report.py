@@ -179,7 +179,7 @@ def test_markdown_is_one_table_of_medians_and_ranges() -> None:
     ]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_json_and_the_plot_record_saturation(
     cluster: RunningCluster,
     capsys: pytest.CaptureFixture[str],

@@ -59,7 +59,7 @@ def test_each_of_three_sides_lacks_the_writes_of_the_other_two() -> None:
     assert (run.is_correct, run.verification.key_count, run.missing_entry_count) == (True, 11, 22)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_writes_cross_a_one_way_partition_until_the_connection_times_out() -> None:
     both, one = (
         simulate(
@@ -96,7 +96,7 @@ def test_a_split_must_fit_the_running_cluster(cluster: RunningCluster, capsys):
     assert "the split 2+2 needs 4 nodes, but the cluster has 3" in capsys.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_running_cluster_is_verified_after_every_shape(cluster: RunningCluster, capsys):
     flags = "--vary split=2+1,1+1+1 --vary one-way=no,yes --runs 1 -o json"
     assert main(cluster.argv(*flags.split())) == ExitCode.OK
@@ -107,7 +107,7 @@ def test_a_running_cluster_is_verified_after_every_shape(cluster: RunningCluster
 
 
 @pytest.mark.linux
-@pytest.mark.long
+@pytest.mark.slow
 def test_three_local_sides_are_three_zones_on_an_emulated_link(capsys):
     flags = "--split 1,1,1 --rtt 10ms --anti-entropy-interval 500ms --conflicts -o json"
     assert main(["bench", "partition", *SMALL, *flags.split()]) == ExitCode.OK

@@ -42,6 +42,7 @@ from kvgossip.runtime.transport.link import IDLE_TIMEOUT_S
 from kvgossip.runtime.transport.peer_state import REDIAL_WINDOW_S
 from kvgossip.wire.handling import Lane
 from tests.lab.partition.results import outcome
+from tests.suites import cases
 
 PLAN = ExperimentPlan(100, 100, 0.2)
 
@@ -72,7 +73,7 @@ def test_tasks_and_events_share_the_simulated_time() -> None:
         assert runner.run(wait()) == [3_600, 3_600.25]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_traffic_before_and_after_compression_covers_the_same_frames() -> None:
     """Frames wait for a connection at the heal, and these nodes compress nothing."""
     for seed in (1, 2, 3):
@@ -136,13 +137,13 @@ def test_interrupted_sweep_keeps_runs_that_overtook_a_longer_one(monkeypatch: py
     assert outcomes == [[finished.result()], []]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_run_depends_only_on_its_seed() -> None:
     shape = LinkShape(0.05, 100_000, 0.05)
     assert figures(shape) == figures(shape) != figures(shape, seed=2)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_link_delays_limits_compresses_and_loses() -> None:
     assert figures(LinkShape(0.4))["converged_s"] > 0.2
     narrow = figures(LinkShape(bytes_per_s=8_000))
@@ -151,8 +152,7 @@ def test_link_delays_limits_compresses_and_loses() -> None:
     assert narrow["link_lost_segments"] == 0 < figures(LinkShape(0.05, None, 0.5))["link_lost_segments"]
 
 
-@pytest.mark.long
-@pytest.mark.kinds("zone_count", "partition_s")
+@pytest.mark.slow
 @pytest.mark.parametrize(("zone_count", "partition_s"), [(2, 10.0), (2, 2.0), (1, 10.0)])
 def test_handshakes_do_not_crowd_out_the_heal_of_a_narrow_link(zone_count: int, partition_s: float) -> None:
     target = SimulatedTarget(16, LinkShape(0.08, 64_000), zone_count, Tuning())
@@ -161,7 +161,7 @@ def test_handshakes_do_not_crowd_out_the_heal_of_a_narrow_link(zone_count: int, 
     assert heal["converged_s"] < 2, "in simulated time"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_sweep_says_that_it_is_simulated_and_ends_its_workers(capsys: pytest.CaptureFixture[str]) -> None:
     children = set(multiprocessing.active_children())
     sweep = benchmark("--simulate --vary nodes=2,3 --runs 1 --keys 20 --duration 1s --fanout 1", capsys)
@@ -174,7 +174,7 @@ def test_sweep_says_that_it_is_simulated_and_ends_its_workers(capsys: pytest.Cap
         assert not {"read_p50_ms", "write_p50_ms", "load_average"} & point["median"].keys()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_real_and_simulated_nodes_agree_on_entries_and_bytes(capsys: pytest.CaptureFixture[str]) -> None:
     flags = "--nodes 2 --keys 400 --differences 200 --duration 500ms --runs 3 --mechanism anti-entropy"
     flags += " --anti-entropy-interval 500ms"
@@ -210,7 +210,7 @@ def test_the_default_numbers_of_runs_and_timed_writes(flags, counts, monkeypatch
     assert main(["bench", "partition", *flags.split()]) == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_seed_has_the_same_wait_for_a_redial_at_every_point() -> None:
     targets = [SimulatedTarget(2, None, 1, Tuning(exchange_interval_ms=ms)) for ms in (500, 10_000)]
     for seed in (1, 2):
@@ -218,13 +218,13 @@ def test_a_seed_has_the_same_wait_for_a_redial_at_every_point() -> None:
         assert often == pytest.approx(seldom, abs=0.02)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_link_carries_the_handshakes_of_a_reconnection() -> None:
     run = simulate(SimulatedTarget(2, LinkShape(0.1), 2, Tuning()), ExperimentPlan(20, 20, 6), 1)
     assert run.link_bytes == pytest.approx(run.frame_bytes + 9_600, rel=0.1), "both nodes dial"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_row_of_the_csv_can_be_repeated_from_its_seed(capsys):
     def rows(flags):
         assert main(f"bench partition --simulate --nodes 2 --duration 1s -o csv {flags}".split()) == 0
@@ -235,7 +235,7 @@ def test_a_row_of_the_csv_can_be_repeated_from_its_seed(capsys):
     assert rows("--keys 30 --seed 8") == swept[-1:]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_markdown_leaves_everything_but_the_table_to_stderr(capsys):
     flags = "--simulate --nodes 2 --keys 100 --duration 1s --profile wan -o markdown --metrics lost_writes"
     assert main(["bench", "partition", *flags.split()]) == 0
@@ -244,21 +244,21 @@ def test_markdown_leaves_everything_but_the_table_to_stderr(capsys):
     assert "the wan profile" in err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_long_run_reports_its_steps(capsys, monkeypatch):
     monkeypatch.setattr(tasks, "REPORT_INTERVAL_S", 0)
     assert main(["bench", "partition", "--simulate", "--nodes", "2", "--keys", "20", "--duration", "1s"]) == 0
     assert "\n  Verifying every key on all 2 nodes, 100%\n" in capsys.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_timed_writes_are_not_sent_again_in_the_heal() -> None:
     target = SimulatedTarget(2, None, 1, Tuning(mechanism=Mechanism.ANTI_ENTROPY))
     plan = ExperimentPlan(2_000, 20, 5, times_replication=True)
     assert [figures_of(simulate(target, plan, seed))["duplicates"] for seed in (1, 2)] == [0, 0]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_rumors_take_part_only_in_a_tiny_heal() -> None:
     target = SimulatedTarget(9, None, 1, Tuning(mechanism=Mechanism.RUMORS, fanout=2, own_fanout=2))
     tiny, larger = (figures_of(simulate(target, ExperimentPlan(100, count, 10), 1)) for count in (50, 100))
@@ -266,8 +266,8 @@ def test_rumors_take_part_only_in_a_tiny_heal() -> None:
     assert larger["rumors_entries"] < larger["missing_entries"] / 10
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("duration_s", "limit_s"), [(0.5, 0.15), (2.0, 0.15), (5.0, 0.35)])
+@pytest.mark.slow
+@cases(("duration_s", "limit_s"), [(0.5, 0.15), (2.0, 0.15), (5.0, 0.35)], ci=2)
 def test_a_heal_waits_for_the_next_dial_but_for_no_timeout(duration_s: float, limit_s: float) -> None:
     outcome = simulate(SimulatedTarget(2, None, 1, Tuning()), replace(PLAN, partition_s=duration_s), seed=1)
     assert 0.02 < outcome.reconnect_s < outcome.converged_s < limit_s

@@ -148,7 +148,7 @@ def test_range_limit_applies_to_a_join() -> None:
     assert all(odd.covers(Dot(R1, c)) or even.covers(Dot(R1, c)) for c in covered)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @settings(LAWS, max_examples=10)
 @given(st.lists(st.integers(1, 5_000), min_size=CLOCK_RANGES_MAX, max_size=600))
 def test_no_order_of_arrival_invents_coverage(counters: list[int]) -> None:

@@ -52,7 +52,6 @@ def test_merge_is_a_semilattice_join_with_a_canonical_encoding(kind: Kind, data:
     assert merge_entries(None, b) is b
 
 
-@pytest.mark.sampled(3)
 @kinds
 @LAWS
 @given(data=st.data())
@@ -68,7 +67,6 @@ def test_decoding_is_total_and_accepts_canonical_bytes_only(kind: Kind, data: st
         entry.check_invariants()
 
 
-@pytest.mark.sampled(3)
 @kinds
 @LAWS
 @given(data=st.data(), expired_ms=st.sampled_from([0, 1, 7]))
@@ -107,7 +105,6 @@ def seen_by_readers(entry: Entry, wall_ms: int) -> object:
     return live if live is None or isinstance(live, Value) else [s.value for s in live if s.value]
 
 
-@pytest.mark.sampled(3)
 @kinds
 @LAWS
 @given(data=st.data())

@@ -268,7 +268,7 @@ class World:
         assert len(owners) == len(set(owners))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @settings(LAWS, max_examples=examples(600))
 @given(st.data())
 def test_no_unobserved_value_is_lost_and_no_client_conflicts_with_itself(data: st.DataObject) -> None:

@@ -78,7 +78,7 @@ def test_every_truncation_is_rejected() -> None:
             decode_context(SECRET, KEY, CONTEXT[:length])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @LAWS
 @given(st.text(max_size=80) | st.binary(max_size=80).map(lambda raw: urlsafe_b64encode(raw).decode()))
 def test_arbitrary_text_is_rejected(text: str) -> None:
@@ -99,7 +99,7 @@ def test_oversize_context_is_rejected_before_it_is_decoded() -> None:
         decode_context(SECRET, KEY, "A" * (CONTEXT_CHARS_MAX + 1))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_vector_of_3000_replicas_fits_a_context() -> None:
     vector = VersionVector.up_to(Dot(ReplicaId(r), r) for r in range(1, 3_001))
     assert decode_context(SECRET, KEY, encode_context(SECRET, KEY, vector)) == vector

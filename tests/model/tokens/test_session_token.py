@@ -25,7 +25,7 @@ def session_with(dots, gc_horizon=INITIAL_HORIZON):
     return Session().with_dots(dots, NodeClock().with_dots(dots), gc_horizon)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(some_dots, some_dots, some_dots, st.booleans())
 def test_only_a_node_with_all_observed_writes_satisfies_the_session(observed, beyond, agreed, is_new):
     """This also holds if the GC horizon covers some of them, or if intervals were coalesced."""
@@ -63,7 +63,7 @@ def test_a_session_has_at_most_2_kib():
     assert 1_500 < len(encode_session(SECRET, session_with(many), INITIAL_HORIZON)) <= 2_048
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_busy_session_stays_short_without_losing_dots():
     """A client reads every other write of a node that restarts now and then."""
     starts = [first_counter(0, 1_800_000_000_000 + number * 60_000) for number in range(1, 6)]
@@ -77,7 +77,7 @@ def test_busy_session_stays_short_without_losing_dots():
     assert len(encode_session(SECRET, session, INITIAL_HORIZON)) < 400
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_large_read_loses_no_dots():
     clock = NodeClock({ReplicaId(1): ((1, 100_000),)})
     observed = [Dot(ReplicaId(1), counter) for counter in range(1, 100_000, 7)]

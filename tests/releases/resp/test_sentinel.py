@@ -9,7 +9,7 @@ from tests.releases.redis_values import connect, redis_flags
 from tests.releases.release import CURRENT, LAST
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 ERRORS = (ResponseError, RedisConnectionError)
 

@@ -17,6 +17,7 @@ from kvgossip.runtime.backup import EXCLUDED_META_KEYS
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec, messages
 from tests.replica.manual_replica import SECRET, WALL_MS, ManualReplica, kv, mv, roots, run, with_tuning
+from tests.suites import cases
 
 OTHER_SEED = 4_711
 SLOW = with_tuning(batch_rows_max=4, exchange_requests_max=1)
@@ -73,7 +74,7 @@ def test_restored_node_serves_after_syncing_deletes_and_peers_keep_their_digest_
     assert not n3.crash_and_restart(start=4).replica.bootstrap.is_unready
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_restored_node_keeps_waiting_while_all_other_members_are_down() -> None:
     n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
     run([n1, n2], 3_000)
@@ -150,7 +151,7 @@ def copy_partially(n1: ManualReplica, n2: ManualReplica) -> None:
     assert not is_ready(n2)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("has_seeds", [True, False], ids=["it has seeds", "it is a seed itself"])
 def test_empty_node_serves_only_after_copying_all_data(has_seeds: bool) -> None:
     n1 = node_with_data()
@@ -181,8 +182,7 @@ def test_empty_nodes_started_together_are_ready_and_complete_at_once() -> None:
     assert not any(map(events, nodes)), "nothing is logged"
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("round_", range(4))
+@cases("round_", range(4), quick=1, ci=2)
 def test_write_during_cluster_formation_keeps_all_nodes_ready(round_: int) -> None:
     """The write reaches nodes before they exchange Hellos, so each sees the other as having data."""
     names = [f"n{i}" for i in range(1, 6)]
@@ -199,7 +199,7 @@ def test_write_during_cluster_formation_keeps_all_nodes_ready(round_: int) -> No
     run_until(lambda: all(map(is_complete, nodes)), nodes, 3_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_node_with_silent_seeds_serves_alone_but_is_not_complete() -> None:
     n2 = ManualReplica("n2", seeds=("n1",), start=2)
     run_until(lambda: is_ready(n2), [n2], 1_500)
@@ -215,7 +215,7 @@ def test_node_with_silent_seeds_serves_alone_but_is_not_complete() -> None:
     assert restarted.store.tree.root.row_count == KEYS + 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_first_node_stays_ready_when_others_join() -> None:
     n1 = ManualReplica("n1", seeds=("n2", "n3"))
     run([n1], 1_500)
@@ -244,7 +244,7 @@ def test_nodes_that_wrote_before_meeting_merge_and_the_older_stays_ready() -> No
     assert len(roots([n1, n2])) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_restart_during_bootstrap_stays_unready() -> None:
     n1, n2 = node_with_data(), ManualReplica("n2", seeds=("n1",), start=3, tuning=SLOW)
     copy_partially(n1, n2)
@@ -256,7 +256,7 @@ def test_restart_during_bootstrap_stays_unready() -> None:
     assert restarted.store.tree.root.row_count == KEYS
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_restarted_node_does_not_mistake_a_partial_copy_for_a_source() -> None:
     """The member table on disk does not record that the peer is bootstrapping too."""
     n1 = node_with_data()
@@ -272,7 +272,7 @@ def test_restarted_node_does_not_mistake_a_partial_copy_for_a_source() -> None:
         assert not is_ready(n3)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_node_without_a_source_serves_partial_data_and_reports_it() -> None:
     n1, n2 = node_with_data(), ManualReplica("n2", seeds=("n1",), start=3, tuning=SLOW)
     copy_partially(n1, n2)
@@ -287,7 +287,7 @@ def test_node_without_a_source_serves_partial_data_and_reports_it() -> None:
     assert n2.store.tree.root.row_count == KEYS
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_two_partial_copies_do_not_complete_each_other() -> None:
     """Two new nodes copy from a source that stops. Afterward they are in sync with each other."""
     n1 = node_with_data()
@@ -306,7 +306,7 @@ def test_two_partial_copies_do_not_complete_each_other() -> None:
     run_until(lambda: is_complete(n2) and is_complete(n3), [n2, n3], 30_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_empty_node_does_not_mistake_a_partial_copy_for_a_source() -> None:
     """The new node's only seed is itself bootstrapping."""
     n1, n2 = node_with_data(), ManualReplica("n2", seeds=("n1",), start=3, tuning=SLOW)
@@ -320,7 +320,7 @@ def test_empty_node_does_not_mistake_a_partial_copy_for_a_source() -> None:
     assert is_complete(n3)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_new_nodes_stay_incomplete_while_the_source_is_slow() -> None:
     """They have its Hello, and nothing else for seconds."""
     n1 = node_with_data()
@@ -341,7 +341,7 @@ def test_new_nodes_stay_incomplete_while_the_source_is_slow() -> None:
     assert roots([n2, n3]) == roots([n1])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_peer_without_a_member_record_is_not_a_source() -> None:
     """A new node opens an exchange with another one that does not have its member record yet."""
     n1 = node_with_data()
@@ -368,7 +368,7 @@ def test_peer_without_a_member_record_is_not_a_source() -> None:
     assert roots([n2, n3]) == roots([n1])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_new_node_waits_for_the_write_that_a_hello_announced() -> None:
     """Another member is empty after tombstone GC, and has not received that write yet."""
     n1, n2 = ManualReplica("n1", seeds=("n2",)), ManualReplica("n2", seeds=("n1",), start=2)
@@ -400,7 +400,7 @@ def test_new_node_waits_for_the_write_that_a_hello_announced() -> None:
     assert n3.bodies(kv("a")) == [b"1"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_members_with_replaced_disks_are_not_sources() -> None:
     """All five nodes restart, three with an empty disk. Their old member records still exist."""
     names = [f"n{i}" for i in range(1, 6)]
@@ -448,7 +448,7 @@ def test_founding_nodes_do_not_bootstrap_from_a_newcomer(second_stops: bool) -> 
     assert n3.bodies(kv("a")) == [b"1"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("n3_seeds", [("n1", "n2"), ("n2",)], ids=["both", "a chain"])
 def test_empty_nodes_wait_if_the_source_stalls_after_its_first_hello(
     n3_seeds: tuple[str, ...],
@@ -490,7 +490,7 @@ def test_a_new_cluster_whose_rows_were_all_garbage_collected_serves_after_a_rest
     run_until(lambda: all(map(is_ready, restarted)) and all(map(is_complete, restarted)), restarted, 3_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("n3_seeds", "wait_ms"),
     [(("n1", "n2"), 2 * SOURCE_TIMEOUT_MS), (("n2",), SOURCE_TIMEOUT_MS - 5_000)],
@@ -512,7 +512,7 @@ def test_a_restart_does_not_complete_a_copy_whose_source_never_became_a_member(
     assert roots([n2, restarted]) == roots([n1])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_restarted_nodes_complete_each_other_once_their_source_is_removed() -> None:
     n1 = node_with_data()
     n2 = ManualReplica("n2", seeds=("n1", "n3"), start=3, tuning=SLOW)
@@ -529,7 +529,7 @@ def test_restarted_nodes_complete_each_other_once_their_source_is_removed() -> N
     run_until(lambda: all(map(is_complete, restarted)), restarted, 30_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_empty_cluster_bootstraps_after_joining_one_with_data() -> None:
     """Two new nodes start in a partition. A third has only learned that the cluster has data."""
     n1 = node_with_data()
@@ -547,8 +547,8 @@ def test_empty_cluster_bootstraps_after_joining_one_with_data() -> None:
     assert roots(new) == roots([n1])
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("holder", range(3))
+@pytest.mark.slow
+@cases("holder", range(3), ci=2)
 def test_without_a_source_nodes_complete_only_after_syncing_with_all(holder: int) -> None:
     """The only source is lost and forgotten. Two nodes have none of its data, and the third has some."""
     n1 = node_with_data()

@@ -18,6 +18,7 @@ from tests.replica.bootstrap.test_bootstrap import (
     run_until,
 )
 from tests.replica.manual_replica import ManualReplica, kv, roots, run
+from tests.suites import cases
 
 
 def without_source() -> tuple[ManualReplica, ManualReplica]:
@@ -44,7 +45,7 @@ def test_empty_nodes_wait_for_a_pending_seed_until_it_fails_or_times_out(is_reje
     assert all(is_ready(node) and not node.replica.bootstrap.is_incomplete for node in new)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_settled", [False, True], ids=["by seeds", "by join"])
 def test_new_site_with_a_write_bootstraps_and_the_old_site_does_not(is_settled: bool) -> None:
     """A settled site outranks the old one, which has a single node."""
@@ -81,7 +82,7 @@ def test_a_restart_without_seeds_or_members_does_not_complete_a_copy() -> None:
     assert restarted.replica.bootstrap.is_incomplete
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_node_has_a_bootstrap_source_only_while_it_can_copy_from_a_complete_peer() -> None:
     old, new = without_source()
     assert not new.replica.bootstrap.has_source
@@ -106,8 +107,7 @@ def test_declaring_a_copy_complete_is_durable_and_completes_its_peers() -> None:
     run_until(lambda: not other.replica.bootstrap.is_incomplete, [restarted, other], 20_000)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("has_token", [True, False])
+@cases("has_token", [True, False], quick=1)
 def test_a_watch_is_reset_only_from_a_complete_copy(has_token: bool) -> None:
     old, new = without_source()
     target, wakes = WatchTarget((kv("k"),)), list[None]()

@@ -19,7 +19,7 @@ def seed_events(node: ManualReplica) -> list[str]:
     return [event.name for event in node.events if "seeds" in event.name]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_empty_node_waits_out_stale_addresses_and_then_copies() -> None:
     n2 = waiting_node(2, ["stale"])
     run([n2], 30_000)
@@ -47,7 +47,7 @@ def test_node_serves_with_a_warning_after_the_timeout_and_skips_the_wait_once_it
     assert is_ready(restarted)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nodes_started_together_do_not_wait() -> None:
     nodes = [waiting_node(number, [f"n{n}" for n in range(1, 8)]) for number in range(1, 8)]
     run_until(lambda: all(map(is_ready, nodes)), nodes, 2 * DISCOVERY_MS)

@@ -16,6 +16,7 @@ from kvgossip.replica.interface.results import Written
 from kvgossip.replica.writes.operations import Condition, Write
 from kvgossip.store.interface import CommitBatch
 from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, run
+from tests.suites import cases
 
 TEN_YEARS_MS = 10 * 365 * 86_400_000
 FIVE_MINUTES_MS = 300_000
@@ -131,9 +132,8 @@ def try_create(node: ManualReplica, key: Key) -> bool:
     return isinstance(node.results[ticket], Written)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("skew_ms", [-FIVE_MINUTES_MS, FIVE_MINUTES_MS], ids=["behind", "ahead"])
-@pytest.mark.parametrize("departs", [leaves, goes_down])
+@cases("skew_ms", [-FIVE_MINUTES_MS, FIVE_MINUTES_MS], ids=["behind", "ahead"], ci=1)
+@cases("departs", [leaves, goes_down], quick=1)
 def test_expiry_is_unaffected_when_one_of_three_nodes_departs(
     departs: Callable[[ManualReplica, list[ManualReplica]], None], skew_ms: int
 ) -> None:
@@ -192,7 +192,7 @@ def test_clock_fixed_during_downtime_is_not_corrected() -> None:
     assert repaired.store.get_meta(META_CORRECTION) is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_isolated_restart_uses_the_local_clock_and_keeps_the_hint() -> None:
     skewed, survivor, _leaver = cluster_with_fast_clock()
     for start in (2, 3):
@@ -249,7 +249,7 @@ def test_correction_is_restaged_after_a_failed_commit() -> None:
     assert skewed.store.get_meta(META_CORRECTION) is not None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_clock_corrected_by_one_fast_peer_does_not_sweep_live_values() -> None:
     nodes = [
         ManualReplica("n0"),
@@ -291,8 +291,7 @@ def run_with_delay(nodes: list[ManualReplica], ms: int, delay_ms: Callable[[int]
             receiver.receive_bytes(*in_transit.popleft()[1:])
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize("skew_ms", [0, -FIVE_MINUTES_MS, FIVE_MINUTES_MS], ids=["right", "behind", "ahead"])
+@cases("skew_ms", [0, -FIVE_MINUTES_MS, FIVE_MINUTES_MS], ids=["right", "behind", "ahead"], ci=1)
 @pytest.mark.parametrize("delay_ms", [lambda _: 6_000, lambda ms: ms], ids=["constant", "growing"])
 def test_late_messages_do_not_set_the_time_back(delay_ms: Callable[[int], int], skew_ms: int) -> None:
     nodes = [ManualReplica(f"n{i}", seeds=["n0"], wall_ms=WALL_MS + skew_ms * (i == 0)) for i in range(3)]

@@ -25,7 +25,7 @@ def test_parts_follow_the_batch_size(batch_rows: int, limits: tuple[int, int]) -
     assert exchange_message_limits(Tuning(batch_rows_max=batch_rows)) == limits
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_pushed", [True, False], ids=["given", "fetched"])
 def test_a_bootstrap_goes_in_half_batches_with_twice_the_requests(is_pushed: bool) -> None:
     full, empty = ExchangePeer(1), ExchangePeer(2)

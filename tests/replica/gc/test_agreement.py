@@ -21,6 +21,7 @@ from kvgossip.replica.gc.agreement import (
 )
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.wire import messages
+from tests.suites import cases
 
 R1, R2, R3 = (ReplicaId(i) for i in (1, 2, 3))
 MEMBERS_FINGERPRINT = 77
@@ -190,8 +191,7 @@ def test_member_joining_during_the_round_aborts_it() -> None:
     assert not leader.agreement.leader.is_running
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize("seed", range(50))
+@cases("seed", range(50), quick=3, ci=4)
 def test_later_horizon_includes_the_earlier_one_with_concurrent_leaders(seed: int) -> None:
     """Links are slow, lossy and ordered, and all members keep writing and syncing."""
     rng = Random(seed)

@@ -13,7 +13,7 @@ def run_apart(sides: list[list[ManualReplica]], ms: int) -> None:
             run(side, 250)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @EACH_KIND
 @pytest.mark.parametrize("meets_deleter", [True, False])
 def test_late_node_of_the_side_with_the_later_horizon_resurrects_nothing(

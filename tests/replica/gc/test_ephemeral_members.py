@@ -12,7 +12,7 @@ from kvgossip.replica.gc import coordinator
 from tests.replica.gc.fast_gc import fast_gc_node, is_collected, three_node_cluster
 from tests.replica.manual_replica import ManualReplica, kv, run
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(autouse=True)

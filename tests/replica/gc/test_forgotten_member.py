@@ -62,7 +62,7 @@ def is_clock_share(send: Send) -> bool:
     return isinstance(codec.decode(send.data), messages.ClockShare | messages.ClockShared)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @EACH_KIND
 def test_watch_on_a_forgotten_member_reports_the_collected_delete(key: Key) -> None:
     *others, isolated = nodes = cluster_with_forgotten_member(key)
@@ -75,7 +75,7 @@ def test_watch_on_a_forgotten_member_reports_the_collected_delete(key: Key) -> N
     assert (client.state, client.resets) == ({}, [])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @EACH_KIND
 def test_watch_resumed_while_stale_rows_are_dropped_misses_no_delete(key: Key) -> None:
     *others, isolated = nodes = cluster_with_forgotten_member(key)
@@ -94,7 +94,7 @@ def test_watch_resumed_while_stale_rows_are_dropped_misses_no_delete(key: Key) -
     assert (client.state, client.resets) == ({}, [RESET_TOMBSTONES_COLLECTED])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @EACH_KIND
 def test_session_never_sees_a_deleted_value_again(key: Key) -> None:
     *others, isolated = nodes = cluster_with_forgotten_member(key)
@@ -136,7 +136,7 @@ def test_session_never_sees_a_deleted_sibling_next_to_a_new_one() -> None:
     assert reader.read(isolated, key) is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @EACH_KIND
 def test_session_that_saw_a_stale_row_dropped_rejects_another_stale_member(key: Key) -> None:
     """One member has dropped the value and the other still has it. This also holds after a restart."""
@@ -153,7 +153,7 @@ def test_session_that_saw_a_stale_row_dropped_rejects_another_stale_member(key: 
     assert late.read(clone, key) is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_member_left_alone_while_dropping_stale_rows_serves_sessions_again() -> None:
     """No peer is left to catch up from, and no tombstone triggers a new GC round."""
     key = kv("a")

@@ -12,6 +12,7 @@ from kvgossip.replica.writes.operations import Touch, Write
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import ExchangeOpen
 from tests.replica.manual_replica import ManualReplica, kv, mv, roots, run, with_tuning
+from tests.suites import cases
 
 GRACE_MS = 30_000
 TUNING = with_tuning(
@@ -40,9 +41,9 @@ def next_sweep_ms(node: ManualReplica) -> int:
     return (node.now.wall_ms // (2 * GRACE_MS) + 2) * 2 * GRACE_MS
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [kv("a"), mv("a")], ids=["kv", "mv"])
-@pytest.mark.parametrize("initiator", [0, 1], ids=["the other node opens", "the restarted node opens"])
+@cases("initiator", [0, 1], ids=["the other node opens", "the restarted node opens"], ci=1)
 def test_node_restarted_during_a_sweep_soon_removes_the_expired_values(key: Key, initiator: int) -> None:
     nodes = two_node_cluster()
     sweep_ms = next_sweep_ms(nodes[0])
@@ -60,7 +61,7 @@ def test_node_restarted_during_a_sweep_soon_removes_the_expired_values(key: Key,
         node.replica.check_invariants()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_missed_a_sweep_does_not_wait_for_the_periodic_exchange() -> None:
     nodes = two_node_cluster(replace(TUNING, exchange_interval_ms=600_000))
     sweep_ms = next_sweep_ms(nodes[0])
@@ -74,7 +75,7 @@ def test_a_node_that_missed_a_sweep_does_not_wait_for_the_periodic_exchange() ->
     assert [node.replica.rows.get(kv("a")) for node in nodes] == [None, None]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("ttl_ms", [-GRACE_MS // 2, 10 * GRACE_MS], ids=["just expired", "live"])
 def test_lost_value_is_repaired_unless_a_sweep_may_have_removed_it(ttl_ms: int) -> None:
     n1, other = nodes = two_node_cluster()

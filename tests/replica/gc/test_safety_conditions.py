@@ -96,7 +96,7 @@ def test_the_condition_occurs_exactly_once_in_the_source(mutant: Mutant, case: s
     assert (ROOT / case.partition("::")[0]).exists()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @for_each_condition
 def test_removing_a_safety_condition_fails_its_test(mutant: Mutant, case: str) -> None:
     with mutated_package(mutant) as (directory, environment):

@@ -19,7 +19,7 @@ from tests.simulation.datatypes import late_updates, stale_rejoin
 from tests.simulation.datatypes.cluster import DOWN_MS, ThreeNodeCluster
 from tests.simulation.datatypes.partition_cases import KEY, MAP, X
 from tests.simulation.datatypes.stale_rejoin import COLLECTED_MS
-from tests.suites import long
+from tests.suites import cases, slow
 
 TTL_MS = 120_000
 
@@ -34,7 +34,7 @@ def rejoin(cluster: ThreeNodeCluster) -> None:
     cluster.heal()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [KEY, X])
 def test_a_deleted_counter_does_not_come_back_with_its_old_sum(key: Key) -> None:
     cluster = ThreeNodeCluster(1)
@@ -52,9 +52,9 @@ def test_a_deleted_counter_does_not_come_back_with_its_old_sum(key: Key) -> None
     assert values_on_all_nodes(cluster, key) == [b"21"] * 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [KEY, X])
-@pytest.mark.parametrize("added", [0, 1])
+@cases("added", [0, 1], ci=1)
 def test_a_deleted_sum_stays_deleted_if_an_older_copy_comes_back_first(key: Key, added: int) -> None:
     cluster = ThreeNodeCluster(1)
     n1, restored, isolated = cluster.nodes
@@ -78,7 +78,7 @@ def test_a_deleted_sum_stays_deleted_if_an_older_copy_comes_back_first(key: Key,
     assert values_on_all_nodes(cluster, key) == [b"%d" % (30 + added)] * 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_forgotten", [False, True])
 def test_a_writer_does_not_continue_from_an_older_copy_of_its_deleted_sum(is_forgotten: bool) -> None:
     cluster = ThreeNodeCluster(1)
@@ -104,8 +104,8 @@ def test_a_writer_does_not_continue_from_an_older_copy_of_its_deleted_sum(is_for
     assert values_on_all_nodes(cluster, KEY) == [b"31"] * 3
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("is_past", [False, long(True)])
+@pytest.mark.slow
+@pytest.mark.parametrize("is_past", [False, slow(True)])
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_a_restored_node_does_not_bring_back_a_ttl(is_deleted: bool, is_past: bool) -> None:
     cluster = ThreeNodeCluster(1)
@@ -129,13 +129,13 @@ def test_a_restored_node_does_not_bring_back_a_ttl(is_deleted: bool, is_past: bo
     assert values_on_all_nodes(cluster, KEY) == values_on_all_nodes(cluster, X) == [b"5"] * 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, len(late_updates.CASES)])
 def test_data_on_a_forgotten_node_still_expires_by_its_ttl(seed: int) -> None:
     late_updates.expiry_while_member_removed(seed)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [3, 8])
 def test_slow_scan_of_a_forgotten_node_deletes_only_its_expired_fields(
     seed: int, monkeypatch: pytest.MonkeyPatch
@@ -161,7 +161,7 @@ def test_slow_scan_of_a_forgotten_node_deletes_only_its_expired_fields(
     assert [values_on_all_nodes(cluster, field) for field in fields] == [[value] * 3 for value in expected]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_writes_of_a_forgotten_node_survive_a_removed_ttl() -> None:
     late_updates.ttl_cleared_while_member_removed(0)
 
@@ -178,8 +178,8 @@ def test_recreated_counter_does_not_inherit_the_ttl_of_a_collected_one() -> None
     assert revoke_outdated_expiry(recreated, remote, GcHorizon(2)) is remote, "an unseen expiry applies"
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", [0, *map(long, range(1, 8))])
+@pytest.mark.slow
+@cases("seed", [0, *map(slow, range(1, 8))], ci=2)
 def test_cluster_behaves_like_a_single_server_after_a_rejoin(seed: int) -> None:
     assert stale_rejoin.run(seed)["requests"] > 0
 

@@ -28,7 +28,7 @@ from tests.replica.manual_replica import (
     roots,
     run,
 )
-from tests.suites import long
+from tests.suites import cases, slow
 
 DAY_MS = 86_400_000
 
@@ -90,7 +90,7 @@ def test_expired_value_is_swept_while_a_member_is_down() -> None:
     assert is_collected(isolated, kv("a"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @EACH_KIND
 def test_all_nodes_collect_a_tombstone(key: Key) -> None:
     nodes = three_node_cluster()
@@ -102,7 +102,7 @@ def test_all_nodes_collect_a_tombstone(key: Key) -> None:
     assert len(roots(nodes)) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_gc_proceeds_when_two_members_cannot_reach_each_other() -> None:
     """The leader cannot reach all members, but the next in line can."""
     nodes = three_node_cluster()
@@ -113,7 +113,7 @@ def test_gc_proceeds_when_two_members_cannot_reach_each_other() -> None:
     assert [is_collected(node, kv("a")) for node in nodes] == [True] * 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_leader_reports_unresponsive_members() -> None:
     nodes, leader = cluster_with_tombstone(frontier_interval_ms=20_000)
     run(nodes, 22_000, drops=lambda send: isinstance(codec.decode(send.data), messages.ClockTold))
@@ -124,7 +124,7 @@ def test_leader_reports_unresponsive_members() -> None:
     assert leader.replica.gc_coordinator.status().blocked_by == ()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_leader_restarted_after_failed_rounds_gets_responses() -> None:
     nodes, leader = cluster_with_tombstone(frontier_interval_ms=61_000)
     run(nodes, 80_000, drops=lambda send: isinstance(codec.decode(send.data), messages.ClockTold))
@@ -134,7 +134,7 @@ def test_leader_restarted_after_failed_rounds_gets_responses() -> None:
     assert [is_collected(node, kv("a")) for node in nodes] == [True] * 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @EACH_KIND
 def test_returning_member_resurrects_nothing_and_keeps_its_own_writes(key: Key) -> None:
     n1, n2, isolated = nodes = three_node_cluster()
@@ -160,7 +160,6 @@ def test_returning_member_resurrects_nothing_and_keeps_its_own_writes(key: Key) 
     assert len(roots(nodes)) == 1
 
 
-@pytest.mark.sampled(1)
 @EACH_KIND
 def test_message_delayed_past_gc_resurrects_nothing(key: Key) -> None:
     n1, n2, _ = nodes = three_node_cluster()
@@ -185,7 +184,7 @@ def test_message_delayed_past_gc_resurrects_nothing(key: Key) -> None:
     assert [node.bodies(key) for node in nodes] == [[]] * 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_reappearing_tombstone_is_collected_again() -> None:
     """The GC horizon already covers the tombstone, and no further horizon will follow."""
     n1, n2, _ = nodes = three_node_cluster()
@@ -205,7 +204,7 @@ def test_reappearing_tombstone_is_collected_again() -> None:
     assert len(roots(nodes)) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_formerly_fast_clock_neither_blocks_expiry_nor_expires_live_values() -> None:
     """The clock is set back by a day. The node is later partitioned, and relies on its stored time."""
     n1 = fast_gc_node("n1", wall_ms=WALL_MS + DAY_MS)
@@ -228,12 +227,11 @@ def test_formerly_fast_clock_neither_blocks_expiry_nor_expires_live_values() -> 
     assert [is_collected(node, kv("short")) for node in nodes] == [True] * 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @EACH_KIND
-@pytest.mark.parametrize("sizes", [(1, 1), long((2, 1))])
-@pytest.mark.parametrize("deleting", [0, 1])
-@pytest.mark.parametrize("other_side_deletes", [long(0), 1, long(2)])
-@pytest.mark.kinds("other_side_deletes")
+@pytest.mark.parametrize("sizes", [(1, 1), slow((2, 1))])
+@cases("deleting", [0, 1], ci=1)
+@cases("other_side_deletes", [slow(0), 1, slow(2)], ci=1)
 def test_partitions_that_forgot_each_other_resurrect_nothing(
     key: Key, sizes: tuple[int, int], deleting: int, other_side_deletes: int
 ) -> None:
@@ -268,7 +266,7 @@ def test_partitions_that_forgot_each_other_resurrect_nothing(
     assert len(roots(nodes)) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_gc_index_rebuild_starts_at_once_and_resumes_after_a_restart() -> None:
     """Until it finishes, nothing is collected, and exchanges find rows that peers have removed."""
     old = fast_gc_node()
@@ -283,7 +281,7 @@ def test_gc_index_rebuild_starts_at_once_and_resumes_after_a_restart() -> None:
     assert restarted.store.get_meta(META_UNINDEXED) is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_corrupt_row_during_index_rebuild_does_not_block_anti_entropy() -> None:
     old = ManualReplica()
     for number in range(100):
@@ -305,7 +303,7 @@ def test_corrupt_row_during_index_rebuild_does_not_block_anti_entropy() -> None:
     assert n2.replica.status().entry_count == 100
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_write_with_a_slow_clock_survives_a_collected_delete() -> None:
     n1, n2, _ = nodes = three_node_cluster()
     n1.write(kv("a"), b"1")
@@ -318,7 +316,7 @@ def test_write_with_a_slow_clock_survives_a_collected_delete() -> None:
     assert [node.bodies(kv("a")) for node in nodes] == [[b"2"]] * 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_write_on_a_new_node_with_a_slow_clock_beats_a_leftover_tombstone() -> None:
     """A node that missed the GC still has the tombstone. Two nodes are too few to correct a clock."""
     n1, n2, n3 = three_node_cluster()
@@ -338,7 +336,7 @@ def test_write_on_a_new_node_with_a_slow_clock_beats_a_leftover_tombstone() -> N
     assert [node.bodies(kv("a")) for node in nodes] == [[b"2"]] * 4
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_node_that_lost_rows_neither_deletes_nor_resurrects_data() -> None:
     n1, n2, n3 = nodes = three_node_cluster()
     n1.write(kv("deleted"), b"1")
@@ -390,7 +388,7 @@ def test_rows_from_release_0_1_0_are_collected() -> None:
     new.store.check_invariants()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_member_with_a_failed_disk_is_reported_as_blocking_gc() -> None:
     nodes = three_node_cluster()
     bad = nodes[1]
@@ -470,7 +468,7 @@ def test_maximum_horizon_number_from_a_peer_does_no_harm() -> None:
     assert n1.replica.gc_coordinator.status().gc_horizon == HORIZON_NUMBER_MAX
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_expiry_row_stays_until_all_members_have_removed_the_elements(monkeypatch):
     """Otherwise an element from a slow member would reappear and never expire."""
     collection = make_collection_key(Kind.SET, b"session")

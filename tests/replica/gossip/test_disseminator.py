@@ -15,6 +15,7 @@ from kvgossip.replica.writes.operations import Write
 from kvgossip.wire import codec, messages
 from kvgossip.wire.push_kinds import PushKind, push_kind
 from tests.replica.manual_replica import ManualReplica, kv, mv, roots, run, with_tuning
+from tests.suites import cases
 
 Drops = Callable[[Send], bool]
 
@@ -66,8 +67,7 @@ def take_down(nodes: list[ManualReplica]) -> None:
 # -- delivery confirmations
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("count", [2, 3, 5])
+@cases("count", [2, 3, 5], quick=1, ci=2)
 def test_write_that_all_nodes_have_is_not_forwarded(count: int) -> None:
     nodes = idle_cluster(count)
     nodes[0].write(kv("a"), b"1")
@@ -125,8 +125,7 @@ def test_receiver_forwards_a_write_to_a_member_unknown_to_its_writer() -> None:
     assert (n3.bodies(kv("a")), counter_values([n3], "entries_by_rumor")) == ([b"1"], [1])
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("pause_ms", [0, 2, 3, 30])
+@cases("pause_ms", [0, 2, 3, 30], quick=1, ci=2)
 def test_siblings_of_several_writers_reach_all_without_an_exchange(pause_ms: int) -> None:
     nodes = idle_cluster()
     for node in nodes:

@@ -8,6 +8,7 @@ from kvgossip.replica.writes.operations import Write
 from tests.replica.gossip.test_disseminator import idle_cluster
 from tests.replica.gossip.test_medium_entries import NO_ANTI_ENTROPY, linked
 from tests.replica.manual_replica import kv, roots, run
+from tests.suites import cases
 
 IMPORT_BYTES = 900_000
 """Over seven seconds at 1 Mbit/s."""
@@ -39,21 +40,20 @@ def test_write_that_shares_a_commit_with_an_import_overtakes_it():
     check_overtaking(*linked(2, mbit=1), 3_000)
 
 
-@pytest.mark.long
-@pytest.mark.kinds("size")
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [300, 3_000, 30_000, 300_000])
-@pytest.mark.parametrize(("node_count", "fanout"), [(2, 4), (5, 4), (5, 2)])
+@cases(("node_count", "fanout"), [(2, 4), (5, 4), (5, 2)], ci=1)
 def test_small_writes_overtake_imported_values_of_any_size(node_count, fanout, size):
     check_overtaking(*linked(node_count, mbit=1, tuning=Tuning(fanout=fanout)), size)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_small_writes_overtake_an_import_of_single_writes():
     check_overtaking(*linked(2, mbit=1), 4_000, rows_per_commit=1)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("size", [300, 3_000, 30_000])
+@pytest.mark.slow
+@cases("size", [300, 3_000, 30_000], ci=2)
 def test_small_writes_overtake_an_import_to_the_only_distant_node(size):
     nodes, links = linked(5, mbit=1)
     links.fast_nodes = {node.address for node in nodes[:-1]}
@@ -76,8 +76,7 @@ def have_all_dots(nodes):
     )
 
 
-@pytest.mark.long
-@pytest.mark.every_case
+@pytest.mark.slow
 @pytest.mark.parametrize(("rows_per_commit", "within_ms"), [(500, 0), (8, 600)])
 def test_dots_of_an_import_with_mixed_sizes_need_no_periodic_exchange(rows_per_commit, within_ms):
     """Sessions and ``copies`` wait for them, but a node clock drops dots that arrive far out of order."""

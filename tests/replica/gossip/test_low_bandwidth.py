@@ -35,7 +35,7 @@ class OneWayLink:
         return arrived
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_exchange_over_a_slow_link_completes_without_duplicates() -> None:
     n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
     count, body = 3_000, b"x" * 300

@@ -8,6 +8,7 @@ from kvgossip.replica.writes.metadata import read_clock
 from tests.replica.gossip.test_disseminator import counter_values, idle_cluster
 from tests.replica.manual_replica import ManualReplica, kv, roots, run
 from tests.replica.slow_links import SlowLinks
+from tests.suites import cases
 
 SIZE = 60_000
 NO_ANTI_ENTROPY = Tuning(exchange_interval_ms=3_600_000)
@@ -82,8 +83,8 @@ def test_peer_that_does_not_respond_holds_back_no_other_peer_for_long() -> None:
     assert len(roots([writer, peer])) == 1
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("mbit", "count", "delay_ms_max"), [(0.256, 8, 4_500), (1, 8, 1_200), (10, 40, 600)])
+@pytest.mark.slow
+@cases(("mbit", "count", "delay_ms_max"), [(0.256, 8, 4_500), (1, 8, 1_200), (10, 40, 600)], ci=2)
 def test_small_write_overtakes_a_burst_on_a_slow_link(mbit: float, count: int, delay_ms_max: int) -> None:
     writer, peer = nodes = [ManualReplica("n1"), ManualReplica("n2", seeds=["n1"], start=2)]
     links = SlowLinks(nodes, mbit=mbit)
@@ -98,7 +99,7 @@ def test_small_write_overtakes_a_burst_on_a_slow_link(mbit: float, count: int, d
         links.run(8_000)  # duplicates from anti-entropy may still occupy the link
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("node_count", "size", "round_trip_ms", "was_fast"),
     [
@@ -126,9 +127,9 @@ def test_small_writes_overtake_throughout_a_burst_at_1_mbit(
     links.run_until(lambda: len(roots(nodes)) == 1, 15_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_catching_up", [False, True])
-@pytest.mark.parametrize(("size", "writes_per_step"), [(1_500, 4), (4_000, 2), (30_000, 1)])
+@cases(("size", "writes_per_step"), [(1_500, 4), (4_000, 2), (30_000, 1)], ci=1)
 def test_hot_key_advances_and_starves_no_other_key(
     size: int, writes_per_step: int, is_catching_up: bool
 ) -> None:

@@ -14,6 +14,7 @@ from kvgossip.wire.push_kinds import BACKLOG_DELIVERED, BACKLOG_NOTICE
 from tests.replica.manual_replica import kv
 from tests.simulation.experiments.harness import Harness
 from tests.simulation.world.network import WanLink
+from tests.suites import cases
 
 SOON_MS = 70
 """Shorter than any retransmission delay."""
@@ -30,8 +31,7 @@ def reconnect(harness: Harness, intercept=None) -> None:
         harness.cluster.feed(node, lambda replica, now, to=peer.address: replica.handle_reconnected(to, now))
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize(("write_count", "duration_ms"), [(1, 500), (50, 500), (1, 1_500)])
+@cases(("write_count", "duration_ms"), [(1, 500), (50, 500), (1, 1_500)], ci=1)
 @pytest.mark.parametrize("path", ["single keys", "batches", "zones"])
 def test_both_ends_resend_their_pushes(path: str, write_count: int, duration_ms: int) -> None:
     tuning = Tuning(fanout=1) if path == "single keys" else Tuning()

@@ -16,6 +16,7 @@ from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import ExchangeMessage, InlineEntry, RumorPush
 from tests.replica.manual_replica import ManualReplica, kv, run
 from tests.simulation.experiments.harness import Harness
+from tests.suites import cases
 
 RING = Tuning(mechanism=Mechanism.RUMORS, fanout=2, own_fanout=2)
 
@@ -51,7 +52,7 @@ def test_first_round_goes_to_the_successor_and_to_random_peers() -> None:
     assert {tuple(targets) for targets in rounds} == {(1, 2), (1, 3), (1, 4)}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes",
     [
@@ -68,8 +69,8 @@ def test_other_variants_stay_purely_random(changes: dict) -> None:
     assert any(1 not in first_targets(harness, f"k{number}") for number in range(12))
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("node_count", "fanout"), [(5, 2), (12, 2), (12, 3), (20, 4)])
+@pytest.mark.slow
+@cases(("node_count", "fanout"), [(5, 2), (12, 2), (12, 3), (20, 4)], ci=2)
 def test_writes_reach_all_nodes_quickly_with_few_duplicates(node_count: int, fanout: int) -> None:
     harness = without_anti_entropy(node_count, replace(RING, fanout=fanout, own_fanout=fanout))
     write_count = 40

@@ -11,6 +11,7 @@ from kvgossip.replica.gossip.rumor_sender import BULKY_PUSHES_MAX
 from kvgossip.wire.messages import RumorPush
 from tests.replica.gossip.driver import WAS_KNOWN, WAS_NEW, A, B, C, D, E, GossipDriver, keys_of, with_tuning
 from tests.replica.stores import kv
+from tests.suites import cases
 
 # -- timing
 
@@ -508,8 +509,7 @@ def test_a_key_is_forwarded_although_it_is_rewritten_within_every_round_interval
     assert [to for to, _ in sent] == [B]
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("targets", [RumorTargets.INFORMED, RumorTargets.MAIL])
+@cases("targets", [RumorTargets.INFORMED, RumorTargets.MAIL], quick=1)
 def test_random_overwrites_leave_no_rumor_stuck(targets: RumorTargets) -> None:
     """Random inputs; the invariants hold after each. A failure prints the seed in the test's name."""
     for seed in range(30):

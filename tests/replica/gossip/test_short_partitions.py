@@ -7,8 +7,9 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.replica.repair import anti_entropy, scheduler
 from tests.simulation.experiments.harness import Harness
+from tests.suites import cases
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 WRITE_COUNT = 200
 
 
@@ -40,7 +41,6 @@ def have_all(harness, keys):
 @pytest.mark.parametrize(
     ("writers", "duration_ms"), [((0, 1, 2, 3), 1_000), ((0, 1, 2, 3), 2_200), ((0,), 1_500), ((0,), 3_000)]
 )
-@pytest.mark.every_case
 def test_a_heal_sends_little_more_than_the_missing_entries(tuning, writers, duration_ms):
     harness = Harness(4, seed=1, tuning=tuning)
     keys, heal = write_while_partitioned(harness, writers, duration_ms)
@@ -52,7 +52,7 @@ def test_a_heal_sends_little_more_than_the_missing_entries(tuning, writers, dura
     assert harness.network.byte_count - bytes_before < 1.3 * 2 * WRITE_COUNT * 135
 
 
-@pytest.mark.parametrize("duration_ms", [2_000, 20_000])
+@cases("duration_ms", [2_000, 20_000], ci=1)
 def test_small_backlogs_of_many_writers_are_sent_once(tuning, duration_ms):
     harness = Harness(6, seed=1, tuning=tuning)
     heal = harness.partition(harness.nodes[:3], harness.nodes[3:])
@@ -83,7 +83,7 @@ def test_a_few_repaired_entries_are_not_gossiped_after_a_large_partition(tuning,
     assert count_duplicates(harness) - duplicates_before < 6 * len(keys)
 
 
-@pytest.mark.parametrize("duration_ms", [500, 1_500, 3_000])
+@cases("duration_ms", [500, 1_500, 3_000], ci=1)
 def test_writes_spread_although_their_writer_stays_cut_off(tuning, duration_ms):
     harness = Harness(4, seed=1, tuning=tuning)
     keys, heal = write_while_partitioned(harness, (0,), duration_ms)

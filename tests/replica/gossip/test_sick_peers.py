@@ -12,6 +12,7 @@ from kvgossip.replica.quorums.write_acks import AckGoal
 from tests.replica.gossip.test_disseminator import counter_values
 from tests.replica.gossip.zones.sites import Sites
 from tests.replica.manual_replica import kv
+from tests.suites import cases
 
 HUNG_MS = 3_600_000
 SIZES = [3_000, 10_000, 60_000, 300_000]
@@ -52,11 +53,10 @@ def delay_of_write(sites: Sites, writer: str, reader: str, name: str, size: int)
     return sites.wait(lambda: sites[reader].store.get(key) == sites[writer].store.get(key))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("sync_ms", SICKNESSES)
-@pytest.mark.parametrize("size", SIZES)
-@pytest.mark.parametrize("key_count", [1, 30])
-@pytest.mark.kinds("sync_ms")
+@cases("size", SIZES, ci=1)
+@cases("key_count", [1, 30], ci=1)
 def test_sick_peer_does_not_delay_the_others(sync_ms: int | None, size: int, key_count: int) -> None:
     sites = Sites("n1 n2 n3")
     cure = make_sick(sites, "n3", sync_ms)
@@ -67,9 +67,8 @@ def test_sick_peer_does_not_delay_the_others(sync_ms: int | None, size: int, key
     sites.wait(sites.have_converged, 15_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("sync_ms", [300, HUNG_MS])
-@pytest.mark.kinds("sync_ms")
 def test_sick_peer_does_not_delay_a_second_copy(sync_ms: int) -> None:
     sites = Sites("n1 n2 n3")
     make_sick(sites, "n3", sync_ms)
@@ -99,10 +98,9 @@ def test_writer_ignores_the_backlog_of_a_peer_that_cannot_store(problem: HealthP
     assert counter_values([writer], "transfer_messages_sent") == [0], "the entries were offered by key"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("sync_ms", SICKNESSES)
-@pytest.mark.parametrize("size", [100, *SIZES])
-@pytest.mark.kinds("sync_ms")
+@cases("size", [100, *SIZES], ci=1)
 def test_sick_gateway_does_not_delay_its_zone(sync_ms: int | None, size: int) -> None:
     sites = Sites("a1 b1 b2", delay_ms=10, bytes_per_ms=12_500)
     healthy_ms = delay_of_write(sites, "a1", "b2", "before", size)
@@ -114,7 +112,7 @@ def test_sick_gateway_does_not_delay_its_zone(sync_ms: int | None, size: int) ->
     sites.wait(sites.have_converged, 30_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("delay_ms", "bytes_per_ms"), [(300, 1_250), (75, 40)])
 def test_distant_or_narrow_link_keeps_its_gateway(delay_ms: int, bytes_per_ms: int) -> None:
     sites = Sites("a1 b1 b2", delay_ms=delay_ms, bytes_per_ms=bytes_per_ms)

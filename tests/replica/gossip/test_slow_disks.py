@@ -96,8 +96,7 @@ def test_early_acknowledgment_is_no_handover(zones):
     assert results[0].unreplicated_count == 20
 
 
-@pytest.mark.long
-@pytest.mark.every_case
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("zones", "size", "is_far"),
     [("aa", 4_000, False), ("ab", 100_000, False), ("aa", 40_000, True), ("aa", 200_000, True)],

@@ -36,7 +36,7 @@ def entry_count(node: ManualReplica) -> int:
     return node.replica.status().entry_count
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("after_partition", [False, True], ids=["gossip", "anti-entropy"])
 def test_large_values_cross_a_narrow_link_once_and_small_writes_overtake_them(after_partition: bool) -> None:
     n1, n2 = nodes = cluster()
@@ -61,7 +61,7 @@ def test_large_values_fill_a_fast_link_with_a_long_round_trip() -> None:
     SlowLinks(nodes, mbit=100).run_until(lambda: entry_count(n2) == 10, 2_500)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_large_value_is_offered_once_however_long_its_transfer_takes() -> None:
     n1, n2 = nodes = cluster(tuning=with_tuning(exchange_interval_ms=600_000))
     write(n1, 1, bytes(1_000_000))
@@ -77,7 +77,7 @@ def test_several_large_values_are_offered_at_once() -> None:
     assert sum(len(push.offers) for push in pushes) == 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_transfer_that_fails_is_logged_and_resumes_where_it_stopped() -> None:
     n1, n2 = nodes = cluster()
     write(n1, 1, bytes(1_000_000))
@@ -92,7 +92,7 @@ def test_a_transfer_that_fails_is_logged_and_resumes_where_it_stopped() -> None:
     assert links.chunk_bytes[n2.address] < 500_000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("mbit", "writer_count"), [(1, 2), (0.256, 1)])
 def test_a_backlog_crosses_a_narrow_link_once(mbit: float, writer_count: int) -> None:
     """With one writer, the other two could carry the same entries by anti-entropy."""
@@ -106,7 +106,7 @@ def test_a_backlog_crosses_a_narrow_link_once(mbit: float, writer_count: int) ->
     assert 2_000 <= links.entries[nodes[-1].address] <= DUPLICATION_MAX * 2_000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("writer", [0, 1])
 def test_a_burst_of_writes_crosses_a_narrow_link_once(writer: int) -> None:
     nodes = cluster(tuning=with_tuning(exchange_interval_ms=2_000))
@@ -118,7 +118,7 @@ def test_a_burst_of_writes_crosses_a_narrow_link_once(writer: int) -> None:
     assert links.entries[n2.address] <= DUPLICATION_MAX * 3_000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("after_partition", [False, True], ids=["burst", "backlog"])
 def test_replication_fills_a_fast_link_with_a_long_round_trip(after_partition: bool) -> None:
     n1, n2 = nodes = cluster(tuning=with_tuning(batch_rows_max=50))

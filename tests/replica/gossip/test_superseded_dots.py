@@ -13,6 +13,7 @@ from kvgossip.replica.writes.operations import Write
 from kvgossip.wire import codec, messages
 from tests.replica.manual_replica import ManualReplica, kv, mv, run
 from tests.replica.merging.test_merger import inline_entry
+from tests.suites import cases
 
 
 def is_exchange(send: Send) -> bool:
@@ -29,9 +30,8 @@ def three_node_cluster() -> list[ManualReplica]:
     return nodes
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("key", [kv("a"), mv("a")], ids=["kv", "mv"])
-@pytest.mark.parametrize("pause_ms", [0, 1, 3, 50])
+@cases("pause_ms", [0, 1, 3, 50], ci=1)
 def test_gossip_alone_adds_superseded_dots_to_every_node_clock(key: bytes, pause_ms: int) -> None:
     writer, *peers = nodes = three_node_cluster()
     written, context = [], None

@@ -15,7 +15,7 @@ from kvgossip.replica.writes.operations import Write
 from kvgossip.wire import codec, messages
 from kvgossip.wire.push_kinds import PushKind, push_kind
 from tests.replica.manual_replica import ManualReplica, kv, roots, run, with_tuning
-from tests.suites import long
+from tests.suites import cases, slow
 
 
 def cluster(zones: str, fanout: int = 4, **changes: object) -> list[ManualReplica]:
@@ -67,9 +67,8 @@ def have(nodes: list[ManualReplica], name: str) -> list[bool]:
 # -- without faults
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize(("zones", "fanout"), [("aaaa", 2), ("aabbb", 4), ("a" * 9, 4), ("aaaaaabbbbbbc", 3)])
-@pytest.mark.parametrize("body_bytes", [1, 20_000])
+@cases(("zones", "fanout"), [("aaaa", 2), ("aabbb", 4), ("a" * 9, 4), ("aaaaaabbbbbbc", 3)], quick=2)
+@cases("body_bytes", [1, 20_000], ci=1)
 def test_every_node_receives_each_write_once(zones: str, fanout: int, body_bytes: int) -> None:
     nodes = cluster(zones, fanout)
     for writer in nodes:
@@ -86,8 +85,7 @@ def test_every_node_receives_each_write_once(zones: str, fanout: int, body_bytes
     assert total(nodes, "rumors_sent") == len(nodes) * (len(nodes) - 1) + inner_count
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(("zones", "fanout"), [("aaaa", 2), ("aabb", 4), ("a" * 9, 4)])
+@cases(("zones", "fanout"), [("aaaa", 2), ("aabb", 4), ("a" * 9, 4)], quick=1)
 def test_write_that_loses_to_a_concurrent_one_still_reaches_every_node_clock(zones: str, fanout: int) -> None:
     nodes = cluster(zones, fanout)
     dots = [node.write(kv("a"), node.address.encode()).dot for node in nodes]
@@ -96,8 +94,7 @@ def test_write_that_loses_to_a_concurrent_one_still_reaches_every_node_clock(zon
     assert len(roots(nodes)) == 1
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(("zones", "fanout"), [("aa", 4), ("aaaa", 2), ("aabb", 4)])
+@cases(("zones", "fanout"), [("aa", 4), ("aaaa", 2), ("aabb", 4)], quick=1)
 def test_hot_key_returns_to_batches_after_a_large_version(zones: str, fanout: int) -> None:
     nodes = cluster(zones, fanout)
     dots = [nodes[0].write(kv("a"), bytes(300_000)).dot]
@@ -121,7 +118,7 @@ def test_forwarder_passes_on_a_write_that_it_already_had() -> None:
     assert all(have(nodes, "a"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_burst_of_medium_values_waits_for_room_instead_of_spreading_by_key() -> None:
     nodes = cluster("a" * 9, 4)
     for node in nodes:
@@ -134,7 +131,7 @@ def test_burst_of_medium_values_waits_for_room_instead_of_spreading_by_key() -> 
     assert total(nodes, "transfer_messages_sent") == duplicate_count(nodes) == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_inner_writers_spread_their_writes_over_their_border() -> None:
     nodes = cluster("a" * 12 + "b", 4)
     inner = [node for node in nodes if node.replica.members(node.now)[0].member.is_inner]
@@ -168,8 +165,7 @@ def test_leaving_node_hands_its_writes_over_to_every_node() -> None:
 # -- an idle link sends at once
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize("rumor_coalesce_ms", [0, 2])
+@cases("rumor_coalesce_ms", [0, 2], ci=1)
 @pytest.mark.parametrize(
     ("zones", "fanout"), [("aa", 4), ("aa", 1), ("ab", 4)], ids=["batch", "single key", "zone"]
 )
@@ -215,7 +211,7 @@ def test_write_reaches_the_node_behind_a_forwarder_that_dies_after_its_acknowled
     assert all(have(nodes, "a"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("zones", "fanout"), [("a" * 6, 3), ("aaaabbbb", 4)])
 def test_lost_writes_reach_every_node_clock_past_a_frozen_node(zones: str, fanout: int) -> None:
     nodes = cluster(zones, fanout)
@@ -239,7 +235,7 @@ def test_lost_writes_reach_every_node_clock_past_a_frozen_node(zones: str, fanou
         ("gossip", AUTOMATIC_FANOUT, 7, 4),
         ("gossip", 32, 7, 6),
         ("gossip", 5, 7, 5),
-        long("gossip", 32, 33, 32),
+        slow("gossip", 32, 33, 32),
     ],
 )
 def test_own_fanout_widens_the_first_round(

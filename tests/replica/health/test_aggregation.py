@@ -54,7 +54,7 @@ def test_unknown_metric_error_lists_the_valid_metrics(nodes: list[ManualReplica]
         nodes[0].replica.aggregation.aggregate("spoons", nodes[0].now.monotonic_ms)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_aggregation_has_its_own_traffic_counters_and_costs_60_bytes_per_second(
     nodes: list[ManualReplica],
 ) -> None:

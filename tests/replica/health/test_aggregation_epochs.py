@@ -25,7 +25,7 @@ from kvgossip.replica.health.aggregation import (
 from kvgossip.replica.interface.effects import Now
 from kvgossip.wire.messages import EPOCH_MAX, AggregateAnswer, AggregatePush
 from tests.replica.health.aggregation_cluster import Cluster, Node, loads, relative_error, run_epoch
-from tests.suites import long
+from tests.suites import cases, slow
 
 INTERVAL_MS = Tuning().aggregate_interval_ms
 UNKNOWN_PEER = Address("stranger:1")
@@ -44,13 +44,14 @@ def starter_mass(keys: int = 0) -> Mass:
 # -- accuracy
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
+@cases(
     ("count", "seed"),
     [
         *((2, 1), (10, 1), (10, 2), (10, 3), (100, 1)),
-        *(pytest.param(count, seed, marks=pytest.mark.long) for count, seed in ((100, 2), (1_000, 1))),
+        *(pytest.param(count, seed, marks=pytest.mark.slow) for count, seed in ((100, 2), (1_000, 1))),
     ],
+    quick=1,
+    ci=2,
 )
 def test_every_node_knows_all_aggregates_to_one_percent_after_one_epoch(count: int, seed: int) -> None:
     node_loads = loads(count, seed)
@@ -90,10 +91,7 @@ def _without_weight(mass: Mass) -> tuple[float, tuple[float, ...], tuple[int, ..
     return mass.count, mass.sums, mass.least, mass.greatest
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
-    ("count", "seed"), [(3, 1), (3, 2), *((10, s) for s in range(6)), (100, 1), (100, 2)]
-)
+@cases(("count", "seed"), [(3, 1), (3, 2), *((10, s) for s in range(6)), (100, 1), (100, 2)], quick=1, ci=2)
 def test_reported_error_bounds_the_real_error_under_frame_loss(count: int, seed: int) -> None:
     node_loads = loads(count, seed)
     cluster = Cluster(node_loads, seed=seed, loss=0.05)
@@ -106,8 +104,8 @@ def test_reported_error_bounds_the_real_error_under_frame_loss(count: int, seed:
         assert aggregate.error <= 0.05
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", [1, long(2), long(3)])
+@pytest.mark.slow
+@cases("seed", [1, slow(2), slow(3)], ci=2)
 def test_epoch_after_churn_is_accurate(seed: int) -> None:
     cluster = Cluster(loads(60, seed), seed=seed, loss=0.01)
     rng = Random(seed)
@@ -128,8 +126,7 @@ def test_epoch_after_churn_is_accurate(seed: int) -> None:
         assert aggregate.maximum == max(values)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@cases("seed", [1, 2, 3], quick=1, ci=2)
 def test_zones_converge_with_little_cross_zone_traffic(seed: int) -> None:
     node_loads = loads(20, seed)
     cluster = Cluster(node_loads, seed=seed, zone_count=2)
@@ -171,7 +168,7 @@ def test_each_epoch_samples_fresh_values() -> None:
     assert max(a.age_ms for a in cluster.aggregates("keys")) <= 15_000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_between_epochs_nothing_is_sent_and_an_idle_node_of_five_sends_3500_bytes_a_minute() -> None:
     cluster = Cluster(loads(5, 1), seed=1)
     cluster.run_until(START_DELAY_MS + epoch_ms(5) + 2_000)
@@ -320,7 +317,7 @@ def test_new_nodes_misled_to_the_highest_epoch_number_recover_in_the_next_epoch(
     assert all(node.aggregation._epochs.current.number <= 3 for node in cluster.up())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_member_that_keeps_starting_epochs_causes_bounded_traffic() -> None:
     """Once it stops, the next epoch is accurate."""
     cluster = Cluster(loads(20, 1), seed=1)
@@ -340,7 +337,7 @@ def test_member_that_keeps_starting_epochs_causes_bounded_traffic() -> None:
     assert all(a.age_ms <= INTERVAL_MS + 2 * TAKEOVER_DELAY_MS for a in cluster.aggregates("keys"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_epoch_numbers_wrap_around() -> None:
     """A faulty member has started the highest-numbered epoch on all nodes of a new cluster."""
     cluster = Cluster(loads(20, 1), seed=1)

@@ -19,7 +19,7 @@ from kvgossip.replica.interface.status import Lag, LagReason
 from kvgossip.replica.writes.operations import Write
 from kvgossip.store.interface import HASH_MAX
 from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, roots, with_tuning
-from tests.suites import long
+from tests.suites import cases, slow
 
 STEP_MS = 20
 SMALL_BATCHES = {"batch_rows_max": 64}
@@ -145,7 +145,7 @@ def check_time_remaining(readings: list[Reading]) -> None:
     assert halfway.lag.remaining_ms == pytest.approx(readings[-1].at_ms + 500 - halfway.at_ms, rel=0.35)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_bootstrap_reports_the_exact_number_and_the_rate_of_the_link() -> None:
     n1, n2 = ManualReplica("n1", tuning=LONG_QUEUE), ManualReplica("n2", seeds=["n1"], tuning=LONG_QUEUE)
     pair = Pair(n1, n2)
@@ -161,11 +161,11 @@ def test_a_bootstrap_reports_the_exact_number_and_the_rate_of_the_link() -> None
     assert lag.entries_per_s == pytest.approx(3_000 / len(readings), rel=0.25)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("behind", [0, 1], ids=["fetching", "being-sent"])
+@pytest.mark.slow
+@cases("behind", [0, 1], ids=["fetching", "being-sent"], ci=1)
 @pytest.mark.parametrize(
     ("changed", "error"),
-    [long(range(0, 6_000, 3), 0.2), (range(5_000, 7_000), 0.4)],
+    [slow(range(0, 6_000, 3), 0.2), (range(5_000, 7_000), 0.4)],
     ids=["overwritten", "half-new"],
 )
 def test_estimate_tracks_anti_entropy_after_a_partition(behind: int, changed: range, error: float) -> None:
@@ -181,7 +181,7 @@ def test_estimate_tracks_anti_entropy_after_a_partition(behind: int, changed: ra
 
 @pytest.mark.parametrize(
     "changed",
-    [range(3_000), long([*range(3_000)] * 2), long(Random(1).choices(range(3_000), k=7_000))],
+    [range(3_000), slow([*range(3_000)] * 2), slow(Random(1).choices(range(3_000), k=7_000))],
     ids=["once", "in-turn", "at-random"],
 )
 def test_estimate_tracks_missed_overwrites(changed: Iterable[int]) -> None:
@@ -195,7 +195,7 @@ def test_estimate_tracks_missed_overwrites(changed: Iterable[int]) -> None:
     assert n2.replica.status().counters["entries_by_exchange"] - before == len(set(keys))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_estimate_tracks_a_restored_node() -> None:
     pair = converged(3_000, SHORT_QUEUE)
     n1, n2 = pair.nodes
@@ -212,7 +212,7 @@ def test_estimate_tracks_a_restored_node() -> None:
     check_estimates(pair.record_catch_up(restored, keys), error=0.2)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_large_values_on_a_narrow_link_progress_by_bytes() -> None:
     pair = converged(1, Tuning())
     n1, n2 = pair.nodes
@@ -226,7 +226,7 @@ def test_large_values_on_a_narrow_link_progress_by_bytes() -> None:
         assert reading.lag.remaining_ms == pytest.approx(readings[-1].at_ms + 500 - reading.at_ms, abs=3_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_burst_of_overwrites_on_a_narrow_link_shows_as_lag_of_unknown_size() -> None:
     pair = converged(2_000, with_tuning(batch_rows_max=32, exchange_interval_ms=600_000))
     pair.bytes_per_ms = 20
@@ -238,7 +238,7 @@ def test_a_burst_of_overwrites_on_a_narrow_link_shows_as_lag_of_unknown_size() -
         assert reading.lag.entries_per_s > 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_interrupted_repair_is_stalled_and_then_resumes() -> None:
     pair = partitioned(3_000, SHORT_QUEUE)
     n1, n2 = pair.nodes
@@ -270,8 +270,8 @@ def keep_writing(pair: Pair, ms: int, after_step: Callable[[], None] = lambda: N
         after_step()
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("skew_ms", [long(0), 4_500])
+@pytest.mark.slow
+@pytest.mark.parametrize("skew_ms", [slow(0), 4_500])
 def test_ordinary_write_load_never_shows_as_lag(skew_ms: int) -> None:
     pair = converged(100, with_tuning(exchange_interval_ms=1_000), wall_ms=WALL_MS + skew_ms)
 
@@ -282,7 +282,7 @@ def test_ordinary_write_load_never_shows_as_lag(skew_ms: int) -> None:
     assert len(roots(pair.nodes)) == 2, "writes are in flight"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_measuring_the_lag_changes_nothing_that_is_sent() -> None:
     def frames(*, samples: bool) -> list[bytes]:
         pair = converged(100, SHORT_QUEUE, samples=samples)
@@ -307,7 +307,7 @@ def test_a_peer_that_collects_its_garbage_later_causes_no_deficit() -> None:
     assert deficit.is_overdue(local_count=400, now_ms=PEAK_MS + 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_hash_sample_is_bounded_and_scales_to_many_entries() -> None:
     rng = Random(3)
     hashes = sorted(rng.randrange(HASH_MAX) for _ in range(100_000))

@@ -78,7 +78,7 @@ def with_overwritten_value() -> tuple[Pair, Callable[[], None]]:
     return pair, rewrite
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_key_that_never_arrives_is_a_stall_although_other_keys_replicate() -> None:
     pair, rewrite = with_overwritten_value()
     n1, n2 = pair.nodes
@@ -96,7 +96,7 @@ def test_a_key_that_never_arrives_is_a_stall_although_other_keys_replicate() -> 
     assert logged(n2) == [began, ("replication-stall-ended", {"member": "n1"})]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_check_at_the_sender_reports_the_stall_of_the_receiver() -> None:
     pair, _ = with_overwritten_value()
     n1, _ = pair.nodes
@@ -108,7 +108,7 @@ def test_a_check_at_the_sender_reports_the_stall_of_the_receiver() -> None:
     assert [member.stalled_peers for member in report.members] == [(), (n1.replica.status().replica,)]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("keeps_writing", [False, True], ids=["new keys", "overwrites"])
 def test_a_link_that_carries_only_probes_is_a_stall(keeps_writing: bool) -> None:
     pair = two_zones()
@@ -125,7 +125,7 @@ def test_a_link_that_carries_only_probes_is_a_stall(keeps_writing: bool) -> None
     assert [name for name, _ in logged(n2)] == ["replication-stalled", "replication-stall-ended"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_link_that_drops_large_frames_is_a_stall_although_small_writes_arrive() -> None:
     pair = Pair(ManualReplica("n1"), ManualReplica("n2", seeds=["n1"]), step_ms=100)
     n1, n2 = pair.nodes
@@ -142,7 +142,7 @@ def test_a_link_that_drops_large_frames_is_a_stall_although_small_writes_arrive(
     assert [name for name, _ in logged(n2)] == ["replication-stalled", "replication-stall-ended"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_idle_busy_partitioned_or_returning_peer_is_no_stall() -> None:
     pair = two_zones()
     n1, n2 = pair.nodes
@@ -160,13 +160,12 @@ def test_an_idle_busy_partitioned_or_returning_peer_is_no_stall() -> None:
     assert logged(n1) == logged(n2) == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sizes", "bytes_per_ms", "limit"),
     [([1 << 20], 8, 0), ([2_000] * 450, 8, 0), ([200_000], 1_000, REPAIR_BYTES_PER_S_MIN)],
     ids=["large value", "many values", "bandwidth limit"],
 )
-@pytest.mark.every_case
 def test_a_slow_first_copy_is_no_stall(sizes: list[int], bytes_per_ms: int, limit: int) -> None:
     n1 = ManualReplica("n1", zone="a")
     for number, size in enumerate(sizes):

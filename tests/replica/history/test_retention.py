@@ -21,7 +21,7 @@ def has_on_disk(node, secret):
     return any(secret in value.body for value in stored_records(node, KEY))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_key_returns_its_version_limit_and_stores_at_most_a_quarter_more():
     node = ManualReplica()
     set_policy(node, versions=8)
@@ -55,7 +55,7 @@ def test_the_limit_never_removes_a_current_sibling():
     assert read_history(node, key)[2].record.node == "n1"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_after_the_retention_period_every_row_of_the_history_is_gone():
     tuning = with_tuning(frontier_interval_ms=2_000, expired_kept_ms=10_000)
     n1, n2 = nodes = cluster(tuning=tuning, keep_ms=5_000)

@@ -87,7 +87,7 @@ def test_the_timer_restarts_if_the_member_has_been_back_meanwhile() -> None:
     assert absent_ms(n1, n3) == 0
 
 
-@pytest.mark.parametrize(("size", "returning"), [(3, 1), pytest.param(24, 2, marks=pytest.mark.long)])
+@pytest.mark.parametrize(("size", "returning"), [(3, 1), pytest.param(24, 2, marks=pytest.mark.slow)])
 def test_a_minority_that_restarts_after_the_forget_time_forgets_nobody(size: int, returning: int) -> None:
     """The others are present on disk, and in a large cluster it takes long to declare them all down."""
     *nodes, retired = cluster(size, TUNING)

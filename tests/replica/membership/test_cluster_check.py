@@ -17,7 +17,7 @@ def cluster_ids(nodes: list[ManualReplica]) -> set[str]:
     return {node.replica.status().cluster_id for node in nodes}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_cluster_does_not_merge_with_a_foreign_node_at_a_former_address() -> None:
     cluster = [
         ManualReplica("n1"),
@@ -62,7 +62,7 @@ def test_foreign_node_at_a_known_address_is_not_mistaken_for_the_member() -> Non
     assert n1.replica.peers.address_book.replica_at(n2.address) is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_older_identity_spreads_to_the_entire_younger_cluster() -> None:
     older = [ManualReplica("a1"), ManualReplica("a2", seeds=("a1",), start=2)]
     younger = [
@@ -93,7 +93,7 @@ def test_merge_of_two_clusters_with_data_is_logged_once_on_each_side() -> None:
         assert logged == ["clusters-joined"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_empty_nodes_with_common_seeds_merge_when_a_partition_heals() -> None:
     nodes = [ManualReplica(f"n{i}", seeds=("n1", "n2"), start=i) for i in (1, 2, 3, 4)]
     halves = ({"n1:1", "n3:1"}, {"n2:1", "n4:1"})
@@ -143,7 +143,7 @@ def test_seed_with_another_advertised_address_is_not_logged_as_foreign() -> None
     ]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_new_node_with_a_wrong_clock_does_not_change_the_digest_seed() -> None:
     """Otherwise every node with data would have to recompute all its digests."""
     n1 = ManualReplica("n1")

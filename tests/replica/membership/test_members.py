@@ -143,7 +143,7 @@ def test_load_is_gossiped_but_not_persisted() -> None:
     assert stored.load.memory_bytes == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_member_announces_its_entry_count_and_staleness() -> None:
     n1, n2 = cluster(2)
     n1.write(kv("a"), b"1")
@@ -167,7 +167,7 @@ def test_member_announces_its_entry_count_and_staleness() -> None:
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_unhealthy_member_stays_alive_but_is_not_chosen_for_anti_entropy() -> None:
     n1, n2, n3 = nodes = cluster(3)
     n3.replica.handle_vitals(Vitals(0, 0, 0, ("disk-full",)), n3.now)
@@ -210,7 +210,7 @@ def advance_days(nodes: list[ManualReplica], days: int) -> None:
     run(nodes, 3_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_member_that_stays_down_is_forgotten_and_later_dropped() -> None:
     n1, n2, n3 = nodes = cluster(3, with_tuning(forget_after_ms=2 * DAY_MS))
     gone = table_of(n3).local_member.replica
@@ -226,7 +226,7 @@ def test_member_that_stays_down_is_forgotten_and_later_dropped() -> None:
     assert gone not in table_of(n1.crash_and_restart(start=9)).peers
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_minority_forgets_members_only_on_operator_request() -> None:
     """The minority may be the side that is partitioned."""
     n1, n2, *_ = nodes = cluster(5, with_tuning(forget_after_ms=2 * DAY_MS))
@@ -237,7 +237,7 @@ def test_minority_forgets_members_only_on_operator_request() -> None:
     assert n1.replica.forget(table_of(nodes[2]).local_member.replica, n1.now)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_members_that_left_do_not_count_against_the_majority() -> None:
     n1, n2, *others = nodes = cluster(5, with_tuning(forget_after_ms=2 * DAY_MS))
     for node in others[:2]:
@@ -250,7 +250,7 @@ def test_members_that_left_do_not_count_against_the_majority() -> None:
     assert states(n1) == states(n2) == {"n1": "alive", "n2": "alive"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_new_node_learns_how_long_a_member_has_been_gone() -> None:
     tuning = with_tuning(forget_after_ms=3 * DAY_MS)
     n1, n2, gone = cluster(3, tuning)
@@ -267,7 +267,7 @@ def test_a_new_node_learns_how_long_a_member_has_been_gone() -> None:
     assert "n3" not in states(new)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_ephemeral_member_is_forgotten_half_a_minute_after_it_is_down() -> None:
     nodes = cluster(5)
     nodes[4].replica.set_tags((EPHEMERAL_TAG,), nodes[4].now)
@@ -278,7 +278,7 @@ def test_an_ephemeral_member_is_forgotten_half_a_minute_after_it_is_down() -> No
     assert states(nodes[0]) == {"n1": "alive", "n2": "alive", "n3": "alive", "n4": "down"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_host_reinstalled_under_another_address_replaces_its_earlier_instance() -> None:
     """One advertised its host name, and the other advertises its IP address."""
     nodes = [*cluster(3)[1:], ManualReplica("10.0.0.1", display_name="n1", seeds=("n2",), start=4)]
@@ -291,7 +291,7 @@ def test_host_reinstalled_under_another_address_replaces_its_earlier_instance() 
     assert all([status.state for status in node.replica.members(node.now)] == ["alive"] * 3 for node in nodes)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_frozen_node_suspects_no_peer_and_is_alive_everywhere_within_5_s() -> None:
     nodes = cluster(5)
     frozen, rest = nodes[0], nodes[1:]

@@ -4,6 +4,7 @@ import pytest
 
 from kvgossip.replica.membership.merge_rule import FORMATION_MS
 from tests.replica.manual_replica import ManualReplica, kv, run
+from tests.suites import cases
 
 GONE_MS = 45_000
 
@@ -29,8 +30,7 @@ def reporting(nodes: list[ManualReplica]) -> list[ManualReplica]:
     ]
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("ending", ["join", "seed-removed", "unreachable", "silent"])
+@cases("ending", ["join", "seed-removed", "unreachable", "silent"], quick=1)
 def test_only_the_node_whose_seed_is_foreign_reports_it_until_the_split_ends(ending: str) -> None:
     nodes = [*settled_pair("a", 1), *settled_pair("b", 11)]
     node, seed = nodes[0], nodes[2].address
@@ -51,7 +51,7 @@ def test_only_the_node_whose_seed_is_foreign_reports_it_until_the_split_ends(end
     assert not reporting(nodes)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_young", [True, False])
 def test_a_node_without_members_reports_a_peer_only_if_it_was_young_when_they_met(is_young: bool) -> None:
     pair, single = settled_pair("a", 1), single_node()

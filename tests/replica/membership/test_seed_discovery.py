@@ -9,6 +9,7 @@ from kvgossip.replica.membership.seed_discovery import META_DISCOVERY, Discovery
 from kvgossip.replica.writes.writer_id import META_WRITER
 from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, roots, run
 from tests.replica.membership.test_cluster_check import cluster_ids
+from tests.suites import cases
 
 LATER_MS = WALL_MS + 60_000
 
@@ -40,10 +41,9 @@ def restart(node: ManualReplica, *seeds: str, start: int) -> ManualReplica:
     )
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("wall_ms", [WALL_MS - 60_000, LATER_MS + 60_000])
+@pytest.mark.slow
+@cases("wall_ms", [WALL_MS - 60_000, LATER_MS + 60_000], ci=1)
 @pytest.mark.parametrize("has_written", [False, True])
-@pytest.mark.kinds("wall_ms")
 def test_a_new_node_whose_seeds_belong_to_two_clusters_joins_one(wall_ms: int, has_written: bool) -> None:
     """This holds whether the node is older or younger than the clusters, and whether it has data."""
     cluster_a, cluster_b = cluster("a1", "a2", start=1), cluster("b1", start=10, wall_ms=LATER_MS)
@@ -62,7 +62,7 @@ def test_a_new_node_whose_seeds_belong_to_two_clusters_joins_one(wall_ms: int, h
     assert len(cluster_ids([*cluster_a, *cluster_b, restarted])) == 2, "nor does it ask the other one later"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_new_nodes_with_the_same_seeds_in_two_clusters_do_not_connect_them() -> None:
     """They know each other before a seed of either cluster is up."""
     for round_ in range(10):
@@ -77,7 +77,7 @@ def test_new_nodes_with_the_same_seeds_in_two_clusters_do_not_connect_them() -> 
         assert has_keys(cluster_a[0], "b1") == has_keys(cluster_b[0], "a1") == [False]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_new_nodes_that_know_each_other_do_not_connect_two_clusters_that_they_find_at_once() -> None:
     new = [ManualReplica(name, seeds=("a1", "b1", "f", "g"), start=20) for name in "fg"]
     run(new, 2_500)
@@ -92,7 +92,7 @@ def test_new_nodes_that_know_each_other_do_not_connect_two_clusters_that_they_fi
     assert has_keys(cluster_a, "b1") == has_keys(cluster_b, "a1") == [False]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_seeds_do_not_merge_two_settled_clusters() -> None:
     cluster_a, cluster_b = cluster("a1", "a2", start=1), cluster("b1", "b2", start=10, wall_ms=LATER_MS)
     for node in cluster_a:
@@ -107,7 +107,7 @@ def test_seeds_do_not_merge_two_settled_clusters() -> None:
     assert len(cluster_ids(all_nodes)) == len(roots(all_nodes)) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_halves_of_a_partitioned_first_start_merge_with_their_data() -> None:
     names = ("n1", "n2", "n3", "n4")
     nodes = [
@@ -134,7 +134,7 @@ def test_member_with_a_replaced_disk_rejoins_with_its_new_writes() -> None:
     assert has_keys(new, "n1", "early") == [True, True]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_unrelated_node_at_a_seed_address_stays_separate() -> None:
     nodes = cluster("n1", "n2", "n3", start=1)
     other = ManualReplica("n1", start=20, wall_ms=LATER_MS, display_name="shop")
@@ -153,7 +153,7 @@ def from_backup(node: ManualReplica, name: str, *seeds: str, start: int) -> Manu
     return ManualReplica(name, seeds=seeds, store=store, start=start, wall_ms=LATER_MS)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_empty", [False, True])
 def test_restored_backup_does_not_merge_with_the_cluster_of_its_seeds(is_empty: bool) -> None:
     cluster_a = cluster("a1", "a2", start=1)
@@ -170,7 +170,7 @@ def test_restored_backup_does_not_merge_with_the_cluster_of_its_seeds(is_empty: 
     assert has_keys(cluster_b[0], "a1") == [False]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_empty_nodes_adopt_the_identity_of_a_restored_node() -> None:
     """Two of them have met before. All have the same seeds, as with the same command on each machine."""
     cluster_a = cluster("a1", "a2", "a3", start=1)
@@ -205,7 +205,7 @@ def test_no_node_settles_in_the_cluster_that_a_new_node_is_leaving() -> None:
     assert len(cluster_ids(all_nodes)) == len(roots(all_nodes)) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("age_ms", "name", "merges"),
     [(0, "all:1", True), (FORMATION_MS, "all:1", False), (0, "other:1", False)],

@@ -8,6 +8,7 @@ from kvgossip.replica.bootstrap.bootstrap_peers import DISCOVERY_MS
 from kvgossip.replica.bootstrap.phases import META_BOOTSTRAP
 from kvgossip.replica.membership.seed_discovery import SILENT_SEED_MS
 from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, roots, run
+from tests.suites import cases
 
 COLOR = kv("color")
 _starts = count(1)
@@ -102,8 +103,7 @@ def test_new_node_that_has_the_refused_node_among_its_seeds_joins_the_cluster(de
     assert not is_ready(trial)
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize("order", list(permutations("abc")), ids="".join)
+@cases("order", list(permutations("abc")), ids="".join, quick=2)
 def test_single_node_grows_by_empty_seeds_in_any_order(order) -> None:
     first, nodes = stored_alone("a"), []
     for name in order:

@@ -18,6 +18,7 @@ from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from tests.replica.manual_replica import ManualReplica, kv, run, with_tuning
 from tests.replica.membership.test_members import cluster, states, table_of
 from tests.replica.quorums.test_write_acks import query_acks, report_of
+from tests.suites import cases
 
 MAJORITY, ALL = AckGoal(Quorum.MAJORITY), AckGoal(Quorum.ALL)
 
@@ -192,8 +193,7 @@ def test_a_member_replaced_by_a_new_disk_counts_until_it_is_forgotten(host: str,
 FORGET_MS = FORGET_AFTER_PROBES * with_tuning().probe_interval_ms + 20_000
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("is_crash", [False, True])
+@cases("is_crash", [False, True], quick=1)
 def test_the_evidence_for_a_replacement_survives_restarts(is_crash: bool) -> None:
     n1, n2 = cluster(2)
     if not is_crash:
@@ -209,7 +209,7 @@ def test_the_evidence_for_a_replacement_survives_restarts(is_crash: bool) -> Non
     assert nodes[0].store.get_meta("successors") is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_witnessed", [False, True])
 def test_a_member_that_ran_beside_another_of_its_name_is_not_replaced(is_witnessed: bool) -> None:
     n1, n2 = cluster(2)

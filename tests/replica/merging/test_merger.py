@@ -146,7 +146,7 @@ def test_value_of_maximum_size_replicates_by_rumor_and_by_anti_entropy() -> None
     assert late.bodies(kv("big")) == [b"x" * VALUE_BYTES_MAX], "by exchange, at its join"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_mv_key_filled_to_its_limit_on_five_partitioned_nodes_replicates() -> None:
     nodes = [ManualReplica(f"n{i}", seeds=["n0"]) for i in range(5)]
     for number, node in enumerate(nodes):

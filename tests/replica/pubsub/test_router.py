@@ -14,6 +14,7 @@ from kvgossip.replica.pubsub.router import BUDGET_BYTES_MAX, PubSubRouter, divid
 from kvgossip.replica.pubsub.stream import UNRESPONSIVE_MS
 from kvgossip.wire import codec
 from kvgossip.wire.messages import ChannelPush
+from tests.suites import cases
 
 LIMITS = divide_budget(BUDGET_BYTES_MAX)
 NEWS = Topic(TopicKind.CHANNEL, b"news")
@@ -106,8 +107,7 @@ def check_order(seed, *, marks_down):
     assert all(router.next_deadline_ms() is None for router in network.routers)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("marks_down", [False, True])
+@cases("marks_down", [False, True], quick=1)
 def test_messages_arrive_once_and_in_order_and_are_lost_only_if_a_node_is_marked_down(marks_down):
     for seed in range(15):
         check_order(seed, marks_down=marks_down)
@@ -145,8 +145,7 @@ def test_a_hub_relays_between_100_spokes():
     assert network.received[0] == [b"hello"]
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("delay_ms", [10, 150])
+@cases("delay_ms", [10, 150], quick=1)
 def test_one_link_between_two_zones_is_enough_even_if_it_changes(delay_ms):
     network = Network(8, delays_ms=(delay_ms,))
     between_zones = set(product(range(4), range(4, 8)))

@@ -38,7 +38,7 @@ def report_of(node: ManualReplica, ticket: int) -> WriteAckReport:
     return report
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_query_waits_until_enough_members_have_the_write_on_disk() -> None:
     nodes = cluster(3)
     written = nodes[0].write(kv("a"), b"1")
@@ -131,7 +131,7 @@ def test_unreachable_goal_fails_immediately() -> None:
         assert not report_of(nodes[0], query_acks(nodes[0], written.dot, goal)).is_goal_reached
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_large_cluster_queries_a_subset_that_is_large_enough_for_the_goal() -> None:
     nodes = cluster(SPARE_COUNT + 8)
     n1 = nodes[0]

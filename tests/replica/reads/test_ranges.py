@@ -3,11 +3,9 @@
 import pytest
 
 from tests.simulation.datatypes import ranges
+from tests.suites import cases
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
-    "seed", [*range(6), *(pytest.param(n, marks=pytest.mark.long) for n in range(6, 30))]
-)
+@cases("seed", [*range(6), *(pytest.param(n, marks=pytest.mark.slow) for n in range(6, 30))], quick=1, ci=2)
 def test_scans_and_range_deletes_agree_with_a_dictionary(seed: int) -> None:
     assert ranges.run(seed)["live keys"] > 0

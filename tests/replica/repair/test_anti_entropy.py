@@ -15,6 +15,7 @@ from kvgossip.replica.writes.operations import Write
 from kvgossip.store import memory
 from kvgossip.wire import codec, messages
 from tests.replica.manual_replica import ManualReplica, kv, mv, roots, run, with_tuning
+from tests.suites import cases
 
 
 class RepairedEntryCounter:
@@ -30,7 +31,7 @@ class RepairedEntryCounter:
         return False
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_joining_node_receives_each_entry_about_once() -> None:
     nodes = [ManualReplica(f"n{i}", seeds=["n0"]) for i in range(4)]
     run(nodes, 100)
@@ -62,7 +63,7 @@ def test_only_some_of_many_new_peers_are_synced_immediately(count: int, least: i
     assert least <= scheduled <= most
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_healed_partition_converges_quickly_with_about_one_transfer_per_entry_and_node() -> None:
     nodes = [ManualReplica(f"n{i}", seeds=["n0"]) for i in range(6)]
     run(nodes, 200)
@@ -107,7 +108,7 @@ def test_concurrent_writes_on_both_sides_become_siblings_everywhere() -> None:
     assert sorted(n1.bodies(mv("a"))) == sorted(n2.bodies(mv("a"))) == [b"left", b"right"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_bootstrap_converges_even_if_the_node_clock_hits_its_interval_limit() -> None:
     source, joiner = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"], start=2)
     source.commit()
@@ -131,7 +132,7 @@ def test_bootstrap_converges_even_if_the_node_clock_hits_its_interval_limit() ->
     joiner.store.check_invariants()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_node_that_cannot_commit_does_not_block_convergence_of_the_others() -> None:
     nodes = [ManualReplica(f"n{i}", seeds=["n0"]) for i in range(3)]
     run(nodes, 200)
@@ -176,9 +177,8 @@ def test_dropped_rumors_trigger_anti_entropy_in_a_small_cluster(count: int) -> N
     assert max(by_exchange) > 50, "rumors brought it all"
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize("later_ms", [0, 5])
-@pytest.mark.parametrize("kinds", [(kv, kv), (kv, mv), (mv, kv), (mv, mv)])
+@cases("later_ms", [0, 5], ci=1)
+@cases("kinds", [(kv, kv), (kv, mv), (mv, kv), (mv, mv)], quick=3)
 def test_hash_collision_never_makes_a_clock_cover_a_missing_key(
     monkeypatch: pytest.MonkeyPatch, kinds: tuple[Callable[[str], Key], Callable[[str], Key]], later_ms: int
 ) -> None:

@@ -18,6 +18,7 @@ from kvgossip.replica.repair.responder import ACTIVE_MS, SESSION_IDLE_MS
 from kvgossip.replica.repair.response_builder import DESCRIBED_RANGES_MAX
 from kvgossip.wire import messages
 from tests.replica.stores import ExchangePeer, Wire, exchange_once, kv, with_tuning
+from tests.suites import cases
 
 GARBAGE = b"\xff\xff"
 MANY = DESCRIBED_RANGES_MAX + 1
@@ -152,8 +153,7 @@ def compared(
     return messages.Compared(9, request.sequence, children, rows, (), (), b"", undescribed)
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(("until", "response", "match"), INVALID_RESPONSES)
+@cases(("until", "response", "match"), INVALID_RESPONSES, quick=3)
 def test_invalid_response_fails_the_session(
     until: type, response: Callable[[messages.ExchangeRequest], messages.ExchangeResponse], match: str
 ) -> None:
@@ -232,8 +232,7 @@ BAD_REQUESTS: list[tuple[messages.ExchangeRequest, str]] = [
 ]
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(("request_", "match"), BAD_REQUESTS)
+@cases(("request_", "match"), BAD_REQUESTS, quick=3)
 def test_invalid_request_is_rejected_without_a_response(
     request_: messages.ExchangeRequest, match: str
 ) -> None:
@@ -331,7 +330,7 @@ def test_malformed_entry_in_a_push_is_rejected_individually() -> None:
     assert b.entry(kv("bad")) is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_largest_clock_part_is_accepted_or_rejected_in_bounded_time() -> None:
     a, b = pair(1)
     open_session(a, b)

@@ -13,6 +13,7 @@ from kvgossip.replica.writes.operations import Write
 from kvgossip.wire import codec, messages
 from tests.replica.manual_replica import ManualReplica, kv, run, with_tuning
 from tests.simulation.scenarios import reads as read_scenarios
+from tests.suites import cases
 
 HOUR_MS = 3_600_000
 ROW_COUNT = 100
@@ -88,8 +89,7 @@ def finish_scan(node: ManualReplica) -> None:
 # -- housekeeping
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("kind", ["gc", "sweep", "gc at the peer", "gc at the reader"])
+@cases("kind", ["gc", "sweep", "gc at the peer", "gc at the reader"], quick=1)
 def test_reads_pass_during_a_long_scan_while_clients_write(kind: str) -> None:
     reader, writer = nodes = cluster(2)
     start_scan(nodes, kind.split()[0])
@@ -214,9 +214,8 @@ def test_a_frame_that_waited_through_a_pause_proves_nothing(pause: str, frame: s
 # -- disks
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("fault", ["disk-stalled", "disk-full"])
-@pytest.mark.parametrize("is_in_pass", [False, True])
+@cases("fault", ["disk-stalled", "disk-full"], quick=1)
+@cases("is_in_pass", [False, True], quick=1)
 def test_nodes_that_cannot_store_a_write_grow_stale(
     fault: str, is_in_pass: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -246,7 +245,7 @@ def _full_unless(healthy: ManualReplica) -> property:
     return property(lambda self: None if self is healthy.replica.group_commit else "no space")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_exchange_that_rejected_an_entry_counts_as_no_sync():
     """Both clocks omit the write, so they are equal, and the exchange completes without it."""
     scenario = read_scenarios._Scenario(0)

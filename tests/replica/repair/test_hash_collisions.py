@@ -29,6 +29,7 @@ from tests.hypothesis_inputs import examples
 from tests.model.strategies import LAWS
 from tests.replica.repair.test_initiator import Written, assert_clock_is_sound
 from tests.replica.stores import ExchangePeer, Wire, assert_converged, kv, mv, true_hash, with_tuning
+from tests.suites import cases
 
 TOP = 0xAB << 56
 
@@ -73,11 +74,10 @@ def exchange(initiator: ExchangePeer, responder: ExchangePeer, written: Written)
 KINDS = {"kv": kv, "mv": mv}
 
 
-@pytest.mark.sampled(12)
-@pytest.mark.parametrize("newer_side_initiates", [True, False], ids=["later-asks", "earlier-asks"])
-@pytest.mark.parametrize("neighbor_count", [0, 60], ids=["few-rows", "many-rows"])
-@pytest.mark.parametrize("counts", [(1, 1), (1, 2), (2, 1), (2, 2)], ids=str)
-@pytest.mark.parametrize("kinds", list(product(KINDS, KINDS)), ids="-".join)
+@cases("newer_side_initiates", [True, False], ids=["later-asks", "earlier-asks"], quick=1)
+@cases("neighbor_count", [0, 60], ids=["few-rows", "many-rows"], ci=1)
+@cases("counts", [(1, 1), (1, 2), (2, 1), (2, 2)], ids=str, ci=1)
+@cases("kinds", list(product(KINDS, KINDS)), ids="-".join, quick=3)
 def test_one_exchange_repairs_colliding_keys(
     kinds: tuple[str, str], counts: tuple[int, int], neighbor_count: int, newer_side_initiates: bool
 ) -> None:
@@ -108,7 +108,7 @@ keys = st.sampled_from([kv("a"), kv("b"), kv("c"), kv("d"), mv("a"), mv("b")])
 writes = st.lists(st.tuples(st.sampled_from([0, 1]), keys, st.integers(1, 3)), min_size=2, max_size=6)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @settings(LAWS, max_examples=examples(150))
 @given(
     rounds=st.lists(writes, min_size=1, max_size=2),

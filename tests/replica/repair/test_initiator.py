@@ -28,6 +28,7 @@ from tests.replica.stores import (
     true_hash,
     with_tuning,
 )
+from tests.suites import cases
 
 Written = dict[Dot, tuple[Key, bytes]]
 """Every write ever made: its key, and the entry as its writer first stored it."""
@@ -77,7 +78,7 @@ def assert_clock_is_sound(side: ExchangePeer, written: Written) -> None:
 # -- cost --------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_equal_stores_cost_two_messages_and_at_most_200_bytes() -> None:
     a, b = ExchangePeer(1), ExchangePeer(2)
     a.put_many(f"k{i}" for i in range(1_000))
@@ -116,7 +117,7 @@ def test_entries_are_read_in_batches_with_few_wasted_reads(
     assert 300 <= sum(reads) <= rows_max, reads
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_data_is_streamed_to_an_empty_store_whichever_side_initiates() -> None:
     for empty_initiates in (True, False):
         full, empty = ExchangePeer(1), ExchangePeer(2)
@@ -129,7 +130,7 @@ def test_data_is_streamed_to_an_empty_store_whichever_side_initiates() -> None:
         assert wire.comparison_bytes < 10 * 3_000, "a stream costs framing only"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_entry_crosses_the_wire_once() -> None:
     a, b = ExchangePeer(1), ExchangePeer(2)
     a.put_many((f"k{i}" for i in range(2_000)), b"old")
@@ -144,7 +145,7 @@ def test_an_entry_crosses_the_wire_once() -> None:
     assert len(carried) <= 42 + 20, "an entry that is older at its sender comes back once, merged"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_cost_depends_on_the_difference_and_not_on_the_data_size() -> None:
     costs = []
     for size in (1_000, 8_000):
@@ -159,8 +160,7 @@ def test_cost_depends_on_the_difference_and_not_on_the_data_size() -> None:
 # -- convergence -------------------------------------------------------------------------------------------
 
 
-@pytest.mark.sampled(8)
-@pytest.mark.parametrize("seed", range(40))
+@cases("seed", range(40), quick=3, ci=9)
 def test_one_exchange_repairs_random_differences(seed: int) -> None:
     a, b = diverged(seed)
     written = written_by(a, b)
@@ -174,9 +174,8 @@ def test_one_exchange_repairs_random_differences(seed: int) -> None:
     b.store.check_invariants()
 
 
-@pytest.mark.sampled(7)
-@pytest.mark.parametrize("hash_count", [1, 2, 5, 40])
-@pytest.mark.parametrize("seed", range(10))
+@cases("hash_count", [1, 2, 5, 40], ci=1)
+@cases("seed", range(10), quick=3, ci=8)
 def test_hash_collisions_do_not_prevent_convergence(seed: int, hash_count: int) -> None:
     """``test_hash_collisions.py`` has more of this."""
     a, b = diverged(seed, keys=90, hash_count=hash_count)
@@ -186,8 +185,7 @@ def test_hash_collisions_do_not_prevent_convergence(seed: int, hash_count: int) 
     assert_clock_is_sound(a, written)
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize("seed", range(12))
+@cases("seed", range(12), quick=3, ci=4)
 def test_one_exchange_converges_with_every_third_frame_lost(seed: int) -> None:
     a, b = diverged(seed, keys=400)
     written = written_by(a, b)
@@ -205,8 +203,7 @@ def test_one_exchange_converges_with_every_third_frame_lost(seed: int) -> None:
     assert_clock_is_sound(b, written)
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize("seed", range(12))
+@cases("seed", range(12), quick=3, ci=5)
 def test_exchanges_converge_with_sound_clocks_at_50_percent_frame_loss(seed: int) -> None:
     rng = Random(seed)
     a, b = diverged(seed, keys=100)
@@ -221,8 +218,7 @@ def test_exchanges_converge_with_sound_clocks_at_50_percent_frame_loss(seed: int
     pytest.fail("not settled after 30 sessions")
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize("seed", range(20))
+@cases("seed", range(20), quick=3, ci=5)
 def test_duplicated_and_reordered_frames_are_harmless(seed: int) -> None:
     a, b = diverged(seed, keys=200)
     written = written_by(a, b)
@@ -267,8 +263,7 @@ def test_no_frame_is_too_large_however_large_the_rows_of_one_range() -> None:
 # -- concurrent writes and node clocks
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize("seed", range(25))
+@cases("seed", range(25), quick=3, ci=5)
 def test_concurrent_writes_need_at_most_one_repeat_and_keep_clocks_sound(seed: int) -> None:
     rng = Random(seed)
     a, b = diverged(seed, keys=100)
@@ -299,7 +294,7 @@ def test_concurrent_writes_need_at_most_one_repeat_and_keep_clocks_sound(seed: i
     assert a.clock == b.clock
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_local_row_is_pushed_if_the_remote_row_is_collected_before_the_fetch() -> None:
     """Otherwise the peer would adopt a clock that covers an entry that it lacks."""
     few = with_tuning(rows_listed_max=4)
@@ -394,7 +389,7 @@ def test_node_that_rejects_an_entry_does_not_adopt_the_clock(initiator_rejects: 
     assert rejecter.clock == other.clock
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_clock_of_many_replicas_and_ranges_travels_in_parts_that_fit_a_frame() -> None:
     a, b = ExchangePeer(1), ExchangePeer(2)
     ranges = tuple((2 * i, 2 * i) for i in range(1, CLOCK_RANGES_MAX + 1))
@@ -589,7 +584,7 @@ def test_aborted_session_merges_nothing_more() -> None:
     assert exchange.next_deadline_ms() is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_repair_queue_stays_bounded_when_everything_differs(monkeypatch: pytest.MonkeyPatch) -> None:
     a, b = ExchangePeer(1), ExchangePeer(2)
     a.put_many(f"a{i}" for i in range(6_000))

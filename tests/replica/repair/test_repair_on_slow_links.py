@@ -8,6 +8,7 @@ from kvgossip.replica.repair.request_window import INITIAL_BYTES_MAX
 from kvgossip.replica.writes.operations import Write
 from tests.replica.manual_replica import ManualReplica, kv, run, with_tuning
 from tests.replica.slow_links import SlowLinks
+from tests.suites import cases
 
 ENTRY_BYTES = 290
 """A value of 250 bytes with its key and metadata."""
@@ -56,7 +57,7 @@ def repair_within_limit(links: SlowLinks, nodes: list[ManualReplica], bytes_per_
     return len(totals) - 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("counts", [(3_000, 0), (0, 3_000), (1_500, 1_500)])
 def test_at_1_mbit_each_entry_crosses_once_and_the_queue_stays_short(counts: tuple[int, int]) -> None:
     n1, n2 = pair()
@@ -74,7 +75,7 @@ def test_at_1_mbit_each_entry_crosses_once_and_the_queue_stays_short(counts: tup
     assert aborted_count(n1, n2) == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_new_write_overtakes_the_first_window_on_a_slow_link() -> None:
     n1, n2 = pair()
     fill(n1, 3_000)
@@ -84,7 +85,7 @@ def test_new_write_overtakes_the_first_window_on_a_slow_link() -> None:
     links.run_until(lambda: n2.replica.rows.get(kv("new")) is not None, 1_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_high_latency_link_is_saturated_from_the_first_round_trip() -> None:
     n1, n2 = pair()
     fill(n1, 1_500)
@@ -94,9 +95,9 @@ def test_high_latency_link_is_saturated_from_the_first_round_trip() -> None:
     assert links.entries.total() > 1_400
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_source_first", [True, False])
-@pytest.mark.parametrize(("round_trip_ms", "least", "most"), [(0, 4, 8), (150, 20, 32)])
+@cases(("round_trip_ms", "least", "most"), [(0, 4, 8), (150, 20, 32)], ci=1)
 def test_window_grows_only_on_a_high_latency_link(
     is_source_first: bool, round_trip_ms: int, least: int, most: int
 ) -> None:
@@ -114,7 +115,7 @@ def test_window_grows_only_on_a_high_latency_link(
     assert least <= max(outstanding) <= most
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("limited", ["n1", "n2"])
 @pytest.mark.parametrize("counts", [(1_000, 0), (0, 1_000), (1_000, 1_000)])
 def test_a_limit_on_either_node_holds_in_both_directions(limited: str, counts: tuple[int, int]) -> None:
@@ -128,9 +129,9 @@ def test_a_limit_on_either_node_holds_in_both_directions(limited: str, counts: t
     assert aborted_count(n1, n2) == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("limited", ["n1", "n2"])
-@pytest.mark.parametrize("holder", [0, 1])
+@cases("holder", [0, 1], ci=1)
 def test_large_values_are_paced_chunk_by_chunk_for_longer_than_any_timeout(limited: str, holder: int) -> None:
     nodes = n1, n2 = pair(limited, 8_000)
     fill(nodes[holder], 2, size=320_000)
@@ -140,7 +141,7 @@ def test_large_values_are_paced_chunk_by_chunk_for_longer_than_any_timeout(limit
     assert aborted_count(n1, n2) == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_lowest_limit_aborts_no_exchange() -> None:
     n1, n2 = pair("n2", 1_000)
     fill(n1, 150, prefix="a")
@@ -161,7 +162,7 @@ def test_new_writes_overtake_a_throttled_repair(size: int) -> None:
     assert not are_equal(n1, n2)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_backlog_of_a_partition_stays_within_the_limit() -> None:
     nodes = n1, n2 = pair("n2", 50_000)
     run([n1, n2], 3_000)
@@ -174,7 +175,7 @@ def test_the_backlog_of_a_partition_stays_within_the_limit() -> None:
     assert links.entries.total() == 2_000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_empty_nodes_that_copy_from_a_limited_one_share_its_limit() -> None:
     source = ManualReplica("z", tuning=with_tuning(repair_bytes_per_s=50_000))
     fill(source, 1_000)
@@ -185,9 +186,10 @@ def test_empty_nodes_that_copy_from_a_limited_one_share_its_limit() -> None:
     links.run_until(lambda: are_equal(*nodes), 30_000)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
-    ("zones", "is_limited"), [(("a", "a"), False), (("a", "b"), True), (("", "b"), True), (("", ""), True)]
+@cases(
+    ("zones", "is_limited"),
+    [(("a", "a"), False), (("a", "b"), True), (("", "b"), True), (("", ""), True)],
+    quick=1,
 )
 def test_the_limit_applies_everywhere_but_inside_a_named_zone(
     zones: tuple[str, str], is_limited: bool

@@ -19,6 +19,7 @@ from kvgossip.replica.repair.scheduler import (
 )
 from kvgossip.wire.messages import ClockShared, ExchangeOpen, ExchangeOpened
 from tests.replica.stores import ExchangePeer
+from tests.suites import cases
 
 A, B, C = (Address(f"{name}:1") for name in "abc")
 INTERVAL_MS = Tuning().exchange_interval_ms
@@ -352,7 +353,7 @@ def test_retries_alternate_with_requested_exchanges() -> None:
     assert driver.started == [A, B, A, C]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_constant_requests_do_not_starve_retries() -> None:
     driver = SchedulerDriver(A, B, C)
     driver.scheduler.request(A, 0)
@@ -365,8 +366,7 @@ def test_constant_requests_do_not_starve_retries() -> None:
     assert A in driver.started[1:]
 
 
-@pytest.mark.sampled(6)
-@pytest.mark.parametrize("seed", range(30))
+@cases("seed", range(30), quick=3, ci=7)
 def test_random_inputs_keep_the_deadline_in_the_future_and_starve_no_peer(seed: int) -> None:
     rng = Random(seed)
     peers = [A, B, C][: rng.randrange(1, 4)]

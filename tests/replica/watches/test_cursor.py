@@ -27,6 +27,7 @@ from kvgossip.wire import messages
 from tests.replica.gc.fast_gc import FAST_GC, fast_gc_node, three_node_cluster
 from tests.replica.manual_replica import SECRET, ManualReplica, as_release_0_1_0, kv, mv, run
 from tests.replica.watches.watch_client import ALL, MV, WatchClient
+from tests.suites import cases
 
 
 def test_watch_delivers_the_current_state_and_then_each_change():
@@ -162,7 +163,7 @@ def test_node_behind_the_client_waits_and_then_resets():
     assert partitioned.resets == [RESET_NODE_BEHIND]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_client_that_missed_a_collected_delete_is_reset():
     n1, _, third = nodes = three_node_cluster()
     n1.write(kv("a"), b"1")
@@ -197,7 +198,7 @@ def test_expiry_is_delivered_even_during_a_gc_index_rebuild(is_legacy_store):
     assert client.state == {"b": b"1"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_expiry_during_a_disconnect_is_delivered():
     node = fast_gc_node()
     run([node], 4_000)
@@ -319,7 +320,7 @@ def test_token_round_trips():
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_recent_changes_are_kept_up_to_the_limit():
     recent, clock = RecentChanges(NodeClock()), NodeClock()
     clocks = []
@@ -339,8 +340,7 @@ def test_recent_changes_are_kept_up_to_the_limit():
     recent.check_invariants()
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize("seed", range(20))
+@cases("seed", range(20), quick=3, ci=5)
 def test_recent_changes_list_each_key_once_and_in_order(monkeypatch: pytest.MonkeyPatch, seed: int):
     for name, limit in (("KEYS_MAX", 12), ("CHECKPOINT_INTERVAL", 2), ("CHECKPOINTS_MAX", 8)):
         monkeypatch.setattr(f"kvgossip.replica.watches.changes.{name}", limit)
@@ -364,7 +364,7 @@ def test_recent_changes_list_each_key_once_and_in_order(monkeypatch: pytest.Monk
                 assert found[len(found) - len(since) :] == list(since)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_hot_key_does_not_grow_recent_changes_without_bound():
     recent, clock = RecentChanges(NodeClock()), NodeClock()
     recent.record([kv("early")], clock)
@@ -424,8 +424,7 @@ def test_corrupt_row_stops_the_token_from_advancing(monkeypatch):
     assert decode_token(SECRET, client.token, node.replica.watches.base_clocks.find).clock != before
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize("seed", range(30))
+@cases("seed", range(30), quick=3, ci=5)
 def test_watch_survives_a_disconnect_after_any_event(seed, monkeypatch):
     """Wherever the stream breaks, the client keeps no key that was deleted in the meantime."""
     monkeypatch.setattr(delivery, "STEP_ROWS", 4)

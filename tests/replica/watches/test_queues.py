@@ -14,6 +14,7 @@ from kvgossip.replica.writes.operations import Write
 from tests.replica.manual_replica import ManualReplica, kv
 from tests.replica.watches.test_shared_reads import caught_up_client
 from tests.replica.watches.watch_client import WatchClient
+from tests.suites import cases
 
 
 def write_keys(node, numbers, body=b"1"):
@@ -63,8 +64,7 @@ def test_watches_of_one_target_store_an_import_once():
     assert measure_growth(100) - measure_growth(1) < 100 * 1_000
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize("seed", range(6))
+@cases("seed", range(6), quick=2, ci=3)
 def test_watches_without_memory_for_their_queues_still_reach_the_right_state(monkeypatch, seed):
     monkeypatch.setattr(queues, "SMALL_ROUND_BYTES", 0)
     monkeypatch.setattr(registry, "COLLECTED_KEYS_MAX", 50)

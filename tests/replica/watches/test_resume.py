@@ -12,7 +12,7 @@ from tests.replica.history.recorded import HOUR_MS, apply
 from tests.replica.manual_replica import kv, mv, run
 from tests.replica.watches.watch_client import ALL, MV, WatchClient
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 SET = make_collection_key(Kind.SET, b"s")
 MEMBER = make_element_key(SET, b"a")

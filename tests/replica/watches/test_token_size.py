@@ -33,7 +33,7 @@ def read(token: str, checkpoints: Checkpoints, local_clock: NodeClock | None = N
     return decode_token(SECRET, token, lambda name: checkpoints.find(name, local_clock or NodeClock()))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_token_is_short_and_exact_for_any_number_of_writers() -> None:
     checkpoints, tokens = Checkpoints(), {}
     for count in range(0, 2_000, 40):
@@ -77,7 +77,7 @@ def test_few_checkpoints_are_kept_and_those_in_use_stay() -> None:
     assert len(list(checkpoints)) == CHECKPOINTS_MAX
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_many_new_writers_trigger_a_gc_horizon_without_any_delete() -> None:
     node = ManualReplica(tuning=with_tuning(frontier_interval_ms=1_200))
     lengths = []

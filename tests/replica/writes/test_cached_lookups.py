@@ -12,6 +12,7 @@ from kvgossip.model.ids import COLLECTIONS, Key, Kind, element_bounds, make_elem
 from kvgossip.replica.writes import collection_filter
 from kvgossip.replica.writes.operations import Increment, Touch, Write
 from tests.replica.manual_replica import ManualReplica, kv, run, with_tuning
+from tests.suites import cases
 
 NAMES = [b"n", b"n\x01", b"n1", *(b"name%d" % number for number in range(12))]
 STRINGS = [kv(f"s{number}") for number in range(3)]
@@ -90,8 +91,8 @@ def play(seed):
     return events
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
+@cases("seed", range(3), ci=2)
 def test_lookups_agree_with_scans_among_merges_failures_gc_and_restarts(seed, monkeypatch):
     monkeypatch.setattr(collection_filter, "SIZE_BYTES", 16)
     monkeypatch.setattr(collection_filter, "REBUILD_BITS_MIN", 2)

@@ -20,6 +20,7 @@ from kvgossip.replica.writes.operations import Condition, DropCollection, Increm
 from kvgossip.replica.writes.staging_area import ScanHints
 from kvgossip.wire import messages
 from tests.replica.manual_replica import ManualReplica, kv, roots, run
+from tests.suites import cases
 
 VISITS = kv("visits")
 SET = make_collection_key(Kind.SET, b"admins")
@@ -180,7 +181,7 @@ def test_key_stays_a_register_until_it_is_incremented():
     assert isinstance(node.replica.rows.get(VISITS), CounterEntry)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Kind.SET, Kind.MAP])
 def test_expired_collection_is_fully_collected(kind):
     collection = make_collection_key(kind, b"s")
@@ -264,8 +265,8 @@ def apply_all(node, changes):
     return node.results[ticket].per_change
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("step", [1, -1, 37])
+@pytest.mark.slow
+@cases("step", [1, -1, 37], ci=2)
 def test_emptying_a_set_with_a_ttl_takes_linear_time(monkeypatch, step):
     node, checks = ManualReplica(), []
     members = [make_element_key(SET, b"%04d" % number) for number in range(500)]

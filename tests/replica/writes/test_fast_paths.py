@@ -18,6 +18,7 @@ from kvgossip.replica.writes.group_commit import GroupCommit
 from kvgossip.replica.writes.operations import Change, DropCollection, Increment, Touch, Write
 from kvgossip.wire import messages
 from tests.replica.manual_replica import ManualReplica, kv
+from tests.suites import cases
 
 KEYS = [kv(name) for name in "abcdefghijkl"]
 MAP, EXPIRING_MAP = make_key(Kind.MAP, b"m"), make_key(Kind.MAP, b"e")
@@ -136,9 +137,8 @@ def run_renewal_trace(seed: int) -> list[object]:
     return [run_typed_trace(4 * seed + part, KEYS[:4], random_renewal) for part in range(4)]
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize("seed", range(10))
-@pytest.mark.parametrize(
+@cases("seed", range(10), ci=1)
+@cases(
     ("owner", "name", "run"),
     [
         (GroupCommit, "try_stage_newer_value", run_trace),
@@ -148,6 +148,7 @@ def run_renewal_trace(seed: int) -> list[object]:
         (GroupCommit, "try_stage_renewal", run_renewal_trace),
     ],
     ids=["merge", "write", "element", "increment", "renewal"],
+    quick=2,
 )
 def test_fast_path_gives_the_same_rows_clock_and_responses(
     monkeypatch: pytest.MonkeyPatch, owner: object, name: str, run: Callable[[int], list[object]], seed: int
@@ -166,8 +167,7 @@ def test_fast_path_gives_the_same_rows_clock_and_responses(
     assert run(seed) == fast_trace
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize("seed", range(10))
+@cases("seed", range(10), quick=2, ci=3)
 def test_derived_summaries_give_the_same_result_as_stored_ones(monkeypatch, seed):
     def find_stored(group_commit, key, _rows):
         summaries.append(group_commit.find_summary(key, {}))

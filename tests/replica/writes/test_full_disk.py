@@ -39,7 +39,7 @@ def test_node_reports_a_full_disk_while_accepting_deletes() -> None:
     node.write(kv("a"), b"2")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_remote_deletes_are_merged_and_values_follow_once_there_is_space() -> None:
     n1, n2 = ManualReplica(), ManualReplica("n2", seeds=["n1"])
     n1.write(kv("old"), b"1")
@@ -84,7 +84,7 @@ def is_message(send: Send, kind: type) -> bool:
     return isinstance(codec.decode(send.data), kind)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("holds_old_values", [False, True])
 def test_a_node_that_reports_a_full_disk_is_sent_deletes_and_not_the_values(holds_old_values: bool) -> None:
     n1, n2 = pair_with_full_second(holds_old_values=holds_old_values)
@@ -102,7 +102,7 @@ def test_a_node_that_reports_a_full_disk_is_sent_deletes_and_not_the_values(hold
     assert n1.replica.status().clock == n2.replica.status().clock
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_delete_reaches_a_full_node_by_an_exchange_if_its_rumor_is_lost() -> None:
     n1, n2 = pair_with_full_second()
     n2.store.full_reason = "no room"
@@ -112,7 +112,7 @@ def test_a_delete_reaches_a_full_node_by_an_exchange_if_its_rumor_is_lost() -> N
     assert n2.bodies(kv("old")) == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_node_wrongly_reported_as_full_is_probed_and_never_covers_withheld_writes() -> None:
     n1, n2 = pair_with_full_second()
     dots = {kv(f"k{number}"): n1.write(kv(f"k{number}"), b"n").dot for number in range(VALUES)}

@@ -160,7 +160,7 @@ def test_a_rollback_keeps_exactly_the_dots_from_before_the_savepoint(kept_count)
     assert node.write(kv("next"), b"v").dot == undone.dot
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_transactions_are_atomic_and_isolated_under_faults():
     events = sum((Scenario(seed).play() for seed in range(6)), Counter())
     assert set(events) == {None, "earlier commit", "own commit", "abort", "crash", "deferred"}
@@ -190,7 +190,7 @@ def do_nothing(*_):
     pass
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("owner", "name", "mutant", "violation", "first_seed"),
     [

@@ -44,7 +44,7 @@ def test_restart_always_reads_the_last_written_clock() -> None:
     assert ClockRecord(store).clock == clock
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_inactive_writers_add_nothing_to_a_commit() -> None:
     clock, writer = clock_of_inactive_writers(10_000), ReplicaId(77_777)
     record, written = ClockRecord(MemoryStore(1)), []

@@ -11,6 +11,7 @@ from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.operations import Increment, Touch, Write
 from tests.replica.manual_replica import SECRET, kv
 from tests.simulation.datatypes.cluster import DOWN_MS, ThreeNodeCluster
+from tests.suites import cases
 
 COUNTER = kv("counter")
 MAP = make_collection_key(Kind.MAP, b"map")
@@ -59,8 +60,7 @@ def missed_renewal(first=X, second=Y, ttl_ms=LONG_MS):
     return pair
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("ttl_ms", [LONG_MS, 0])
+@cases("ttl_ms", [LONG_MS, 0], quick=1)
 def test_renewal_keeps_the_elements_that_expired_on_another_node(ttl_ms):
     pair = missed_renewal(ttl_ms=ttl_ms)
     pair.add(pair.b, Z, ttl_ms=LONG_MS)
@@ -144,7 +144,7 @@ def test_ttl_of_a_put_also_ends_concurrent_increments():
     assert pair.b.replica.rows.get(COUNTER) is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [COUNTER, X])
 def test_windows_end_on_time_although_another_clock_is_ahead(key):
     pair, window_count = Pair(skew_ms=250), 0
@@ -182,7 +182,7 @@ def test_watch_reports_a_counter_that_a_touch_has_revived():
     assert [change.key for step in pair.steps(watch) for change in step.changes] == [COUNTER]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_set_on_forgotten_node", [False, True])
 def test_cleared_ttl_of_a_forgotten_node_does_not_open_a_gap_before_a_later_ttl(is_set_on_forgotten_node):
     pair = Pair()
@@ -207,7 +207,7 @@ def test_even_a_lone_node_writes_ttl_history(node_count):
         assert has_ttl_history(node.replica.rows.get(COUNTER))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_increment_expires_with_a_concurrent_put_that_was_already_swept():
     cluster = ThreeNodeCluster(1)  # a node sweeps only while a peer confirms its clock
     a, b, _ = cluster.nodes

@@ -110,7 +110,7 @@ def test_foreign_dot_under_the_local_id_forces_a_new_id() -> None:
 # -- the writer ID check
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_restart_reuses_its_id_once_all_members_have_confirmed() -> None:
     n1, n2, n3 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"]), ManualReplica("n3", seeds=["n1"])
     run([n1, n2, n3], 2_000)
@@ -282,7 +282,7 @@ def test_entry_covering_unissued_local_dots_is_merged_and_forces_a_new_id() -> N
     assert any(event.name == "writer-renewed" for event in n2.events)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_on_an_emptied_directory_does_not_talk_to_itself() -> None:
     """Its predecessor is a member at the same address. A Hello to it would look like a clone's."""
     n1, n2, n3 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"]), ManualReplica("n3", seeds=["n1"])

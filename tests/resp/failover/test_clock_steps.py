@@ -15,6 +15,7 @@ from kvgossip.wire.messages import Claim, MemberNews
 from tests.resp.port import cluster, encode
 from tests.resp.test_failover import ASK, named_by, wait_for_roles
 from tests.runtime.test_pauses import LONG_MS, pause
+from tests.suites import cases
 from tests.waiting import until
 
 
@@ -37,8 +38,7 @@ def sentinel_client(port):
     return client
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(("mode", "size"), [("shared", 2), ("shared", 3), ("self", 2), ("shared", 1)])
+@cases(("mode", "size"), [("shared", 2), ("shared", 3), ("self", 2), ("shared", 1)], quick=1)
 def test_a_clock_step_changes_no_role_and_closes_no_connection(mode, size):
     with cluster(size, redis_master=mode) as ports:
         if size > 1:
@@ -54,9 +54,8 @@ def test_a_clock_step_changes_no_role_and_closes_no_connection(mode, size):
         assert [port.node.replica.peers.membership.table.local_member.redis for port in ports] == offers
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("command", ["get k", "set k new"])
-@pytest.mark.parametrize("mode", ["shared", "self"])
+@cases("command", ["get k", "set k new"], quick=1)
+@cases("mode", ["shared", "self"], quick=1)
 def test_commands_wait_for_the_peers_and_never_run_if_those_stay_silent(monkeypatch, mode, command):
     with cluster(2, redis_master=mode) as ports:
         wait_for_roles(ports)

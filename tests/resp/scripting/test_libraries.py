@@ -118,7 +118,7 @@ def random_document(rng, depth=0):
     return rng.choice((text, True, False, random_integer(rng, 63), random_float(rng)))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_random_numbers(client, reference):
     rng = Random(1)
     bit_calls = ", ".join(f"bit.{name}(ARGV[1], ARGV[2] % 2^30)" for name in BIT_FUNCTIONS.split())
@@ -131,7 +131,7 @@ def test_random_numbers(client, reference):
         check_same(client, reference, round_trip, rng.choice("<>") + option, number)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_random_documents(client, reference):
     rng = Random(2)
     packed = "cmsgpack.pack(cjson.decode(ARGV[1]))"

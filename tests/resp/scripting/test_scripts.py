@@ -13,7 +13,7 @@ from kvgossip.service.keyspace import generic
 from tests.resp.port import cluster, encode, redis_port
 from tests.security.accounts import token, write_accounts
 from tests.service.test_incomplete_node import interrupted
-from tests.suites import long
+from tests.suites import cases, slow
 from tests.waiting import DEADLINE_S, until
 
 CALL = "return redis.call(unpack(ARGV))"
@@ -62,8 +62,8 @@ def test_a_script_that_fails_by_itself_keeps_its_writes_and_its_error(client):
             "local t = {('x'):rep(2^20)} for i = 2, 17 do t[i] = t[1] end redis.pcall('del', unpack(t))",
             "16 MiB",
         ),
-        long("local t = {('x'):rep(2^20)} t[2] = t return t", "limit of 64 MiB"),
-        long("for i = 1, 999 do redis.pcall('setrange', i, 10^6, 'x') end", "OOM"),
+        slow("local t = {('x'):rep(2^20)} t[2] = t return t", "limit of 64 MiB"),
+        slow("for i = 1, 999 do redis.pcall('setrange', i, 10^6, 'x') end", "OOM"),
     ],
     ids=["memory", "coroutine", "command", "reply", "writes"],
 )
@@ -107,11 +107,11 @@ def test_the_time_limit_stops_a_script(source):
         assert client("dbsize") == 0
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
+@cases(
     "write",
     ["redis.pcall('setrange', i, 10^5, 'x')", "redis.pcall('sadd', i, unpack(ARGV))"],
     ids=["large values", "many rows"],
+    quick=1,
 )
 def test_the_writes_of_a_script_follow_the_memory_limit(port, client, monkeypatch, write):
     monkeypatch.setattr(port.node.streams, "bytes_max", 1 << 20)
@@ -168,7 +168,7 @@ def test_the_budget_of_a_transaction_runs_out_only_between_scripts(client, monke
     assert client("get n") == b"100"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_only_the_effects_of_finished_scripts_replicate():
     with cluster(2) as ports:
         first, second = (port.connect() for port in ports)
@@ -183,7 +183,7 @@ def test_only_the_effects_of_finished_scripts_replicate():
         assert server_of(ports[1]).interpreter._process is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_script_can_be_retried_after_an_incomplete_node_has_rejected_it(tmp_path):
     with interrupted(tmp_path) as port:
         client = port.connect()
@@ -234,14 +234,14 @@ def test_the_setting_decides_for_anonymous_clients(setting, allowed):
     assert process is None if setting == "never" else process.returncode is not None
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
+@cases(
     "source",
     [
         "for _, k in ipairs(redis.call('KEYS', 'c:*')) do redis.call('DEL', k) end",
         "for _, k in ipairs(redis.call('scan', 0, 'match', 'c:*')[2]) do redis.call('unlink', k) end",
         "local k = redis.call('keys', 'c:*') for i = 1, #k, 5 do redis.call('del', unpack(k, i, i + 4)) end",
     ],
+    quick=1,
 )
 def test_clearing_a_cache_takes_few_round_trips_and_is_not_timed(port, client, monkeypatch, source):
     client("mset", "other", 1, *(word for number in range(1_499) for word in (f"c:{number}", 1)))

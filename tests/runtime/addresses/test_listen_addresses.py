@@ -48,7 +48,7 @@ def test_subnet_seed_and_malformed_subnet_are_rejected() -> None:
         Endpoint.parse("host/8:7701")
 
 
-@pytest.mark.long  # CI runs `make test` without IPv6
+@pytest.mark.slow  # CI runs `make test` without IPv6
 @pytest.mark.skipif(not has_ipv6() and os.environ.get("CI") != "true", reason="needs IPv6")
 @pytest.mark.parametrize("address", ["[::]:0", ":0"])
 def test_ipv6_wildcard_listens_on_both_families(address: str) -> None:

@@ -212,7 +212,7 @@ def test_moved_node_drops_its_name_only_if_the_hub_sees_its_address(tmp_path: Pa
     run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("has_hub", [True, False], ids=["hub", "forwarded-ports"])
 def test_address_conflict_reveals_nat_that_no_peer_reports(has_hub: bool) -> None:
     async def main() -> None:

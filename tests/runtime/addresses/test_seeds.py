@@ -17,7 +17,7 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import peer_state
 from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
 from tests.runtime.peers import NEVER_S, LoopbackPeer
-from tests.suites import long
+from tests.suites import slow
 from tests.waiting import until_async
 
 AddrInfo = list[tuple[int, int, int, str, tuple[str, int]]]
@@ -125,7 +125,7 @@ def test_a_node_knows_that_it_has_seeds_before_any_is_resolved() -> None:
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_timeouts")
 @pytest.mark.usefixtures("quick_start")
 def test_hanging_lookups_do_not_delay_other_seeds(
@@ -200,9 +200,9 @@ def test_seed_resolved_at_startup_is_contacted_by_ip_address(set_dns: SetDnsReco
     run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.linux
-@pytest.mark.parametrize("stale", [None, long(["127.0.0.2"])], ids=["unresolved", "only itself"])
+@pytest.mark.parametrize("stale", [None, slow(["127.0.0.2"])], ids=["unresolved", "only itself"])
 @pytest.mark.usefixtures("quick_start")
 def test_wait_for_seeds_keeps_an_empty_node_unready_until_dns_finds_the_data(
     set_dns: SetDnsRecords, stale: list[str] | None
@@ -232,7 +232,7 @@ def test_unresolved_name_counts_as_a_seed_while_all_seeds_requires_all_seeds() -
     assert seeds.addresses() == ("127.0.0.9:7701", "nodes.example:7701")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["127.0.0.1", "slow.example"], ids=["handshake", "name lookup"])
 @pytest.mark.usefixtures("quick_start")
 def test_an_empty_node_is_unready_while_it_connects_to_a_seed(set_dns: SetDnsRecords, host: str) -> None:

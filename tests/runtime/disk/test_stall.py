@@ -90,7 +90,7 @@ def test_http_rejects_writes_and_serves_reads_until_the_disk_returns(port):
     assert [event for event in events if event.startswith("disk")] == ["disk-stalled", "disk-recovered"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_redis_rejects_writes_and_ping_and_serves_reads(port):
     client = port.connect()
     client("set old 1")
@@ -157,7 +157,7 @@ def test_a_long_read_does_not_see_half_of_a_transaction_that_lands_late(port, ga
     assert not torn_reads.is_torn(0)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_client_moves_on_and_counts_an_increment_once(connect, caplog):  # noqa: F811
     with cluster(2, tuning=NO_TIMEOUT) as ports, ThreadPoolExecutor() as threads:
         urls = [f"http://127.0.0.1:{port.http.port}" for port in ports]
@@ -216,7 +216,7 @@ def test_every_waiting_write_is_answered_and_no_dot_is_reused():
     run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_stalled_gateway_is_replaced_and_stays_a_member():
     async def main():
         async with AsyncExitStack() as stack:

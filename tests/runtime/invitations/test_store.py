@@ -12,7 +12,7 @@ from kvgossip.runtime.invitations import store
 from kvgossip.runtime.invitations.store import InvitationStore
 from kvgossip.security.invitation import RETENTION_S, InvitationError, InvitationState, Redemption
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 HOUR_S = 3_600.0
 

@@ -10,7 +10,7 @@ from kvgossip.runtime.listeners.listener import drain_accept_queue
 from tests.faults.conftest import need
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.linux
 def test_no_new_connection_completes_after_the_drain() -> None:
     need(root=True)  # some kernels let only root attach a filter to a TCP socket

@@ -14,7 +14,7 @@ from tests.middleboxes import Balancer
 from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
 from tests.waiting import until_async
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -82,7 +82,6 @@ def test_node_that_is_its_own_seed_serves_logs_once_and_keeps_looking() -> None:
     ids=["each alone", "mutual pairs", "one-sided pairs"],
 )
 @pytest.mark.usefixtures("quick_rechecks")
-@pytest.mark.every_case
 def test_new_nodes_behind_a_balancer_form_one_cluster_after_accepting_writes_apart(
     first_picks: Sequence[int], policy: Callable[[Sequence[str]], Callable[[], str]]
 ) -> None:

@@ -142,7 +142,7 @@ def event_names_in_source() -> set[str]:
     return names
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_every_event_has_an_explicit_level() -> None:
     assert event_names_in_source() <= set(_LEVELS), "give each new event a level"
     assert level_of("peer-is-self") is Level.INFO, "our own manifests name a node among its seeds"

@@ -68,7 +68,7 @@ def test_an_address_that_now_rejects_this_node_is_no_longer_its_own() -> None:
     run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("undelayed_mismatch_log", "quick_redial")
 def test_secret_mismatch_expires_when_the_address_leads_to_another_node(
     monkeypatch: pytest.MonkeyPatch,

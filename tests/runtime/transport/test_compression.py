@@ -153,7 +153,7 @@ def test_compression_yields_to_other_tasks_between_large_frames() -> None:
     run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nodes_compress_between_zones_and_not_within_one() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:

@@ -21,7 +21,7 @@ from kvgossip.runtime.transport.websocket import DialedSocket
 from kvgossip.wire.handling import Lane
 from tests.kernel import needs_tcp_counters
 from tests.runtime.peers import NEVER_S, LoopbackPeer, run_with_two
-from tests.suites import long
+from tests.suites import slow
 from tests.waiting import until_async
 
 ROOT = Path(__file__).parents[3]
@@ -92,9 +92,9 @@ def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
     run_with_two(main)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("quick_silence")
-@pytest.mark.parametrize("frames", [1, long(50)])
+@pytest.mark.parametrize("frames", [1, slow(50)])
 def test_frozen_peer_is_detected_despite_tcp_acks_and_reconnects_when_resumed(
     monkeypatch: pytest.MonkeyPatch, frames: int
 ) -> None:

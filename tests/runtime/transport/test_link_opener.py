@@ -9,11 +9,11 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import dial_scheduler, link_opener, peer_state, websocket
 from kvgossip.runtime.transport.websocket import AcceptedSocket, DialedSocket
 from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, run_with_two, wait_ticks
+from tests.suites import cases
 from tests.waiting import until_async
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("seed", range(3))
+@cases("seed", range(3), quick=1, ci=2)
 def test_simultaneous_connects_keep_one_link_and_lose_no_frames(seed: int) -> None:
     async def main() -> None:
         rng = Random(seed)
@@ -112,7 +112,7 @@ def test_inbound_link_does_not_wait_for_a_hung_outbound_dial(
     run_with_two(main)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_handshake_hangs_during_a_partition_and_then_completes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -18,6 +18,7 @@ from tests.middleboxes import Alerter, Blackhole, Decrypter, Denier, Resetter, S
 from tests.runtime.nodes import LoopbackNode, alive_count, start_cluster, start_nodes
 from tests.runtime.peers import LoopbackPeer
 from tests.security.certificates import write_authority, write_certificate
+from tests.suites import cases
 from tests.waiting import until_async
 
 SECRET = b"a secret for these tests"
@@ -151,9 +152,8 @@ def test_links_are_unencrypted_without_a_secret() -> None:
     run(main())
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize("kind", [Resetter, TlsBlocker, Denier, Alerter, Stripper])
-@pytest.mark.parametrize("run", [run, asyncio.run])
+@cases("kind", [Resetter, TlsBlocker, Denier, Alerter, Stripper], quick=3)
+@cases("run", [run, asyncio.run], quick=1)
 def test_tls_downgrade_is_rejected_and_logged_on_both_sides(
     tmp_path: Path, kind: type[Tap], run: Callable[[Coroutine[None, None, None]], None]
 ) -> None:

@@ -55,7 +55,7 @@ def test_the_periodic_check_of_the_peers_outlives_an_exception(monkeypatch: pyte
     run_with_two(main)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_loop_lag_extends_the_queue_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.1)
 
@@ -70,7 +70,7 @@ def test_loop_lag_extends_the_queue_timeout(monkeypatch: pytest.MonkeyPatch) -> 
     run_with_two(main)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_old_hung_dial_does_not_shorten_the_queue_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

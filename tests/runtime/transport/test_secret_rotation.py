@@ -25,7 +25,7 @@ def write_secret_file(directory: Path, old: str, step: int) -> Path | None:
     return file
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_on_disk", "old"), [(False, OLD), (True, OLD), (True, NONE)])
 def test_three_step_rotation_keeps_the_merkle_tree(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_on_disk: bool, old: str

@@ -25,6 +25,7 @@ from tests.middleboxes import Decrypter
 from tests.runtime.nodes import LoopbackNode
 from tests.runtime.peers import NEVER_S, LoopbackPeer
 from tests.security.certificates import write_authority, write_certificate
+from tests.suites import cases
 from tests.waiting import until_async
 
 
@@ -85,8 +86,7 @@ def test_control_overtakes_bulk(tmp_path: Path, run: Callable[[Coroutine[None, N
     run(main())
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
+@cases(
     ("dialer", "acceptor", "is_encrypted"),
     [
         ("none", "allow", False),
@@ -95,6 +95,7 @@ def test_control_overtakes_bulk(tmp_path: Path, run: Callable[[Coroutine[None, N
         ("allow", "require", True),
         ("require", "allow", True),
     ],
+    quick=1,
 )
 def test_nodes_stay_connected_during_a_migration_to_tls(
     tmp_path: Path, dialer: str, acceptor: str, is_encrypted: bool
@@ -133,7 +134,7 @@ def test_plaintext_node_is_rejected_with_the_reason(tmp_path: Path) -> None:
     run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_ca_admits_only_nodes_with_certificates_that_it_signed(tmp_path: Path) -> None:
     async def main() -> None:
         async with (
@@ -155,11 +156,10 @@ def test_ca_admits_only_nodes_with_certificates_that_it_signed(tmp_path: Path) -
     run(main())
 
 
-@pytest.mark.sampled(1)
 @pytest.mark.usefixtures("undelayed_mismatch_log")
-@pytest.mark.parametrize("run", [run, asyncio.run])
-@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=["1.2", "1.3"])
-@pytest.mark.parametrize("ca", [None, "one"])
+@cases("run", [run, asyncio.run], quick=1)
+@cases("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=["1.2", "1.3"], ci=1)
+@cases("ca", [None, "one"], quick=1)
 def test_a_relay_with_the_certificate_and_key_of_a_node_gets_no_link(
     tmp_path: Path,
     ca: str | None,
@@ -356,9 +356,8 @@ def test_node_reports_the_certificate_validity_of_each_port(tmp_path: Path) -> N
     run(main())
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("run", [run, asyncio.run])
-@pytest.mark.parametrize("is_dialer_first", [False, True])
+@cases("run", [run, asyncio.run], quick=1)
+@cases("is_dialer_first", [False, True], quick=1)
 def test_a_link_that_the_peer_has_closed_can_be_closed_and_queried(
     tmp_path: Path, run: Callable[[Coroutine[None, None, None]], None], is_dialer_first: bool
 ) -> None:

@@ -92,7 +92,7 @@ def test_frames_for_an_address_that_led_to_this_node_cause_no_dial(monkeypatch: 
     run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("undelayed_mismatch_log")
 def test_cluster_and_secret_mismatches_are_logged_once_on_both_sides() -> None:
     async def main() -> None:

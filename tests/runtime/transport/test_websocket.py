@@ -56,7 +56,7 @@ def test_a_web_page_cannot_open_a_link() -> None:
     run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_half_open_connections_are_closed_by_the_opening_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(websocket, "OPENING_TIMEOUT_S", 2.0)
     monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", NEVER_S)

@@ -7,7 +7,7 @@ from kvgossip.security.auth.password_hash import (
     make_token,
     token_hash,
 )
-from tests.suites import long
+from tests.suites import slow
 
 
 def test_password_hash_verifies_and_is_salted() -> None:
@@ -29,8 +29,8 @@ def test_excessive_scrypt_parameters_are_rejected(cost: str) -> None:
         PasswordHash.parse(f"scrypt:{cost}:{salt_and_key}")
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("cost", ["1:1:100000", *map(long, ["1:100000:1", "15:1:60", "17:8:1"])])
+@pytest.mark.slow
+@pytest.mark.parametrize("cost", ["1:1:100000", *map(slow, ["1:100000:1", "15:1:60", "17:8:1"])])
 def test_accepted_scrypt_parameters_can_be_computed(cost: str) -> None:
     salt_and_key = str(PasswordHash.from_password("x", log_n=1, r=1, p=1)).split(":", 4)[4]
     assert not PasswordHash.parse(f"scrypt:{cost}:{salt_and_key}").verify("open sesame")

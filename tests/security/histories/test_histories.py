@@ -19,6 +19,7 @@ from tests.security.histories.promises import make_checkers
 from tests.security.histories.scenarios import SCENARIOS
 from tests.security.histories.search import search
 from tests.simulation.world.mutant import Mutant
+from tests.suites import cases
 
 REVOKED = "a_revoked_credential_never_works"
 PERMISSION = "a_revoked_permission_returns_only_through_a_later_grant"
@@ -296,11 +297,10 @@ def machine() -> Machine:
     "suite",
     [
         pytest.param(0, id="quick"),
-        pytest.param(1, id="long", marks=pytest.mark.long),
-        pytest.param(2, id="extended", marks=[pytest.mark.long, pytest.mark.extended]),
+        pytest.param(1, id="long", marks=pytest.mark.slow),
+        pytest.param(2, id="extended", marks=pytest.mark.nightly),
     ],
 )
-@pytest.mark.every_case
 def test_no_history_breaks_a_promise(machine: Machine, name: str, suite: int) -> None:
     depth = SCENARIOS[name].depths[suite]
     outcome = search(machine, SCENARIOS[name], depth, make_checkers())
@@ -326,8 +326,7 @@ def test_a_grant_does_not_overtake_its_revocation_in_a_merge(
     assert search(machine, scenario, 1, make_checkers()).violation is None
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+@cases("mutant", MUTANTS, ids=lambda mutant: mutant.name, quick=2)
 def test_a_checker_catches_the_mutant(mutant: Mutant) -> None:
     scenario = SCENARIOS[mutant.experiment]
     checkers = {

@@ -100,7 +100,7 @@ def test_large_bundles_and_cycles_take_few_signature_checks(
     assert len(checks) <= chain.CANDIDATES_MAX
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_root_with_serial_number_zero_causes_no_python_warning(tmp_path: Path) -> None:
     cert, key = save(tmp_path / "n1.pem", LEAF, ISSUING, POLICY, key=LEAF), save(tmp_path / "key", key=ROOT)
     command = "openssl req -x509 -subj /CN=Root -set_serial 0 -days 2 -out ca.pem -key"
@@ -115,7 +115,7 @@ def test_root_with_serial_number_zero_causes_no_python_warning(tmp_path: Path) -
     assert (result.stdout, result.stderr) == ("CN=Root\n", "")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_long_common_name_causes_no_python_warning(tmp_path: Path) -> None:
     with pytest.warns(UserWarning, match="length"):
         name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "n" * 70, _validate=False)])
@@ -170,7 +170,7 @@ def test_active_certificate_stays_while_its_successor_is_not_valid(
     Certificate.load(CertificateFiles(cert))  # a node without a CA still starts with it
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_successor_takes_effect_when_it_becomes_valid(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,7 +12,7 @@ from kvgossip.cli.main import main
 from kvgossip.security.tls.certificate import Certificate, CertificateError, CertificateFiles
 from tests.security.chains import Issued, save
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 MANUAL = Path(__file__).parents[3] / "docs/operations/security.md"
 CERT, KEY, CA, NEW = map(Path, ("it's n1.pem", "it's n1.key", "it's ca.pem", "NEW.pem"))

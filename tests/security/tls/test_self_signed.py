@@ -41,7 +41,7 @@ def test_each_certificate_is_unique_and_clients_see_its_hash() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_neither_the_certificate_nor_its_key_is_ever_written_to_a_file() -> None:
     """``RLIMIT_FSIZE`` forbids writing to any file, including in-memory ones."""
     program = (

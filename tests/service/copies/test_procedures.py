@@ -84,7 +84,7 @@ def forget(cluster, name):
     command(cluster, "forget", name)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_no_write_is_lost_and_no_request_waits_for_a_copy(tmp_path, monkeypatch):
     # A snapshot that is held back must not end by its timeout, since a real one would keep advancing.
     monkeypatch.setattr("tests.service.copies.cluster.TUNING", replace(TUNING, exchange_tries_max=1_000))

@@ -15,7 +15,7 @@ from tests.service.copies.cells import ALL, Cells
 from tests.service.copies.cluster import NAMES, empty_cluster
 from tests.service.copies.front_ends import Goal, Outcome
 from tests.service.copies.requests import Role
-from tests.suites import long
+from tests.suites import slow
 from tests.waiting import until
 
 MAJORITY = Goal("majority")
@@ -123,9 +123,9 @@ def check_explanations(cells):
 # -- the states
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("copies", "stored_on"), [("majority", 2), pytest.param("all", 3, marks=pytest.mark.extended)]
+    ("copies", "stored_on"), [("majority", 2), pytest.param("all", 3, marks=pytest.mark.nightly)]
 )
 def test_a_healthy_cluster_meets_the_goal(cluster, copies, stored_on):
     cells = start_with_data(cluster)
@@ -133,8 +133,8 @@ def test_a_healthy_cluster_meets_the_goal(cluster, copies, stored_on):
     cells.check(GOAL_MET, stored_on=stored_on, reachable=3)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("writer", ["own", pytest.param("b", marks=pytest.mark.extended)])
+@pytest.mark.slow
+@pytest.mark.parametrize("writer", ["own", pytest.param("b", marks=pytest.mark.nightly)])
 def test_the_goal_is_met_after_the_writer_has_restarted(cluster, writer):
     cluster.start(on_disk=writer)
     cells = Cells(cluster)
@@ -151,7 +151,7 @@ def test_the_goal_is_met_after_the_writer_has_restarted(cluster, writer):
     cells.check(GOAL_MET, stored_on=2, reachable=3)
 
 
-@pytest.mark.parametrize("select", [sample, long(every_cell)])
+@pytest.mark.parametrize("select", [sample, slow(every_cell)])
 def test_a_node_that_is_behind_serves_single_keys_before_its_backlog(cluster, select):
     cells = start_behind(cluster, lambda cell: select(cell) and needs_no_backlog(cell))
     cells.send(MAJORITY)
@@ -159,7 +159,7 @@ def test_a_node_that_is_behind_serves_single_keys_before_its_backlog(cluster, se
     cells.check(GOAL_MET, stored_on=2, reachable=3)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_is_behind_meets_the_goal_of_other_requests_after_its_backlog(cluster):
     cells = start_behind(cluster, lambda cell: not needs_no_backlog(cell))
     with cells.sending(MAJORITY):
@@ -169,7 +169,7 @@ def test_a_node_that_is_behind_meets_the_goal_of_other_requests_after_its_backlo
     cells.check(GOAL_MET, stored_on=2, reachable=3)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_stays_behind_misses_the_goal_of_other_reads_and_deletes(cluster):
     cells = start_behind(
         cluster, lambda cell: cell.request.role in (Role.READ, Role.DELETE) and not needs_no_backlog(cell)
@@ -179,7 +179,7 @@ def test_a_node_that_stays_behind_misses_the_goal_of_other_reads_and_deletes(clu
     cells.check(GOAL_MISSED, stored_on=1, reachable=3)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_is_far_away_meets_the_goal(cluster):
     cells = start_with_data(cluster, own_zone="far")
     for name in NAMES:
@@ -189,7 +189,7 @@ def test_a_node_that_is_far_away_meets_the_goal(cluster):
     cells.check(GOAL_MET, stored_on=2, reachable=3)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_majority_is_met_while_a_peer_is_down(cluster):
     cells = start_with_data(cluster, on_disk="b")
     stop_peer(cluster)
@@ -197,7 +197,7 @@ def test_a_majority_is_met_while_a_peer_is_down(cluster):
     cells.check(GOAL_MET, stored_on=2, reachable=2)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_all_is_missed_while_a_peer_is_down(cluster):
     cells = start_with_data(cluster, on_disk="b")
     stop_peer(cluster)
@@ -206,7 +206,7 @@ def test_all_is_missed_while_a_peer_is_down(cluster):
     check_explanations(cells)
 
 
-@pytest.mark.parametrize("select", [sample, long(every_cell)])
+@pytest.mark.parametrize("select", [sample, slow(every_cell)])
 def test_a_majority_is_missed_while_both_peers_are_silent(cluster, select):
     cells = start_with_data(cluster, select)
     cluster.inboxes["own"].holds = lambda message: True
@@ -216,7 +216,7 @@ def test_a_majority_is_missed_while_both_peers_are_silent(cluster, select):
     check_explanations(cells)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("goal", "ends_during_copy"), [(MAJORITY, every_cell), (ALL, is_plain_write)], ids=["majority", "all"]
 )
@@ -236,7 +236,7 @@ def test_the_goal_is_met_while_a_node_joins(cluster, goal, ends_during_copy):
     cells.check(GOAL_MET, stored_on=3 if goal is ALL else 2, reachable=4)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_request_fails_if_its_node_stops_while_it_catches_up(cluster):
     cells = start_with_data(cluster, lambda cell: cell.request.role is not Role.WRITE)
     cluster.inboxes["own"].holds = lambda message: True
@@ -247,7 +247,7 @@ def test_a_request_fails_if_its_node_stops_while_it_catches_up(cluster):
     cells.check(STOPPED_BEFORE_WRITING, stored_on=0, reachable=1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_write_is_no_success_if_its_node_stops_before_the_acknowledgments(cluster):
     cells = start_with_data(cluster, changes_data)
     cluster.inboxes["own"].holds = is_acknowledgment

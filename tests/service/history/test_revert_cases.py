@@ -8,6 +8,7 @@ from kvgossip.replica.writes.operations import Increment, Touch, Write
 from tests.replica.history.recorded import HOUR_MS, apply, cluster, set_policy, stored_records, version_states
 from tests.replica.manual_replica import ManualReplica, kv, mv, run
 from tests.service.history.manual_revert import FAST_GC, GC_MS, moment, revert_all
+from tests.suites import cases
 
 KEY = kv("a")
 
@@ -25,11 +26,11 @@ def touch(node, ttl_ms):
     apply(node, Touch(KEY, ttl_ms and node.now.wall_ms + ttl_ms))
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize("is_counter", [False, True])
-@pytest.mark.parametrize(
+@cases(
     ("ttl_ms", "mistake_ms"),
     [(0, 1_000), (HOUR_MS, 1_000), (HOUR_MS, 0), (HOUR_MS, 2 * HOUR_MS), (HOUR_MS, HOUR_MS + 60_000)],
+    ci=1,
 )
 def test_a_mistaken_ttl_is_undone(node, ttl_ms, mistake_ms, is_counter):
     put(node, b"1", ttl_ms)
@@ -235,9 +236,10 @@ def touch_without_the_policy(nodes, key, ttl_ms):
     return at_ms
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize(
-    ("mistake_ms", "is_counter"), [(1_000, False), (60_000, False), (0, False), (60_000, True), (0, True)]
+@cases(
+    ("mistake_ms", "is_counter"),
+    [(1_000, False), (60_000, False), (0, False), (60_000, True), (0, True)],
+    quick=2,
 )
 def test_a_ttl_that_a_node_without_the_policy_changed_is_named(mistake_ms, is_counter):
     n1, _ = nodes = [ManualReplica("n0"), ManualReplica("n1", seeds=["n0"])]
@@ -248,9 +250,8 @@ def test_a_ttl_that_a_node_without_the_policy_changed_is_named(mistake_ms, is_co
     assert revert_all(n1, at_ms) == ({KEY: "not-reached"}, set())
 
 
-@pytest.mark.sampled(2)
 @pytest.mark.parametrize("is_put_first", [False, True])
-@pytest.mark.parametrize(("ttl_ms", "mistake_ms"), [(HOUR_MS, 0), (HOUR_MS, 60_000), (0, 60_000)])
+@cases(("ttl_ms", "mistake_ms"), [(HOUR_MS, 0), (HOUR_MS, 60_000), (0, 60_000)], ci=1)
 def test_an_unrecorded_change_of_a_ttl_that_no_put_had_set_is_named(ttl_ms, mistake_ms, is_put_first):
     n1, _ = nodes = [ManualReplica("n0"), ManualReplica("n1", seeds=["n0"])]
     if is_put_first:

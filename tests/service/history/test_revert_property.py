@@ -177,12 +177,12 @@ def check_all_seeds():
     return {action for seed in SEEDS for action in check_seed(seed)}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_revert_restores_or_names_every_key():
     assert check_all_seeds() == {"restore", "delete", "expired", "incremented", "not-reached"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("owner", "method"),
     [

@@ -15,7 +15,7 @@ def test_bound_follows_from_the_transfer_time_of_one_version() -> None:
     assert path._replace(bytes_per_s=None).lag_us_max(10_000) == (15 + 2 * 2 * 4) * SECOND
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("data_type", sorted(set(DATA_TYPES)))
 def test_a_key_that_stops_advancing_is_reported_while_it_is_written(data_type: str) -> None:
     harness = Harness(2, seed=0)

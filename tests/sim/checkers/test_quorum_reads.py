@@ -90,8 +90,8 @@ def test_node_that_vouches_must_cover_its_rows() -> None:
         checker.on_quorum_read(read._replace(before={"n1": uncovered}))
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", [pytest.param(3001, marks=pytest.mark.extended), 3002])
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [pytest.param(3001, marks=pytest.mark.nightly), 3002])
 def test_ordinary_seed_has_reads_that_are_judged(seed: int) -> None:
     simulation = Simulation(Case(seed))
     assert simulation.run().violation is None

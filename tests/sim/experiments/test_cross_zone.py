@@ -55,7 +55,7 @@ def test_under_faults_a_writer_may_retry_but_gossip_stays_in_its_zone() -> None:
         checker.on_sent("n2", PUSH, "n1")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_entry_crosses_zones_about_once_and_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

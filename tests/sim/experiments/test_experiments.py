@@ -26,8 +26,9 @@ from tests.sim.experiments.commands import main
 from tests.simulation.experiments import demers, failure_detection, loss
 from tests.simulation.experiments.files import from_json
 from tests.simulation.experiments.paper_epidemic import PAPER, PaperEpidemic
+from tests.suites import cases
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 DEFAULT_RUMOR_K = Tuning().rumor_k
 
@@ -43,7 +44,7 @@ def setting(nodes: int, fanout: int, interest: int | str) -> dict[str, int | flo
     return {"fanout": fanout, spread.INTEREST: interest, "nodes": nodes}
 
 
-@pytest.mark.parametrize(("nodes", "rounds"), [(10, 4), (100, 7), (1_000, 10)])
+@cases(("nodes", "rounds"), [(10, 4), (100, 7), (1_000, 10)], ci=2)
 def test_rounds_at_fan_out_2_match_the_literature(nodes: int, rounds: int) -> None:
     t_last = endless(nodes).figures["t_last"]
     assert t_last.mean == pytest.approx(rounds, abs=1.0)

@@ -8,10 +8,10 @@ import pytest
 from tests.simulation import swim_report
 from tests.simulation.__main__ import main
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_experiments_report_has_a_section_per_result(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     for name, nodes in (("partition", "4"), ("loss", "4"), ("detect", "4,8")):

@@ -10,8 +10,9 @@ from tests.simulation.faults.partial_heal import PartialHeal
 from tests.simulation.run import SEED_NODE_COUNT, Simulation
 from tests.simulation.world.fault import Fault
 from tests.simulation.world.node import SimNode
+from tests.suites import cases
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def reachable_from_hub(partial_heal: PartialHeal, simulation: Simulation) -> list[SimNode]:
@@ -29,7 +30,7 @@ def reachable_from_hub(partial_heal: PartialHeal, simulation: Simulation) -> lis
     return found
 
 
-@pytest.mark.parametrize("seed", range(20))
+@cases("seed", range(20), ci=2)
 def test_core_is_connected_and_running_and_all_other_nodes_are_unreachable(seed: int) -> None:
     simulation = Simulation(Case(3, windows=(), clients=(0,), nodes=6))
     cluster = simulation.cluster

@@ -74,7 +74,7 @@ class World:
             checker.on_settled(states)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_clock_ten_years_ahead_is_corrected_and_does_not_win_forever() -> None:
     world = World(3)
     skewed, correct, other = world.cluster.nodes
@@ -112,7 +112,7 @@ def test_of_two_nodes_neither_adopts_the_wrong_clock_of_the_other() -> None:
     world.settle()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_drift_within_the_limit_is_ignored_and_jumps_are_corrected() -> None:
     world = World(3)
     node = world.cluster.nodes[0]
@@ -129,7 +129,7 @@ def test_drift_within_the_limit_is_ignored_and_jumps_are_corrected() -> None:
     world.settle()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_wiped_directory_loses_only_unreplicated_writes() -> None:
     world = World(3)
     node = world.cluster.nodes[2]
@@ -162,7 +162,7 @@ def write_on_isolated_copy(
     return copy, world.bodies(world.cluster.nodes[0], MV)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_backup_restored_in_isolation_reuses_no_dot_and_loses_nothing() -> None:
     world = World(3)
     node = world.cluster.nodes[2]
@@ -182,7 +182,7 @@ def test_backup_restored_in_isolation_reuses_no_dot_and_loses_nothing() -> None:
     assert bodies == [b"1", b"2", b"3"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_cloned_directory_becomes_a_second_member_and_loses_nothing() -> None:
     world = World(3)
     world.write(world.cluster.nodes[2], MV)
@@ -192,7 +192,7 @@ def test_cloned_directory_becomes_a_second_member_and_loses_nothing() -> None:
     assert len({state.replica for state in world.cluster.states()}) == 4
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_clone_and_backup_restarted_in_isolation_lose_nothing() -> None:
     world = World(3)
     original = world.cluster.nodes[0]

@@ -4,7 +4,7 @@ import pytest
 
 from tests.sim.faults.test_scenarios import KV, MV, World
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def cluster_count(world: World) -> int:

@@ -39,7 +39,7 @@ def test_mutant_is_caught_by_its_checker() -> None:
     assert f"| {mutant.name} | `replica/replica.py` | DurableBeforeSeen | {result.seed} |" in table([result])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_surviving_mutant_is_reported() -> None:
     harmless = Mutant(
         "harmless",
@@ -96,7 +96,7 @@ def test_the_table_is_rewritten_only_by_a_run_of_all_mutants(
     assert Path("reports/mutants.md").read_text().count(".py` |") == len(MUTANTS)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "experiment", "statement", "error"),
     [

@@ -144,7 +144,7 @@ def test_mutant_applies_exactly_once(mutant: Mutant) -> None:
     assert mutant.source()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @each_mutant
 def test_mutant_fails_its_test(mutant: Mutant) -> None:
     test = CAUGHT_BY[mutant]

@@ -8,7 +8,7 @@ SEEDS = (2, 3, 4, 8)
 """If a change moves these histories, take others from the output of ``simulation datatypes``."""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_everything_occurs_in_a_history_in_which_nodes_miss_different_horizons() -> None:
     histories = [missed_horizons.run(seed) for seed in SEEDS]
     assert all(counts["missed_horizons"] >= 2 for counts in histories)

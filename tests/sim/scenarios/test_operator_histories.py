@@ -28,7 +28,7 @@ def test_plans_have_every_kind_of_node_and_seed_list_and_leave_nodes_away() -> N
     assert any(plan.away for plan in plans)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_every_kind_of_step_takes_effect() -> None:
     histories = [operator_histories.run(seed) for seed in SEEDS]
     assert [act for act in Act if not any(counts[act] for counts in histories)] == []

@@ -89,7 +89,7 @@ SCENARIOS = [
     "snapshot_transfer",
 ]
 
-pytestmark = [pytest.mark.long, pytest.mark.parametrize("name", SCENARIOS)]
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("name", SCENARIOS)]
 
 
 def test_scenario_passes(name: str) -> None:

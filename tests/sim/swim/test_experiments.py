@@ -5,7 +5,7 @@ import pytest
 from tests.simulation.__main__ import main
 from tests.simulation.experiment_runner import MEMBER_EXPERIMENTS, run_experiment
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 SEEDS = 3
 

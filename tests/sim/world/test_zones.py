@@ -19,7 +19,7 @@ def test_about_a_third_of_the_layouts_have_two_or_three_zones() -> None:
     assert {layout.zones.count("a") for layout in layouts} == {1, 2, 3, 4}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_all_members_learn_the_zones_of_the_first_nodes_and_of_one_that_joins() -> None:
     simulation = Simulation(Case(1, windows=(), clients=(), nodes=3, zones=2))
     cluster = simulation.cluster

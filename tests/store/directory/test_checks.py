@@ -62,7 +62,7 @@ def test_every_file_of_an_open_database_is_known(tmp_path: Path) -> None:
         assert [name for name in os.listdir(tmp_path) if not is_database_file(name)] == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_directory_in_use_is_rejected(tmp_path: Path) -> None:
     script = (
         "import sys; from pathlib import Path; from kvgossip.store.sqlite.opening import open_directory\n"

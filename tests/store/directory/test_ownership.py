@@ -17,8 +17,9 @@ from kvgossip.store.sqlite.restore import restore_directory
 from tests.faults.conftest import need
 from tests.releases.release import unpack
 from tests.store.rows import SEED, put, value
+from tests.suites import cases
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 SERVICE, ROOT = (4_321, 4_322), (0, 0)
 
@@ -128,7 +129,7 @@ def test_access_that_an_operator_has_granted_to_a_group_stays(tmp_path: Path) ->
     assert modes(tmp_path, tmp_path / DATABASE) == {0o750, 0o640}
 
 
-@pytest.mark.parametrize("mode", [0o755, 0o711, 0o777])
+@cases("mode", [0o755, 0o711, 0o777], ci=2)
 def test_a_directory_that_was_opened_to_all_users_is_closed_again(tmp_path: Path, mode: int) -> None:
     write(tmp_path)
     tmp_path.chmod(mode)

@@ -23,6 +23,7 @@ from tests.api.server import memory_node, serving, url_of
 from tests.lab.partition.nodes import running_cluster
 from tests.node_fixtures import server_per_test
 from tests.security.accounts import token, write_accounts
+from tests.suites import cases
 from tests.waiting import until
 
 server = server_per_test
@@ -281,8 +282,7 @@ def replace_secrets(make):
     make("config/db/secrets.yaml")
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(
+@cases(
     ("damage", "flags"),
     [
         (partial(write, text=""), "--all-files"),
@@ -300,6 +300,7 @@ def replace_secrets(make):
         *("zero-bytes", "blank", "comment", "device", "empty-directory", "only-hidden", "skipped"),
         *("excluded", "excluded-directory", "excluded-link"),
     ],
+    quick=3,
 )
 def test_prune_spares_the_keys_of_what_it_did_not_read(apply, server, tree, damage, flags):
     replace_secrets(damage)
@@ -311,9 +312,10 @@ def test_prune_spares_the_keys_of_what_it_did_not_read(apply, server, tree, dama
     assert len(stored(server)) == len(tree) - 1
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(
-    "name", ["db.yaml.gpg", "db.conf", "db.yam", "db", "db.yaml~", ".db.yaml", ".db.yaml.swp", "db.yaml.off"]
+@cases(
+    "name",
+    ["db.yaml.gpg", "db.conf", "db.yam", "db", "db.yaml~", ".db.yaml", ".db.yaml.swp", "db.yaml.off"],
+    quick=3,
 )
 def test_prune_spares_the_keys_of_a_renamed_file_until_it_is_back(apply, server, name):
     write("m/keep.yaml", "a: 1\n")
@@ -359,9 +361,8 @@ def test_prune_deletes_the_keys_of_a_removed_directory(apply, server, tree):
     assert set(stored(server)) == tree - {"app/db/secrets/password"}
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize("unread", ["empty.yaml", "empty", "a.yaml --exclude a.yaml", "-"])
-@pytest.mark.parametrize("prefix", ["app/", "app:"])
+@cases("unread", ["empty.yaml", "empty", "a.yaml --exclude a.yaml", "-"], quick=3)
+@cases("prefix", ["app/", "app:"], quick=1)
 def test_any_key_may_belong_to_a_named_file_that_has_none(apply, server, monkeypatch, unread, prefix):
     write("a.yaml", "a: 1\n")
     write("b.yaml", "b: 1\n")
@@ -410,9 +411,8 @@ def test_a_file_that_blocks_a_directory_names_the_flag_that_excludes_it(apply, s
     assert stored(server) == {"app/web/port": "80"}
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize("output", ["plain", "json"])
-@pytest.mark.parametrize(
+@cases("output", ["plain", "json"], quick=1)
+@cases(
     "leak",
     [
         lambda: os.symlink("../private/a.yaml", "config/a.yaml"),
@@ -422,6 +422,7 @@ def test_a_file_that_blocks_a_directory_names_the_flag_that_excludes_it(apply, s
         lambda: write("config/a.env", "A=$DB_PASSWORD\nexport DB_PASSWORD\n"),
     ],
     ids=["file", "whole-file", "directory", "hidden", "environment"],
+    quick=3,
 )
 def test_diff_shows_external_values_only_on_request(apply, monkeypatch, leak, output):
     write("config/..2030/web.yaml", "host: public\n")
@@ -522,8 +523,8 @@ def wait_until_all_have(servers, keys):
         until(partial(has_keys, server), "the node has converged")
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("first_count", "second_count"), [(1, 1), (2, 1), (2, 2)])
+@pytest.mark.slow
+@cases(("first_count", "second_count"), [(1, 1), (2, 1), (2, 2)], ci=2)
 def test_a_rollback_wins_after_a_partition_that_has_just_begun(apply, first_count, second_count):
     write("a.env", "mode=safe\nport=80\n")
     good = {"app/mode": "safe", "app/port": "80"}
@@ -545,7 +546,7 @@ def test_a_rollback_wins_after_a_partition_that_has_just_begun(apply, first_coun
         wait_until_all_have(cluster.nodes, good)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_has_synchronized_is_preferred_to_one_that_is_only_behind(apply, monkeypatch):
     def find_cut_off(client, name, staleness_s):  # on a busy machine, a healthy node may need long
         wait_s = 0.1 if client.url == url_of(cut_off) else 15
@@ -568,9 +569,8 @@ def run_command(server, arguments):
     return main([*arguments.split(), "--prefix", "app/", "--url", url_of(server)])
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("indent", [None, 2])
-@pytest.mark.parametrize("settings", [{"key": "a", "value": "b"}, {"session": "new"}])
+@cases("indent", [None, 2], quick=1)
+@cases("settings", [{"key": "a", "value": "b"}, {"session": "new"}], quick=1)
 def test_settings_may_have_the_field_names_of_an_export(server, apply, settings, indent):
     write("a.json", json.dumps(settings, indent=indent))
     apply("a.json")
@@ -579,8 +579,7 @@ def test_settings_may_have_the_field_names_of_an_export(server, apply, settings,
     assert stored(server) == {f"app/{name}": value for name, value in settings.items()}
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("indent", [None, 2])
+@cases("indent", [None, 2], quick=1)
 def test_import_says_when_it_reads_an_ambiguous_object_as_one_key(server, apply, capsys, indent):
     write("a.json", json.dumps({"key": "a", "value": "b"}, indent=indent))
     assert run_command(server, "import a.json") == ExitCode.OK

@@ -38,6 +38,7 @@ from kvgossip.tools.remote.client import Client
 from tests.api.server import RunningServer, disk_node, serving
 from tests.node_fixtures import server_per_test
 from tests.store.test_backup_format import ABOUT, GOLDEN, ONE, make_backup
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
 
 Captured = pytest.CaptureFixture[str]
@@ -174,7 +175,7 @@ def test_interrupted_backup_leaves_no_file(
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_sigterm_during_a_backup_leaves_no_file(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as node:
         url = f"http://127.0.0.1:{node.getsockname()[1]}"
@@ -231,7 +232,7 @@ def test_full_disk_is_reported(run: Run, server: RunningServer, capsys: Captured
     assert "No space left on device" in capsys.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.linux
 def test_full_disk_on_stdout_is_reported(server: RunningServer) -> None:
     command = [sys.executable, "-m", "kvgossip", "backup", "-", "--url", f"http://127.0.0.1:{server.port}"]
@@ -308,8 +309,7 @@ def commands_that_read_a_backup(data_dir: Path) -> Iterator[list[object]]:
     yield ["restore", "--rollback", "--yes"]
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize("damage", damaged(b"E\0\0\0"))
+@cases("damage", damaged(b"E\0\0\0"), quick=3)
 def test_every_command_rejects_a_corrupt_backup(
     run: Run, server: RunningServer, tmp_path: Path, capsys: Captured, damage: str
 ) -> None:
@@ -358,7 +358,7 @@ def test_misplaced_flag_error_names_the_required_mode(
     assert message in capsys.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_data_dir_variable_does_not_select_a_restore_mode(
     run: Run, server: RunningServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -448,7 +448,7 @@ def test_rewind_does_not_restore_expired_values(run: Run, server: RunningServer,
     assert server.get("/v1/kv/short").status == 404
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_rewind_reads_a_pipe(run: Run, server: RunningServer, tmp_path: Path) -> None:
     fill(server)
     run("backup", tmp_path / "x")
@@ -461,7 +461,7 @@ def test_a_rewind_reads_a_pipe(run: Run, server: RunningServer, tmp_path: Path) 
     assert server.get("/v1/kv/flags/a").body == b"1"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_rewind_reads_keys_that_are_too_large_for_a_batch(
     run: Run, server: RunningServer, tmp_path: Path
 ) -> None:
@@ -507,7 +507,7 @@ def merged_register(count: int, size: int) -> MvRegister:
     return MvRegister(VersionVector({ONE: ((1, count),)}), tuple(siblings))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_rewind_skips_a_key_that_exceeds_the_client_write_limits(
     run: Run, server: RunningServer, tmp_path: Path, capsys: Captured
 ) -> None:

@@ -88,7 +88,7 @@ def test_results_arrive_while_stdin_is_still_open(server: RunningServer) -> None
         assert process.wait(DEADLINE_S) == ExitCode.OK
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_batch_larger_than_both_socket_buffers_does_not_deadlock(
     server: RunningServer, capfd: Captured, tmp_path: Path
 ) -> None:

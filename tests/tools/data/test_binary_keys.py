@@ -7,6 +7,7 @@ from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.terminal.exit_code import ExitCode
 from tests.resp.port import redis_port
 from tests.security.accounts import token, write_accounts
+from tests.suites import cases
 
 APP, ROOT = "a" * 40, "r" * 40
 APP_KEYS = {b"app:a", b"app:\xff", b"app:\0"}
@@ -39,8 +40,7 @@ def run(port, monkeypatch):
     return run
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(("account", "prefix"), [(ROOT, "app:"), (APP, "app:"), (APP, "")])
+@cases(("account", "prefix"), [(ROOT, "app:"), (APP, "app:"), (APP, "")], quick=1)
 def test_export_and_diff(client, run, tmp_path, account, prefix):
     file = tmp_path / "export"
     flags = ["--prefix", prefix] if prefix else []

@@ -19,7 +19,7 @@ from tests.cli.processes import command, read_until, signal_and_wait
 from tests.cli.terminal import conversation
 from tests.waiting import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 Captured = pytest.CaptureFixture[str]
 

@@ -10,6 +10,7 @@ from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.data import diff_engine
 from tests.api.server import RunningServer, memory_node, serving, url_of
 from tests.node_fixtures import server_per_test
+from tests.suites import cases
 from tests.waiting import until
 
 
@@ -82,8 +83,7 @@ def test_rewind_does_not_restore_members_of_an_expired_set(server, tmp_path) -> 
     assert server.get("/v1/set/admins").json()["members"] == []
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(
+@cases(
     ("argv", "printed"),
     [
         (["incr", "visits", "-4"], "-1\n"),
@@ -100,14 +100,14 @@ def test_rewind_does_not_restore_members_of_an_expired_set(server, tmp_path) -> 
         (["touch", "admins", "--kind", "set", "--ttl", "15m"], ""),
         (["touch", "visits", "--ttl", "never"], ""),
     ],
+    quick=3,
 )
 def test_commands_for_sets_and_maps(server, capfd, argv, printed) -> None:
     assert main([*argv, "--url", url_of(server)]) == ExitCode.OK
     assert capfd.readouterr().out == printed
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize(
+@cases(
     ("argv", "document"),
     [
         ("set-list", ["admins"]),
@@ -121,6 +121,7 @@ def test_commands_for_sets_and_maps(server, capfd, argv, printed) -> None:
             {"key": "site", "field": "raw", "value_base64": "/w==", "type": "application/octet-stream"},
         ),
     ],
+    quick=3,
 )
 def test_listings_can_be_printed_as_json(server, capfd, argv, document) -> None:
     assert main([*argv.split(), "-o", "json", "--url", url_of(server)]) == ExitCode.OK

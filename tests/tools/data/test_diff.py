@@ -74,7 +74,7 @@ def test_keys_that_differ_are_printed_in_order(
     assert err == "6 keys differ, 1 is the same\n"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_key_names_are_escaped_unambiguously(
     server: RunningServer, other: RunningServer, capsys: Captured
 ) -> None:
@@ -107,7 +107,7 @@ def test_key_that_converges_before_the_recheck_is_not_reported(
     assert capsys.readouterr().out == ""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_key_that_changes_all_the_time_is_counted_and_not_shown(
     server: RunningServer, other: RunningServer, capsys: Captured, before_recheck: list[Callable[[], object]]
 ) -> None:

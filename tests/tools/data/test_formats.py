@@ -17,6 +17,7 @@ from tests.api.server import RunningServer, memory_node, serving
 from tests.formats.reading import ENCODINGS
 from tests.formats.test_config_files import SAMPLES, TYPED
 from tests.node_fixtures import server_per_test
+from tests.suites import cases
 from tests.tools.data.test_backup import fill, state
 
 Captured = pytest.CaptureFixture[str]
@@ -144,8 +145,7 @@ FILES = {
 }
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize("case", FILES)
+@cases("case", FILES, quick=3)
 def test_format_is_detected_reported_and_imported(
     server: RunningServer, run_import: RunImport, capsys: Captured, case: str
 ) -> None:
@@ -168,9 +168,8 @@ def test_a_config_map_may_be_yaml(server: RunningServer, run_import: RunImport, 
     assert stored_values(server) == FILES["a Kubernetes ConfigMap"][1]
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize("variant", ENCODINGS)
-@pytest.mark.parametrize("case", ["a Consul export", "a file of environment variables", "JSON"])
+@cases("variant", ENCODINGS, quick=3)
+@cases("case", ["a Consul export", "a file of environment variables", "JSON"], ci=1)
 def test_common_encodings_and_line_endings_are_accepted(
     server: RunningServer, run_import: RunImport, case: str, variant: str
 ) -> None:
@@ -179,7 +178,7 @@ def test_common_encodings_and_line_endings_are_accepted(
     assert stored_values(server) == keys
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_json_output_of_kvgossip_round_trips(
     server: RunningServer, run_import: RunImport, capfd: Captured
 ) -> None:
@@ -228,9 +227,8 @@ def test_prefix_preserves_line_numbers_in_errors(
     assert "line 4: op is missing" in capsys.readouterr().err
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize("indent", [None, 2])
-@pytest.mark.parametrize(
+@cases("indent", [None, 2], quick=1)
+@cases(
     "fields",
     [
         {"key": "abc"},
@@ -242,6 +240,7 @@ def test_prefix_preserves_line_numbers_in_errors(
         {"problem": "none", "session": "redis"},
     ],
     ids=",".join,
+    quick=2,
 )
 def test_flat_json_may_have_the_field_names_of_an_export(
     server: RunningServer, run_import: RunImport, fields: dict[str, str], indent: int | None
@@ -267,9 +266,8 @@ def test_flat_json_is_not_taken_for_an_aborted_listing(server: RunningServer, ru
     assert stored_values(server) == fields
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize("end", ["\r", "\r\n", "\r\r\n"])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+@cases("end", ["\r", "\r\n", "\r\r\n"], quick=2)
+@cases("encoding", ["utf-8", "utf-16"], quick=1)
 def test_an_export_may_have_any_line_ends(
     server: RunningServer, run_import: RunImport, end: str, encoding: str
 ) -> None:
@@ -297,8 +295,7 @@ AS_COMPOSE = {
 """The expected values are those of ``docker-compose config`` 5.5.1."""
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize("content", AS_COMPOSE)
+@cases("content", AS_COMPOSE, quick=3)
 def test_an_env_file_is_read_as_compose_reads_it(
     server: RunningServer, run_import: RunImport, monkeypatch: pytest.MonkeyPatch, content: str
 ) -> None:
@@ -352,8 +349,7 @@ NOTICES = {
 }
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize("case", NOTICES)
+@cases("case", NOTICES, quick=3)
 def test_dropped_or_surprising_content_gets_a_notice(
     server: RunningServer, run_import: RunImport, capsys: Captured, case: str
 ) -> None:
@@ -404,8 +400,7 @@ REJECTED = {
 }
 
 
-@pytest.mark.sampled(6)
-@pytest.mark.parametrize("variant", REJECTED)
+@cases("variant", REJECTED, quick=3)
 def test_invalid_file_is_reported_and_nothing_is_written(
     server: RunningServer, run_import: RunImport, capsys: Captured, variant: str
 ) -> None:

@@ -25,6 +25,7 @@ from kvgossip.tools.data.key_writer import KeyValues
 from tests.api.server import RunningServer, url_of
 from tests.cli.terminal import on_terminal
 from tests.node_fixtures import server_per_test
+from tests.suites import cases
 from tests.tools.data.test_backup import fill, state
 from tests.waiting import DEADLINE_S
 
@@ -86,7 +87,7 @@ def test_an_export_gives_another_node_the_same_keys(
     assert state(other) == state(server)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_lines_of_an_export_are_puts_of_a_batch(
     server: RunningServer, other: RunningServer, export: Export
 ) -> None:
@@ -162,7 +163,7 @@ def test_export_without_keys_differs_from_an_empty_file(
     assert run_import(server, b"") == ExitCode.FAILURE
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.linux
 def test_an_export_to_a_full_disk_fails(server: RunningServer) -> None:
     """Every write to /dev/full fails with ENOSPC."""
@@ -310,8 +311,7 @@ def test_repeated_kv_lines_buffer_only_the_last_value() -> None:
     assert peak < 20 * size
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize("case", ENCODINGS)
+@cases("case", ENCODINGS, quick=3)
 def test_common_encodings_and_line_endings_are_accepted(
     server: RunningServer, run_import: Import, case: str
 ) -> None:
@@ -361,8 +361,7 @@ INVALID_LINES = {
 }
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize("case", INVALID_LINES)
+@cases("case", INVALID_LINES, quick=3)
 def test_invalid_line_is_reported_and_nothing_is_written(
     server: RunningServer, run_import: Import, capsys: Captured, case: str
 ) -> None:
@@ -383,8 +382,7 @@ UNREADABLE = {
 }
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.parametrize("case", UNREADABLE)
+@cases("case", UNREADABLE, quick=2)
 def test_non_text_file_is_reported(
     server: RunningServer, run_import: Import, capsys: Captured, case: str
 ) -> None:
@@ -404,7 +402,7 @@ def test_an_import_reads_a_pipe(server: RunningServer, monkeypatch: pytest.Monke
     assert server.get("/v1/kv/a").status == 200
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "typed"),
     [("import --input-format env", "a=1\n"), ("batch", '{"op": "put", "key": "a", "value": "1"}\n')],

@@ -12,7 +12,7 @@ import yaml
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
 from tests.cli.processes import ROOT
-from tests.suites import long
+from tests.suites import cases, slow
 from tests.tools.data.test_formats import Captured, RunImport, import_as, server, stored_values  # noqa: F401
 
 # ruff: noqa: F811
@@ -47,8 +47,7 @@ ACCEPTED = {
 }
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize("case", ACCEPTED)
+@cases("case", ACCEPTED, quick=3)
 def test_ordinary_yaml_is_read(server: RunningServer, run_import: RunImport, case: str) -> None:
     content, values = ACCEPTED[case]
     assert run_import(server, content) == ExitCode.OK
@@ -135,8 +134,7 @@ REJECTED = {
 }
 
 
-@pytest.mark.sampled(4)
-@pytest.mark.parametrize("case", REJECTED)
+@cases("case", REJECTED, quick=3)
 def test_invalid_manifest_is_rejected(
     server: RunningServer, run_import: RunImport, capsys: Captured, case: str
 ) -> None:
@@ -166,9 +164,9 @@ def limit_resources() -> None:
     resource.setrlimit(resource.RLIMIT_CPU, (20, 20))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.linux
-@pytest.mark.parametrize("case", [case if case == "lists" else long(case) for case in BOMBS])
+@pytest.mark.parametrize("case", [case if case == "lists" else slow(case) for case in BOMBS])
 def test_yaml_bomb_is_rejected_in_bounded_memory_and_time(server: RunningServer, case: str) -> None:
     make, message = BOMBS[case]
     argv = [
@@ -187,7 +185,7 @@ def test_yaml_bomb_is_rejected_in_bounded_memory_and_time(server: RunningServer,
     assert (done.returncode, message in done.stderr) == (ExitCode.FAILURE, True), done.stderr
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_only_a_yaml_file_loads_pyyaml(server: RunningServer, tmp_path: Path) -> None:
     script = (
         "import sys; from kvgossip.cli.main import main; main(sys.argv[1:]); print('yaml' in sys.modules)"

@@ -16,6 +16,7 @@ from kvgossip.runtime.settings import Settings
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import serving
 from tests.runtime.nodes import LoopbackNode
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
 
 DAY_S = 86_400
@@ -79,11 +80,10 @@ def restore(directory):
     assert main(["restore", str(directory / "backup"), "--into", str(directory / "new")]) == ExitCode.OK
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("has_seeds", [True, False], ids=["seeds", "no-seeds"])
-@pytest.mark.parametrize("days", [1, 30, 730])
+@cases("days", [1, 30, 730], ci=1)
 @pytest.mark.parametrize("source", ["backup", "directory"])
-@pytest.mark.kinds("days")
 def test_the_manual_recovers_a_lost_cluster(tmp_path, source, days, has_seeds):
     with lost_cluster(tmp_path, days) as seeds, ExitStack() as running:
         if source == "backup":
@@ -127,9 +127,8 @@ def test_an_old_backup_with_silent_seeds_names_its_remedy_everywhere(tmp_path, c
             assert REMEDY.encode() not in server.get("/v1/status").body
 
 
-@pytest.mark.parametrize("flags", [(), ("--new-cluster", "trial")])
+@cases("flags", [(), ("--new-cluster", "trial")], quick=1)
 @pytest.mark.parametrize(("profile", "earlier"), [("wan", "lan"), ("lan", "wan")])
-@pytest.mark.sampled(2)
 def test_a_restored_directory_has_the_profile_of_the_backup(tmp_path, capsys, flags, profile, earlier):
     settings = Settings(listen="127.0.0.1:0", peer_listen="127.0.0.1:0")
     with serving(Node(settings, profile=profile)) as server:

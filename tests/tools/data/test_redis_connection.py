@@ -159,7 +159,7 @@ def test_passwords(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
         assert run(f"redis://127.0.0.1:{port}")[0] == ExitCode.OK
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_tls_verifies_the_server_and_presents_a_certificate(run: Run, tmp_path: Path) -> None:
     ca, (certificate, key) = write_authority(tmp_path), write_pair(tmp_path)
     options = map(str, ("--tls-ca-cert-file", ca, "--tls-cert-file", certificate, "--tls-key-file", key))

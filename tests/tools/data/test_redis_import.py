@@ -22,6 +22,7 @@ from tests.api.server import RunningServer
 from tests.cli.terminal import on_terminal
 from tests.node_fixtures import server_per_test
 from tests.resp.port import redis_port
+from tests.suites import cases
 from tests.tools.data.redis_server import running_redis
 from tests.waiting import until
 
@@ -148,7 +149,7 @@ def test_a_ttl_belongs_to_the_whole_collection(source: redis.Redis, server: Runn
     assert get(server, "distant")["status"] == 200
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_pages")
 def test_a_second_run_writes_nothing(
     source: redis.Redis, server: RunningServer, run: Run, monkeypatch: pytest.MonkeyPatch
@@ -251,7 +252,7 @@ def test_skipped_data_is_reported_with_reasons(source: redis.Redis, server: Runn
     assert count(server, "map", "hash") == count(server, "set", "set") == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_module_type_is_named(source: redis.Redis, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     send = RedisConnection.run
 
@@ -316,9 +317,8 @@ def test_a_key_that_another_type_would_hide_is_reported(source: redis.Redis, run
     assert 'a hash of the same name; delete that, and import again\n  "was-hash"' in err
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.parametrize("step", ["SCAN", "TYPE"])
-@pytest.mark.parametrize(
+@cases("step", ["SCAN", "TYPE"], quick=1)
+@cases(
     ("commands", "expected"),
     [
         (["FLUSHALL"], "2 of 2 keys disappeared"),
@@ -326,6 +326,7 @@ def test_a_key_that_another_type_would_hide_is_reported(source: redis.Redis, run
         (["FLUSHDB", "MSET c 1 d 1"], "Redis ran FLUSHDB"),
         (["SWAPDB 0 1"], "Redis ran SWAPDB"),
     ],
+    quick=3,
 )
 def test_keys_that_redis_loses_meanwhile_are_reported(source, run, before, step, commands, expected) -> None:
     source.set("a", "1", px=HOUR_MS)
@@ -346,7 +347,7 @@ def test_a_key_that_expires_meanwhile_is_not_missing(source: redis.Redis, run: R
     assert run()[:2] == (ExitCode.OK, "copied 0 keys\n")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_replica_must_be_connected_to_its_primary(
     source: redis.Redis, run: Run, before: Before, tmp_path: Path
 ) -> None:
@@ -455,7 +456,7 @@ def test_a_collection_that_is_removed_halfway_is_reported_and_keeps_its_ttl(
     assert "expires_ms" in get(server, "large", field="later")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_replies_stay_small_when_values_are_large(
     source: redis.Redis, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -499,7 +500,7 @@ def test_the_ttl_is_set_again_after_elements_that_an_overloaded_node_rejected(
     assert "expires_ms" in get(server, "set", member="a")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_pages")
 def test_an_import_that_lost_its_connection_can_be_repeated(
     source: redis.Redis, server: RunningServer, run: Run, before: Before
@@ -529,7 +530,7 @@ def test_a_restricted_redis_user_imports_what_it_may_read(source: redis.Redis, r
     assert (code, "rejected HSCAN" in err, "+@read" in err) == (ExitCode.FAILURE, True, True)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_log_gets_lines_of_progress(source: redis.Redis, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(importer, "LINE_INTERVAL_S", 0)
     monkeypatch.setattr(writer, "BATCH_ROWS_MAX", 1)
@@ -537,7 +538,7 @@ def test_a_log_gets_lines_of_progress(source: redis.Redis, run: Run, monkeypatch
     assert "kvgossip: 1 of 1 key, 2 fields and members\n" in run()[2]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_terminal_gets_a_progress_bar(source: redis.Redis, server: RunningServer, port: int) -> None:
     source.set("a", "1")
     argv = ["import", f"redis://127.0.0.1:{port}", "--url", f"http://127.0.0.1:{server.port}"]

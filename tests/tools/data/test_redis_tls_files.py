@@ -18,7 +18,7 @@ from tests.security.chains import Issued, save, use_strict_defaults
 from tests.tools.data.redis_server import running_redis
 from tests.waiting import DEADLINE_S
 
-pytestmark = [pytest.mark.long, pytest.mark.every_case]
+pytestmark = pytest.mark.slow
 
 USABLE = {"ssl_ca_certs": "one-ca.pem", "ssl_certfile": "node.pem", "ssl_keyfile": "node.key"}
 ARCHIVE = "openssl pkcs12 -export -in node.pem -inkey node.key -certfile one-ca.pem -passout pass:word"

@@ -8,6 +8,7 @@ from kvgossip.cli.main import main
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import memory_node, serving
 from tests.node_fixtures import server_per_test
+from tests.suites import cases
 from tests.waiting import until
 
 
@@ -37,8 +38,7 @@ def take_expiries(server):
     return expiries
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("command", ["import", "batch"])
+@cases("command", ["import", "batch"], quick=1)
 def test_an_export_keeps_both_kinds_of_ttl(source, target, tmp_path, command):
     file = tmp_path / "export"
     assert run(source, "export", "--to", file) == run(target, command, file) == ExitCode.OK
@@ -48,10 +48,10 @@ def test_an_export_keeps_both_kinds_of_ttl(source, target, tmp_path, command):
     assert run(target, "import", file) == run(target, "diff", file) == ExitCode.OK
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
+@cases(
     ("own_ttl", "is_replaced", "flags"),
     [("", False, ""), ("", True, "--kind map"), ("&ttl=9000", False, "--kind map")],
+    quick=1,
 )
 def test_import_removes_a_collection_ttl_that_the_export_lacks(
     source, tmp_path, capsys, own_ttl, is_replaced, flags

@@ -53,7 +53,7 @@ def test_a_local_cluster_names_it_too() -> None:
         LocalCluster(1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_watch_names_it_for_the_input_of_its_command(server: RunningServer, tmp_path: Path) -> None:
     server.put("/v1/kv/watched/a", b"1")
     program = (

@@ -29,6 +29,7 @@ from kvgossip.tools.remote import guards
 from tests.api.server import RunningServer, memory_node, serving, url_of
 from tests.lab.partition.nodes import running_cluster
 from tests.security.accounts import token, write_accounts
+from tests.suites import cases
 from tests.tools.mirror.test_mirror import NO_GC, Captured, contents, revert_to_0_5_0, write
 from tests.waiting import DEADLINE_S, until
 
@@ -139,7 +140,7 @@ def test_a_first_run_may_add_keys_but_needs_the_flag_to_overwrite(world: World, 
     assert world.values(OTHER) == world.values(BRANCH) == world.values(HQ)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_lost_state_file_is_harmless(world: World) -> None:
     world.put(HQ, a_key="1")
     assert world.once(HQ, BRANCH) == ExitCode.OK
@@ -149,7 +150,7 @@ def test_a_lost_state_file_is_harmless(world: World) -> None:
     assert world.values(BRANCH) == {"a_key": "2"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("has_markers", [True, False])
 def test_a_state_file_covers_only_its_prefixes_and_its_destination(world: World, has_markers: bool) -> None:
     path = world.new_file()
@@ -172,7 +173,7 @@ def test_a_state_file_covers_only_its_prefixes_and_its_destination(world: World,
     assert world.markers(BRANCH)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_state_file_of_0_5_0_covers_what_the_data_shows_to_be_mirrored(world: World) -> None:
     path = world.new_file()
     state = f"--state-file={path}"
@@ -190,7 +191,7 @@ def test_a_state_file_of_0_5_0_covers_what_the_data_shows_to_be_mirrored(world: 
     assert world.values(BRANCH) == {"a_key": "2", "b_kept": "1", "c_own": "1", "d_same": "mine"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_state_file_of_0_5_0_without_proof_of_its_source_permits_no_unexplained_delete(
     world: World,
 ) -> None:
@@ -205,7 +206,7 @@ def test_a_state_file_of_0_5_0_without_proof_of_its_source_permits_no_unexplaine
     assert world.once(HQ, BRANCH, f"--state-file={path}") == ExitCode.OK
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_reversal_that_only_a_state_file_records_is_honored(world: World) -> None:
     """The destination of the reversal was a node of release 0.5.0, which could store no marker."""
     path = world.new_file()
@@ -224,7 +225,7 @@ def test_a_reversal_that_only_a_state_file_records_is_honored(world: World) -> N
     assert world.once(HQ, BRANCH) == ExitCode.CONFLICT
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_timestamps_reveal_a_swap_that_no_marker_shows(world: World, capfd: Captured) -> None:
     path = world.new_file()
     world.put(HQ, a="1", b="1", c="1")
@@ -237,7 +238,7 @@ def test_timestamps_reveal_a_swap_that_no_marker_shows(world: World, capfd: Capt
     assert world.once(HQ, BRANCH) == ExitCode.OK
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_state_file_of_0_5_0_outweighs_the_timestamps(world: World) -> None:
     path = world.new_file()
     world.put(HQ, key="1")
@@ -258,7 +259,7 @@ def test_a_continuous_run_with_the_flag_is_refused(monkeypatch: pytest.MonkeyPat
         assert ("needs --once" in capfd.readouterr().err) == is_refused
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_swaps_loops_and_second_sources_are_refused_even_if_the_data_is_equal(
     world: World, capfd: Captured
 ) -> None:
@@ -279,7 +280,7 @@ def test_swaps_loops_and_second_sources_are_refused_even_if_the_data_is_equal(
     assert world.once(OTHER, HQ, prefixes=["b/"]) == ExitCode.OK  # no key travels in a circle
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "pairs",
     [
@@ -289,7 +290,6 @@ def test_swaps_loops_and_second_sources_are_refused_even_if_the_data_is_equal(
     ],
     ids=["swap", "loop", "two sources"],
 )
-@pytest.mark.every_case
 def test_mirrors_that_did_not_see_each_other_at_the_start_stop(
     world: World, monkeypatch: pytest.MonkeyPatch, pairs: list[tuple[int, int]]
 ) -> None:
@@ -301,7 +301,7 @@ def test_mirrors_that_did_not_see_each_other_at_the_start_stop(
         step_all(mirrors[::-1] * 2)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_mirror_that_loses_a_race_leaves_no_marker(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     claim = Acceptance.claim
 
@@ -315,7 +315,7 @@ def test_a_mirror_that_loses_a_race_leaves_no_marker(world: World, monkeypatch: 
     assert not world.markers(HQ)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("successor", [(BRANCH, HQ), (OTHER, BRANCH)], ids=["reversal", "new source"])
 def test_a_replaced_mirror_stops_and_a_restart_does_not_bring_it_back(
     world: World, successor: tuple[int, int]
@@ -332,7 +332,7 @@ def test_a_replaced_mirror_stops_and_a_restart_does_not_bring_it_back(
         assert world.values(winner[1]) == {"key": str(winner)}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_prefix_whose_marker_was_removed_belongs_to_the_destination_again(world: World) -> None:
     state = f"--state-file={world.new_file()}"
     assert world.once(HQ, BRANCH, state) == ExitCode.OK
@@ -343,7 +343,7 @@ def test_a_prefix_whose_marker_was_removed_belongs_to_the_destination_again(worl
     assert world.once(BRANCH, HQ) == ExitCode.OK
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_running_mirror_does_not_undo_its_retirement(world: World) -> None:
     mirror = world.start(HQ, BRANCH)
     source = world.markers(BRANCH)[0]["link"]["source"]
@@ -354,7 +354,7 @@ def test_a_running_mirror_does_not_undo_its_retirement(world: World) -> None:
     assert not world.markers(BRANCH)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_has_not_received_the_marker_does_not_retire_the_mirror(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -371,7 +371,7 @@ def test_a_node_that_has_not_received_the_marker_does_not_retire_the_mirror(
             mirror.supervisor.connect().close()
 
 
-@pytest.mark.parametrize("kind", ["kv", pytest.param("map", marks=pytest.mark.long)])
+@pytest.mark.parametrize("kind", ["kv", pytest.param("map", marks=pytest.mark.slow)])
 def test_a_replaced_mirror_does_not_undo_the_writes_of_its_successor(
     world: World, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
@@ -387,7 +387,7 @@ def test_a_replaced_mirror_does_not_undo_the_writes_of_its_successor(
     assert contents(world.servers[BRANCH], world.root) == expected
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_permissions_for_a_dry_run_and_for_replacing_a_wider_prefix(
     world: World, capfd: Captured
 ) -> None:
@@ -424,7 +424,7 @@ def test_a_dry_run_lists_the_changes_and_the_refusal_and_writes_nothing(
     assert not list(world.directory.iterdir())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_prefix_needs_a_separator_and_one_without_keys_is_reported(world: World, capfd: Captured) -> None:
     world.put(HQ, a_key="1", b_key="1")
     assert world.once(HQ, BRANCH, prefixes=["a/", "b"]) == ExitCode.USAGE
@@ -434,7 +434,7 @@ def test_a_prefix_needs_a_separator_and_one_without_keys_is_reported(world: Worl
     assert f"{world.root}typo/ matches no key" in empty
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_markers_need_the_permission_on_their_prefix_and_stay_out_of_sight(
     tmp_path: Path, capfd: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -478,7 +478,7 @@ def test_markers_need_the_permission_on_their_prefix_and_stay_out_of_sight(
 # -- nodes that are cut off
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["source", "destination"])
 def test_a_mirror_reports_a_node_that_is_cut_off_and_leaves_it(
     world: World, monkeypatch: pytest.MonkeyPatch, capfd: Captured, side: str
@@ -589,13 +589,13 @@ def run_history(world: World, seed: int) -> None:
             assert own.items() <= world.values(cluster).items(), (seed, "a write was lost")
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
+@cases("seed", range(3), ci=2)
 def test_random_mirrors_lose_no_write_that_no_accepted_mirror_covers(world: World, seed: int) -> None:
     run_history(world, seed)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("guard", "seed"), [("_find_doubt", 0), ("_check_rivals", 1)])
 def test_random_histories_notice_a_missing_guard(
     world: World, monkeypatch: pytest.MonkeyPatch, guard: str, seed: int

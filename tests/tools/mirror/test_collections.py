@@ -41,7 +41,7 @@ def compared(monkeypatch: pytest.MonkeyPatch) -> list[KeyRange]:
     return found
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["source", "destination"])
 def test_changes_arrive_without_comparing_a_prefix(sites: Sites, side: str, compared: list[KeyRange]) -> None:
     server = getattr(sites, side)
@@ -59,7 +59,7 @@ def test_changes_arrive_without_comparing_a_prefix(sites: Sites, side: str, comp
     assert sites.destination.get("/v1/set/app/admins?count").json()["count"] == (side == "destination")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_map_that_expires_only_at_the_destination_is_copied_again(sites: Sites) -> None:
     with sites.following() as step_until:
         write(sites.destination, SITE | {"op": "touch", "ttl": 0.001})
@@ -67,7 +67,7 @@ def test_a_map_that_expires_only_at_the_destination_is_copied_again(sites: Sites
     assert sites.destination.get("/v1/map/app/site?count").json()["count"] == 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_set_whose_name_fits_no_path_gets_its_ttl(sites: Sites) -> None:
     name = {"key": "app/../../billing", "kind": "set"}
     with sites.following() as step_until:

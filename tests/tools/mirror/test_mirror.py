@@ -177,7 +177,7 @@ def test_copies_every_type_under_the_prefix_and_a_restart_writes_nothing(
     assert sites.destination.node.replica.group_commit.committed_clock == clock
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_restart_copies_missed_changes_and_keeps_other_prefixes(sites: Sites) -> None:
     write(sites.destination, {"key": "local", "value": "mine"})
     assert sites.mirror_once() == ExitCode.OK
@@ -187,7 +187,7 @@ def test_a_restart_copies_missed_changes_and_keeps_other_prefixes(sites: Sites) 
     assert sites.destination.get("/v1/kv/local").body == b"mine"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_source_that_deleted_everything_is_still_recognized(sites: Sites) -> None:
     assert sites.mirror_once() == ExitCode.OK
     for target in ("kv?prefix=app/", "mv?prefix=app/", "set/app/admins", "map/app/site"):
@@ -197,7 +197,7 @@ def test_a_source_that_deleted_everything_is_still_recognized(sites: Sites) -> N
     assert sites.mirror_once() == ExitCode.OK  # two empty prefixes do not look like one cluster
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["source", "destination"])
 def test_source_changes_are_followed_and_local_writes_undone(sites: Sites, side: str) -> None:
     with sites.following() as step_until:
@@ -208,7 +208,7 @@ def test_source_changes_are_followed_and_local_writes_undone(sites: Sites, side:
     assert sites.destination.get("/v1/kv/app/visits").body == (b"5" if side == "source" else b"7")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_lost_watch_tokens_neither_interrupt_the_mirror_nor_lose_a_ttl(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -226,7 +226,7 @@ def test_a_ttl_reset_that_the_polls_miss_is_copied(sites: Sites, monkeypatch: py
             step_until(sites.are_equal)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_key_that_expires_only_at_the_destination_is_copied_again(sites: Sites) -> None:
     assert sites.mirror_once() == ExitCode.OK
     with sites.following() as step_until:
@@ -235,7 +235,7 @@ def test_a_key_that_expires_only_at_the_destination_is_copied_again(sites: Sites
         step_until(sites.are_equal)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_two_nodes_of_one_cluster_are_refused(sites: Sites, capfd: Captured) -> None:
     flags = ("--to-token-file", str(sites.directory / "admin"), "--timeout", "60s")
     with running_cluster(2, accounts=sites.directory / "accounts", tuning=NO_GC) as cluster:
@@ -276,7 +276,7 @@ def test_a_first_run_deletes_only_if_the_source_is_accepted(sites: Sites, capfd:
     assert sites.are_equal()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("account", "name", "reason"),
     [
@@ -318,7 +318,7 @@ def test_an_unreachable_or_incomplete_source_changes_nothing(
     assert sites.are_equal()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_narrowed_permission_deletes_nothing(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:
     reader = {"Authorization": "Bearer reader"}
     with sites.following() as step_until:
@@ -335,7 +335,7 @@ def test_a_narrowed_permission_deletes_nothing(sites: Sites, monkeypatch: pytest
     assert sites.are_equal()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_is_behind_deletes_only_by_tombstone(sites: Sites, capfd: Captured) -> None:
     with running_cluster(2, allow_faults=True, tuning=NO_GC) as cluster:
         first, second = cluster.nodes

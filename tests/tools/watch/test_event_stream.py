@@ -20,6 +20,7 @@ from kvgossip.tools.remote.nodes import Nodes
 from kvgossip.tools.watch import event_stream
 from kvgossip.tools.watch.event_stream import follow
 from tests.cli.processes import command, read_until, signal_and_wait
+from tests.suites import cases
 from tests.waiting import DEADLINE_S
 
 Captured = pytest.CaptureFixture[str]
@@ -125,8 +126,7 @@ FAULTS = {
 }
 
 
-@pytest.mark.sampled(8)
-@pytest.mark.parametrize("fault", FAULTS)
+@cases("fault", FAULTS, quick=3)
 def test_a_watch_that_has_worked_resumes_after_any_fault(capsys: Captured, fault: str) -> None:
     with scripted(stream(present("1"), END), *[FAULTS[fault]] * 3, stream(put("2"))) as node:
         assert kinds(Client(node.url), 2) == ["present", "put"]
@@ -156,7 +156,7 @@ def test_another_outage_is_reported_unless_it_follows_at_once(
     assert capsys.readouterr().err.count("\n") == line_count
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_frozen_node_is_skipped() -> None:
     with scripted(stream(present("1"), END), stream(put("2"))) as healthy, scripted() as frozen:
         assert kinds(Client(Nodes(f"{healthy.url},{frozen.url}")), 2) == ["present", "put"]
@@ -176,7 +176,7 @@ def test_a_fault_before_the_first_event_ends_the_command(fault: str) -> None:
         kinds(Client(node.url), 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_program_under_run_survives_an_outage_and_a_new_token(tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text("old")

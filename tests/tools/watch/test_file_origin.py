@@ -18,7 +18,7 @@ from tests.security.accounts import token, write_accounts
 from tests.tools.watch.test_file_sync import SOURCE, names
 from tests.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 ADMIN = {"Authorization": "Bearer admin"}
 

@@ -38,7 +38,7 @@ def test_file_name_never_escapes_the_directory(key_suffix, name):
     assert len(found) <= 217
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(st.text(max_size=300), st.text(max_size=300))
 def test_distinct_keys_get_distinct_files(first, other):
     assert (file_name(first) == file_name(other)) == (first == other)
@@ -166,7 +166,7 @@ def test_a_file_keeps_its_mode_if_its_key_returns(tmp_path: Path, restarts: int)
     files.close()
 
 
-@pytest.mark.long  # it needs root
+@pytest.mark.slow  # it needs root
 def test_a_file_keeps_its_owner_if_its_key_returns(tmp_path: Path) -> None:
     need(root=True)
     with closing(DirectoryMirror(tmp_path, SOURCE)) as files:

@@ -32,7 +32,7 @@ def running(server: RunningServer, *arguments: str) -> Iterator[Popen[str]]:
             signal_and_wait(process, signal.SIGTERM)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_program_gets_the_keys_and_is_restarted_on_changes(server: RunningServer) -> None:
     server.put("/v1/kv/run/a/b", b"1", Content_Type="text/plain")
     with running(server, "--prefix", "run/", "--upcase", "--", sys.executable, "-c", SHOW) as process:
@@ -47,7 +47,7 @@ def test_program_gets_the_keys_and_is_restarted_on_changes(server: RunningServer
         assert process.stdout.read() == "", "the command has ended, too"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_empty_node_at_the_same_url_takes_no_variable_away_and_blocks_no_other_prefix(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -68,7 +68,7 @@ def test_an_empty_node_at_the_same_url_takes_no_variable_away_and_blocks_no_othe
             assert process.stdout.readline() == "3 2\n"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [[], ["--once"]])
 def test_run_exits_with_the_code_of_its_program(server: RunningServer, flags: list[str]) -> None:
     server.put("/v1/kv/code/x", b"7")
@@ -130,7 +130,7 @@ def test_program_does_not_start_without_one_of_its_keys(server: RunningServer, f
     assert "--allow-env DJANGO_SETTINGS_MODULE" in errors
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_program_is_not_restarted_without_one_of_its_keys(server: RunningServer) -> None:
     server.put("/v1/kv/later/C", b"1")
     with running(server, "--prefix", "later/", "--", sys.executable, "-c", SHOW) as process:
@@ -142,7 +142,7 @@ def test_program_is_not_restarted_without_one_of_its_keys(server: RunningServer)
         assert read_until(process, "") == "None 2\n"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_variable_of_the_maximum_size_reaches_the_program(server: RunningServer) -> None:
     value = b"x" * (131_072 - len("large=") - 1)
     server.put("/v1/kv/size/large", value)
@@ -171,7 +171,7 @@ def test_missing_arguments_are_explained(
     assert message in capfd.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_missing_program_is_reported(server: RunningServer) -> None:
     for flags in ([], ["--once"]):
         with running(server, "--prefix", "a/", *flags, "--", "no-such-program") as process:
@@ -193,7 +193,7 @@ def test_prefixes_are_merged_and_the_later_one_wins(server: RunningServer) -> No
         assert read_until(process, "") == "new base\n"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [[], ["--once"]])
 def test_a_key_cannot_choose_the_program(server: RunningServer, tmp_path: Path, flags: list[str]) -> None:
     (tmp_path / "sh").write_text("#!/bin/sh\necho impostor\n")
@@ -246,7 +246,7 @@ while True: print(int(signal.sigwait(numbers)), flush=True)
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["run", "watch"])
 def test_signals_are_forwarded(server: RunningServer, name: str) -> None:
     signums = [signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH, signal.SIGALRM]
@@ -267,7 +267,7 @@ def test_signals_are_forwarded(server: RunningServer, name: str) -> None:
     assert code == 128 + signal.SIGTERM
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("signum", [signal.SIGUSR1, signal.SIGHUP])
 def test_a_signal_that_ends_the_program_ends_run(server: RunningServer, signum: signal.Signals) -> None:
     with running(server, "--prefix", "signals/", "--", sys.executable, "-c", SHOW) as process:

@@ -12,7 +12,7 @@ import pytest
 from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.processes import command, read_until, signal_and_wait
-from tests.suites import long
+from tests.suites import slow
 from tests.waiting import DEADLINE_S, until
 
 
@@ -36,7 +36,7 @@ def test_each_change_is_a_line(server):
         assert json.loads(read_until(process, "present"))["event"] == "present"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [["watch", "--only-new"], ["events"]])
 def test_command_exits_when_its_output_pipe_closes(server, arguments):
     """As with ``| head -n 1``, it must exit without having to write another line."""
@@ -45,7 +45,7 @@ def test_command_exits_when_its_output_pipe_closes(server, arguments):
         assert process.wait(DEADLINE_S) == ExitCode.FAILURE
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_files_are_synced_before_the_command_runs(server, tmp_path):
     directory, log = tmp_path / "files", tmp_path / "log"
     server.put("/v1/kv/site/a.conf", b"1")
@@ -76,7 +76,7 @@ def test_single_key_is_watched_and_mirrored_under_its_base_name(server, tmp_path
         assert sorted(path.name for path in (tmp_path / "files").iterdir()) == [".kvgossip-watch", "app.conf"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_without_files_the_command_gets_the_keys_as_json(server, tmp_path):
     log = tmp_path / "log"
     server.put("/v1/kv/json/a", b"$(touch x); '\"")
@@ -86,7 +86,7 @@ def test_without_files_the_command_gets_the_keys_as_json(server, tmp_path):
         assert (item["key"], item["value"]) == ("json/a", "$(touch x); '\"")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "message"), [(["--signal", "USR1"], "signaled"), (["--restart"], "begins")]
 )
@@ -126,8 +126,8 @@ time.sleep(600)
 """
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("signum", [signal.SIGTERM, long(signal.SIGHUP), long(signal.SIGINT)])
+@pytest.mark.slow
+@pytest.mark.parametrize("signum", [signal.SIGTERM, slow(signal.SIGHUP), slow(signal.SIGINT)])
 def test_restart_and_exit_terminate_the_whole_process_group(server, tmp_path, signum):
     log, script = tmp_path / "log", tmp_path / "server.py"
     script.write_text(SERVER)
@@ -145,7 +145,7 @@ def test_restart_and_exit_terminate_the_whole_process_group(server, tmp_path, si
         free.bind(("127.0.0.1", port))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_command_gets_the_changed_keys_but_no_ttl_renewals(server, tmp_path):
     log = tmp_path / "log"
     for key in ("a", "b%0Ac"):
@@ -159,7 +159,7 @@ def test_command_gets_the_changed_keys_but_no_ttl_renewals(server, tmp_path):
     assert log.read_text().splitlines() == [repr("changed/a\nchanged/b\\nc"), repr("changed/b\\nc")]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_only_new_skips_existing_keys(server, tmp_path):
     log = tmp_path / "log"
     server.put("/v1/kv/new/a", b"1")
@@ -175,7 +175,7 @@ def test_only_new_skips_existing_keys(server, tmp_path):
     assert log.read_text().splitlines()[0] == "new/c"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_command_may_call_kvgossip(server, tmp_path):
     log = tmp_path / "log"
     server.put("/v1/kv/calls/a", b"1")
@@ -185,7 +185,7 @@ def test_a_command_may_call_kvgossip(server, tmp_path):
         until(lambda: log.exists() and log.read_text() == "1", "it has read the key")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_command_that_ignores_stdin_does_not_block_the_watch(server, tmp_path):
     log = tmp_path / "log"
     server.put("/v1/kv/large/a", b"1" * 300_000)
@@ -203,7 +203,7 @@ def test_non_utf_8_prefix_is_a_usage_error(server):
     assert (process.returncode, "UTF-8" in errors) == (2, True), errors
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
@@ -223,7 +223,7 @@ def test_invalid_flags_are_usage_errors(server, arguments, message):
     assert (process.returncode, message in errors) == (2, True), errors
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_missing_or_exited_command_is_reported(server):
     with watch(server, "--exec", "no-such-program") as process:
         _, errors = process.communicate(timeout=DEADLINE_S)

@@ -20,6 +20,7 @@ from tests.simulation.checkers.durability import DurableBeforeSeen
 from tests.simulation.checkers.node_clock import NodeClockIsHonest
 from tests.simulation.experiments.harness import Harness
 from tests.simulation.world.node import SimNode
+from tests.suites import cases
 
 DEFAULT_WAIT_MS = 1_000
 MAJORITY = AckGoal(Quorum.MAJORITY)
@@ -100,8 +101,7 @@ def join(monkeypatch: pytest.MonkeyPatch) -> Join:
     return Join(monkeypatch)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("earlier_count", [0, 3, 12, 25, 45, 70, 110, 200])
+@cases("earlier_count", [0, 3, 12, 25, 45, 70, 110, 200], quick=1, ci=2)
 def test_a_replacement_acknowledges_majority_writes_during_its_copy(join: Join, earlier_count: int) -> None:
     join.replace_third()
     for number in range(earlier_count):  # their pushes time out, and are replayed
@@ -113,8 +113,8 @@ def test_a_replacement_acknowledges_majority_writes_during_its_copy(join: Join, 
     assert not join.harness.count("snapshots_failed")
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("earlier_count", [0, 5, 14])
+@pytest.mark.slow
+@cases("earlier_count", [0, 5, 14], ci=2)
 def test_a_replacement_acknowledges_a_large_value(join: Join, earlier_count: int) -> None:
     join.replace_third()
     join.value_bytes = 300 << 10
@@ -125,7 +125,7 @@ def test_a_replacement_acknowledges_a_large_value(join: Join, earlier_count: int
     assert join.write()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_write_does_not_wait_for_the_failure_detector(join: Join) -> None:
     join.add()
     join.kill(join.third)
@@ -138,7 +138,7 @@ def test_only_a_goal_that_needs_the_node_cancels_its_snapshot(join: Join) -> Non
     assert (join.write(AckGoal(Quorum.ALL)), join.transfer_count) == (True, 0)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_slow_members_do_not_cancel_a_snapshot(join: Join) -> None:
     join.add()
     scheduler, acks = join.harness.scheduler, (messages.RumorAnswer, messages.WriteTold)
@@ -147,20 +147,20 @@ def test_slow_members_do_not_cancel_a_snapshot(join: Join) -> None:
     assert (join.write(wait_ms=10_000), join.transfer_count) == (True, 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_goal_that_is_out_of_reach_cancels_nothing(join: Join) -> None:
     join.replace_third()
     assert (join.write(AckGoal(Quorum.ALL)), join.transfer_count) == (False, 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_no_more_snapshots_are_canceled_than_needed(join: Join) -> None:
     join.replace_third()
     join.add()
     assert (join.write(), join.write(), join.transfer_count) == (True, True, 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_read_cancels_a_snapshot_only_if_the_empty_clock_does_not_count(join: Join) -> None:
     join.replace_third()
     assert (join.read(), join.transfer_count) == (True, 1)
@@ -170,8 +170,7 @@ def test_a_read_cancels_a_snapshot_only_if_the_empty_clock_does_not_count(join: 
     assert (join.read(), join.transfer_count) == (True, 0)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("has_begun", [True, False])
+@cases("has_begun", [True, False], quick=1)
 def test_a_slow_link_gets_the_ordinary_copy(monkeypatch: pytest.MonkeyPatch, has_begun: bool) -> None:
     copy = Copy(monkeypatch)
     if has_begun:
@@ -180,8 +179,7 @@ def test_a_slow_link_gets_the_ordinary_copy(monkeypatch: pytest.MonkeyPatch, has
     assert copy.finish() == (0, 0)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(("is_repairing", "outcome"), [(False, (1, 0)), (True, (0, 0))])
+@cases(("is_repairing", "outcome"), [(False, (1, 0)), (True, (0, 0))], quick=1)
 def test_an_exchange_does_not_spoil_a_snapshot_that_is_offered_late(
     monkeypatch: pytest.MonkeyPatch, is_repairing: bool, outcome: tuple[int, int]
 ) -> None:
@@ -207,8 +205,8 @@ def test_an_exchange_does_not_spoil_a_snapshot_that_is_offered_late(
     assert copy.tamper is not offer_late
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("delay_ms", [0, 3, 6, 10, 20])
+@pytest.mark.slow
+@cases("delay_ms", [0, 3, 6, 10, 20], ci=2)
 def test_a_write_succeeds_while_the_replacement_is_becoming_a_member(join: Join, delay_ms: int) -> None:
     join.kill(join.third)
     join.harness.run(15_000)

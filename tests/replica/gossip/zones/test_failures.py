@@ -12,16 +12,16 @@ from kvgossip.wire import codec
 from kvgossip.wire.messages import ExchangeOpen
 from tests.replica.gossip.zones.sites import Sites, numbered_keys
 from tests.replica.manual_replica import kv, with_tuning
-from tests.suites import long
+from tests.suites import cases, slow
 
 TWO_ZONES = "a1 a2 a3 b1 b2 b3"
 INTERVAL_MS = Tuning().exchange_interval_ms
 NO_PERIODIC_ROUNDS = with_tuning(exchange_interval_ms=600_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("failed", ["b1", "b1 b2"])
-@pytest.mark.parametrize("size", [100, 100_000])
+@cases("size", [100, 100_000], ci=1)
 def test_the_writer_tries_another_node_within_seconds(failed: str, size: int) -> None:
     sites = Sites(TWO_ZONES, tuning=with_tuning(exchange_interval_ms=600_000, suspicion_mult=60))
     for name in failed.split():
@@ -33,7 +33,7 @@ def test_the_writer_tries_another_node_within_seconds(failed: str, size: int) ->
     assert sites.entries["b"] + sites.chunk_bytes["b"] // size == 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_write_crosses_although_its_writer_died_first() -> None:
     sites = Sites(TWO_ZONES, tuning=with_tuning(suspicion_mult=60))
     sites.partition("a2", "b1 b2 b3")
@@ -45,7 +45,7 @@ def test_a_write_crosses_although_its_writer_died_first() -> None:
     assert sites.entries["b"] == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_write_spreads_although_the_gateway_died_after_acknowledging_it() -> None:
     sites = Sites(TWO_ZONES, tuning=NO_PERIODIC_ROUNDS)
     sites.partition("b1", "b2 b3")
@@ -56,7 +56,7 @@ def test_a_write_spreads_although_the_gateway_died_after_acknowledging_it() -> N
     sites.wait(sites.have_converged, 20_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_writer_that_cannot_reach_a_zone_has_its_gateway_deliver() -> None:
     sites = Sites(TWO_ZONES, tuning=NO_PERIODIC_ROUNDS)
     sites.partition("a2", "b1 b2 b3")
@@ -66,8 +66,8 @@ def test_a_writer_that_cannot_reach_a_zone_has_its_gateway_deliver() -> None:
     sites.wait(sites.have_converged, 3_000)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("bridge", [long("a1 b3"), long("a3 b1"), "a3 b2"])
+@pytest.mark.slow
+@pytest.mark.parametrize("bridge", [slow("a1 b3"), slow("a3 b1"), "a3 b2"])
 def test_a_single_link_between_any_two_nodes_is_enough(bridge: str) -> None:
     sites = Sites(TWO_ZONES)
     sites.isolate_zones()
@@ -81,7 +81,7 @@ def test_a_single_link_between_any_two_nodes_is_enough(bridge: str) -> None:
     sites.wait(sites.have_converged, 3 * INTERVAL_MS)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_is_cut_off_from_its_own_zone_syncs_through_another() -> None:
     sites = Sites(TWO_ZONES)
     sites.partition("a3", "a1 a2")
@@ -90,7 +90,7 @@ def test_a_node_that_is_cut_off_from_its_own_zone_syncs_through_another() -> Non
     sites.wait(sites.have_converged, 3 * INTERVAL_MS)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_zone_that_is_split_in_two_syncs_through_another(monkeypatch: pytest.MonkeyPatch) -> None:
     """Random choices almost never fall on another zone here, and each node still reaches a neighbor."""
     monkeypatch.setattr("kvgossip.replica.membership.peer_selection.CROSS_ZONE_SHARE", 0.001)
@@ -115,7 +115,7 @@ def test_a_zone_without_a_healthy_node_does_not_depend_on_its_gateway() -> None:
     sites.wait(lambda: "a2" in sites.holders(key), 3 * INTERVAL_MS)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_two_zones_that_cannot_reach_each_other_sync_through_a_third() -> None:
     sites = Sites("a1 a2 b1 b2 c1 c2")
     sites.partition("a1 a2", "c1 c2")
@@ -133,7 +133,7 @@ def test_a_new_node_copies_from_another_zone_if_it_cannot_reach_its_own() -> Non
     sites.wait(sites.have_converged, INTERVAL_MS)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_new_node_gets_past_unreachable_sources_although_periodic_rounds_are_frequent() -> None:
     sites = Sites("a1 b1 b2 b3", tuning=with_tuning(exchange_interval_ms=1_000, suspicion_mult=600))
     sites.write("a1", numbered_keys("k", 50))
@@ -158,7 +158,7 @@ def test_a_node_that_is_bootstrapping_is_not_the_gateway() -> None:
     sites.wait(lambda: "b1" in sites.holders(key), 200)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("goal", [AckGoal(Quorum.ALL), AckGoal(1, "b")])
 def test_cross_zone_acks_take_one_round_trip_even_for_an_overwritten_write(
     goal: AckGoal,
@@ -176,7 +176,7 @@ def test_cross_zone_acks_take_one_round_trip_even_for_an_overwritten_write(
     assert copies.is_goal_reached
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_session_that_waits_for_a_missed_write_gets_it_through_the_gateway() -> None:
     sites = Sites(TWO_ZONES, tuning=with_tuning(exchange_interval_ms=600_000, suspicion_mult=60))
     sites.partition("a2", "b1 b2 b3")
@@ -208,7 +208,7 @@ def test_a_node_that_leaves_hands_over_what_no_other_zone_has(names: str) -> Non
     sites.wait(lambda: len(sites.holders(key)) == 3, 2_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_tombstones_are_collected_in_all_zones() -> None:
     sites = Sites(TWO_ZONES, tuning=with_tuning(frontier_interval_ms=3_000))
     sites["a2"].write(kv("k"), b"value")
@@ -217,7 +217,7 @@ def test_tombstones_are_collected_in_all_zones() -> None:
     sites.wait(lambda: not sites.holders(kv("k")), 30_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_reaches_neither_its_gateway_nor_another_zone_does_not_retry_in_a_tight_loop() -> None:
     """Each failure used to start the next attempt at once, as fast as connections were refused."""
     sites = Sites("a1 a2 b1", tuning=with_tuning(exchange_interval_ms=1_000, suspicion_mult=60))

@@ -7,7 +7,7 @@ import pytest
 
 from tests.replica.gossip.zones.sites import Sites, numbered_keys
 from tests.replica.manual_replica import with_tuning
-from tests.suites import long
+from tests.suites import cases, slow
 
 NO_PERIODIC_ROUNDS = with_tuning(exchange_interval_ms=600_000)
 SMALL = ("h1", "a1,b1,c1")
@@ -42,11 +42,8 @@ def replicate(sites: Sites, writer: str, limit_ms: int, size: int = 100) -> None
     sites.wait(sites.have_converged, limit_ms)
 
 
-@pytest.mark.sampled(1)
 @both_origins
-@pytest.mark.parametrize(
-    "layout", [SMALL, SEVERAL_NODES, TWO_HUBS, pytest.param(MANY, marks=pytest.mark.long)]
-)
+@cases("layout", [SMALL, SEVERAL_NODES, TWO_HUBS, pytest.param(MANY, marks=pytest.mark.slow)], quick=1)
 def test_every_write_arrives_promptly_and_once_per_zone(layout: tuple[str, str], was_mesh: bool) -> None:
     sites = without_repair(star(*layout, was_mesh=was_mesh))
     expected: Counter[str] = Counter()
@@ -59,7 +56,7 @@ def test_every_write_arrives_promptly_and_once_per_zone(layout: tuple[str, str],
     assert not sites.chunk_bytes.total()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_burst_and_a_large_value_cross_each_link_once() -> None:
     sites = without_repair(star(*SMALL))
     sites.write("a1", ["first"])
@@ -70,8 +67,7 @@ def test_a_burst_and_a_large_value_cross_each_link_once() -> None:
     assert [(sites.entries[zone], sites.chunk_bytes[zone] // 100_000) for zone in "hbc"] == [(601, 1)] * 3
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("delay_ms", [1, 75, 300])
+@cases("delay_ms", [1, 75, 300], quick=1, ci=2)
 def test_a_full_mesh_relays_nothing(delay_ms: int) -> None:
     sites = without_repair(Sites("a1 b1 c1", tuning=NO_PERIODIC_ROUNDS, delay_ms=delay_ms))
     for _ in range(5):
@@ -102,7 +98,7 @@ def test_a_slow_link_keeps_its_route_when_another_link_is_cut() -> None:
     assert sites.entries == Counter(h=10, b=10, c=10)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_direct_link_is_used_again_when_it_returns() -> None:
     sites = star(*SMALL, delay_ms=75)
     replicate(sites, "a1", 1_000)
@@ -112,7 +108,7 @@ def test_the_direct_link_is_used_again_when_it_returns() -> None:
     replicate(sites, "a1", 100)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("layout", "failed"), [(SEVERAL_NODES, "h1"), (TWO_HUBS, "h1"), (TWO_HUBS, "i1")])
 def test_another_hub_node_takes_over(layout: tuple[str, str], failed: str) -> None:
     sites = without_repair(star(*layout))
@@ -122,7 +118,7 @@ def test_another_hub_node_takes_over(layout: tuple[str, str], failed: str) -> No
     replicate(sites, "a1", 50)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("hub", ["h1", "i1"])
 def test_a_hub_that_loses_a_branch_is_replaced(hub: str) -> None:
     sites = star(*TWO_HUBS)
@@ -132,10 +128,9 @@ def test_a_hub_that_loses_a_branch_is_replaced(hub: str) -> None:
         replicate(sites, "a1", limit_ms)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("outage_ms", [5_000, long(60_000)])
+@pytest.mark.slow
+@cases("outage_ms", [5_000, slow(60_000)], ci=1)
 @pytest.mark.parametrize("branch", ["a1", "b1"])
-@pytest.mark.kinds("outage_ms")
 def test_relaying_resumes_after_an_outage(branch: str, outage_ms: int) -> None:
     sites = star(*SMALL)
     replicate(sites, "a1", 300)
@@ -148,17 +143,17 @@ def test_relaying_resumes_after_an_outage(branch: str, outage_ms: int) -> None:
     replicate(without_repair(sites), "a1", 300)
 
 
-@pytest.mark.sampled(1)
 @both_origins
-@pytest.mark.parametrize(
+@cases(
     ("hub", "branches"),
     [
         SMALL,
-        pytest.param(*SEVERAL_NODES, marks=pytest.mark.long),
-        pytest.param(*MANY, marks=[pytest.mark.long, pytest.mark.extended]),
-        pytest.param("n0", ",".join(f"n{i}" for i in range(1, 13)), marks=pytest.mark.long),
-        pytest.param("n0", "n1 n2 n3 n4 n5,n6 n7", marks=pytest.mark.long),
+        pytest.param(*SEVERAL_NODES, marks=pytest.mark.slow),
+        pytest.param(*MANY, marks=pytest.mark.nightly),
+        pytest.param("n0", ",".join(f"n{i}" for i in range(1, 13)), marks=pytest.mark.slow),
+        pytest.param("n0", "n1 n2 n3 n4 n5,n6 n7", marks=pytest.mark.slow),
     ],
+    quick=1,
 )
 def test_branches_never_suspect_each_other(hub: str, branches: str, was_mesh: bool) -> None:
     sites = star(hub, branches, was_mesh=was_mesh)
@@ -167,7 +162,7 @@ def test_branches_never_suspect_each_other(hub: str, branches: str, was_mesh: bo
     assert {(view.state, view.incarnation) for view in views} == {("alive", 0)}, "refuting raises it"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_branch_that_dies_is_still_declared_down() -> None:
     sites = star(*SMALL)
     sites.run(10_000)

@@ -5,6 +5,7 @@ import pytest
 from kvgossip.replica.writes.operations import Touch
 from tests.replica.gossip.zones.sites import Sites, numbered_keys
 from tests.replica.manual_replica import WALL_MS
+from tests.suites import cases
 
 NARROW_BYTES_PER_MS = 32
 IMPORT_BYTES = 300_000
@@ -20,9 +21,7 @@ def connect(route: str) -> Sites:
     return sites
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.kinds("size")
-@pytest.mark.parametrize("size", [300, 3_000, 30_000, 300_000])
+@cases("size", [300, 3_000, 30_000, 300_000], ci=1)
 @pytest.mark.parametrize("route", ["direct", "relayed"])
 def test_a_small_write_and_a_renewal_overtake_an_import_with_the_same_prefix(route: str, size: int) -> None:
     sites = connect(route)

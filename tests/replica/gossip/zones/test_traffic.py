@@ -5,14 +5,13 @@ import pytest
 from kvgossip.config import Profile, Tuning
 from tests.replica.gossip.zones.sites import DELAY_MS, Sites, numbered_keys
 from tests.replica.manual_replica import with_tuning
-from tests.suites import long
+from tests.suites import cases, slow
 
 TWO_ZONES = "a1 a2 a3 b1 b2 b3"
 THREE_ZONES = f"{TWO_ZONES} c1 c2 c3"
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("names", [TWO_ZONES, THREE_ZONES, "a1 b1 c1", "a1 a2 n1 n2"])
+@cases("names", [TWO_ZONES, THREE_ZONES, "a1 b1 c1", "a1 a2 n1 n2"], quick=1)
 def test_a_write_from_any_node_crosses_once_and_is_everywhere_after_one_hop(names: str) -> None:
     sites = Sites(names, tuning=with_tuning(exchange_interval_ms=600_000))
     for name in sites.nodes:
@@ -26,7 +25,7 @@ def test_a_write_from_any_node_crosses_once_and_is_everywhere_after_one_hop(name
     assert sites.entries == {z: 2 * sum(name[0] != z for name in sites.nodes) for z, *_ in sites.nodes}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_periodic_anti_entropy_adds_little_to_a_steady_stream_of_writes() -> None:
     sites = Sites(TWO_ZONES)
     for number in range(300):
@@ -36,14 +35,14 @@ def test_periodic_anti_entropy_adds_little_to_a_steady_stream_of_writes() -> Non
     assert 300 <= sites.entries.total() <= 330
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("names", "partition_ms", "profile"),
     [
         (TWO_ZONES, 4_000, Profile.LAN),
         (TWO_ZONES, 12_000, Profile.LAN),
         (TWO_ZONES, 20_000, Profile.WAN),
-        long(THREE_ZONES, 30_000, Profile.LAN),
+        slow(THREE_ZONES, 30_000, Profile.LAN),
     ],
 )
 def test_writes_made_during_a_partition_cross_once(names: str, partition_ms: int, profile: Profile) -> None:
@@ -60,7 +59,7 @@ def test_writes_made_during_a_partition_cross_once(names: str, partition_ms: int
     assert all(missing_count <= count <= 1.1 * missing_count for count in sites.entries.values())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_periodic_rounds_do_not_repeat_a_long_heal() -> None:
     sites = Sites(TWO_ZONES, tuning=with_tuning(exchange_interval_ms=2_000), bytes_per_ms=125)
     sites.isolate_zones()
@@ -72,7 +71,7 @@ def test_periodic_rounds_do_not_repeat_a_long_heal() -> None:
     assert 400 <= sites.entries["b"] <= 440
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_periodic_rounds_do_not_repeat_a_backlog_of_writes() -> None:
     sites = Sites(TWO_ZONES, tuning=with_tuning(exchange_interval_ms=2_000), bytes_per_ms=125)
     sites.write("a2", numbered_keys("k", 400), size=3_000)
@@ -81,8 +80,8 @@ def test_periodic_rounds_do_not_repeat_a_backlog_of_writes() -> None:
     assert 400 <= sites.entries["b"] <= 440
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("size", "bytes_per_ms"), [(5_000, 125), (30_000, 125), (30_000, 1_250)])
+@pytest.mark.slow
+@cases(("size", "bytes_per_ms"), [(5_000, 125), (30_000, 125), (30_000, 1_250)], ci=2)
 def test_medium_values_cross_once_and_small_writes_overtake_them(size: int, bytes_per_ms: int) -> None:
     sites = Sites("a1 b1", tuning=with_tuning(exchange_interval_ms=2_000), bytes_per_ms=bytes_per_ms)
     count = 6_000 * bytes_per_ms // size
@@ -95,7 +94,7 @@ def test_medium_values_cross_once_and_small_writes_overtake_them(size: int, byte
     assert sites.entries["b"] <= 1.1 * count + 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_large_values_cross_once_and_small_writes_overtake_them() -> None:
     sites = Sites(TWO_ZONES, tuning=with_tuning(exchange_interval_ms=2_000), bytes_per_ms=125)
     sites.write("a2", numbered_keys("large", 4), size=400_000)
@@ -106,7 +105,7 @@ def test_large_values_cross_once_and_small_writes_overtake_them() -> None:
     assert 4 * 400_000 <= sites.chunk_bytes["b"] <= 4 * 440_000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new", "pause_ms"), [("a1 a2 a3", "b3 b2 b1", 0), ("a1 a2 b1 b2", "c3 c2 c1", 1_000)]
 )
@@ -122,7 +121,7 @@ def test_the_nodes_of_a_new_zone_share_one_copy(old: str, new: str, pause_ms: in
     assert 200 <= sites.entries[new[0]] <= 220
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_new_node_copies_from_its_own_zone_although_its_seed_is_in_another() -> None:
     sites = Sites("a1 a2 b1 b2")
     sites.write("a1", numbered_keys("k", 200))
@@ -133,7 +132,7 @@ def test_a_new_node_copies_from_its_own_zone_although_its_seed_is_in_another() -
     assert sites.entries["b"] == 200
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_gateway_that_was_away_catches_up_from_its_own_zone() -> None:
     sites = Sites("a1 a2 b1 b2")
     stopped = sites.stop("b1")
@@ -146,8 +145,7 @@ def test_a_gateway_that_was_away_catches_up_from_its_own_zone() -> None:
     assert sites.entries["b"] == 200
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("names", ["n1 n2 n3", "a1 a2 a3"])
+@cases("names", ["n1 n2 n3", "a1 a2 a3"], quick=1)
 def test_a_cluster_with_one_zone_has_no_gateway(names: str) -> None:
     sites = Sites(names)
     sites.write(names[:2], numbered_keys("k", 10))
@@ -157,7 +155,7 @@ def test_a_cluster_with_one_zone_has_no_gateway(names: str) -> None:
     assert not sites.messages["GatewayAsk"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("hot_bytes", "other_bytes"), [(5_000, 100), (300_000, 100_000)])
 def test_a_value_that_is_overwritten_while_it_crosses_delays_no_other_write(
     hot_bytes: int, other_bytes: int

@@ -21,7 +21,7 @@ def leader_and_far_zone(sites):
     return leader, "b" if leader[0] == "a" else "a"
 
 
-@pytest.mark.parametrize("size", [4, pytest.param(8, marks=pytest.mark.long)])
+@pytest.mark.parametrize("size", [4, pytest.param(8, marks=pytest.mark.slow)])
 def test_a_round_sends_the_same_messages_to_a_zone_of_any_size(size):
     sites, crossed = two_zones(size, tuning=TUNING), []
     sites.drops = lambda sender, receiver, name: crossed.append(name) if sender[0] != receiver[0] else False
@@ -30,7 +30,7 @@ def test_a_round_sends_the_same_messages_to_a_zone_of_any_size(size):
     assert [crossed.count(name) for name in GC_MESSAGES] == [1, 2, 1, 2, 1]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["ClockTold", "HorizonCovered"])
 def test_a_far_inner_member_that_does_not_respond_blocks_the_round(lost):
     sites = two_zones(5, tuning=TUNING)
@@ -47,7 +47,7 @@ def test_a_far_inner_member_that_does_not_respond_blocks_the_round(lost):
     sites.wait(lambda: not sites.holders(KEY), 10_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_round_fetches_a_write_that_only_a_far_inner_member_has():
     sites = two_zones(5, tuning=with_tuning(frontier_interval_ms=6_000, exchange_interval_ms=600_000))
     leader, zone = leader_and_far_zone(sites)
@@ -59,7 +59,7 @@ def test_a_round_fetches_a_write_that_only_a_far_inner_member_has():
     assert sites.holders(key) == set(sites.nodes)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_overdue_tombstones_are_collected_while_failures_overlap():
     """Some member is always down, so only a partial round can collect, and it needs contact with the rest."""
     tuning = with_tuning(frontier_interval_ms=24_000, forget_after_ms=60_000)

@@ -46,7 +46,7 @@ def test_a_large_value_of_an_inner_node_is_pushed_across(size):
     assert sites.entries["b"] + sites.chunk_bytes["b"] // size == 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_standby_becomes_a_bridge_when_only_the_border_loses_its_uplink():
     sites = two_zones()
     sites.partition("a1 a2 a3", names("b", 6))
@@ -88,7 +88,7 @@ def test_the_role_is_no_event_and_survives_a_change_of_tags():
     replicate(sites, "a4", 150)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("dead", ["a1", "a1 a2 a3", names("a", 6), "a1 a2 a3 b1 b2 b3"])
 def test_writes_cross_within_three_seconds_when_a_border_dies(dead):
     sites = two_zones(7)
@@ -104,7 +104,7 @@ def test_writes_cross_within_three_seconds_when_a_border_dies(dead):
     replicate(sites, "a7", 150)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_border_that_is_stopped_does_not_take_its_zone_along():
     sites = two_zones()
     for name in ("a1", "a2", "a3"):
@@ -119,7 +119,7 @@ def test_a_border_that_is_stopped_does_not_take_its_zone_along():
     replicate(sites, "b6", 150)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_partition_is_one_fact_about_a_zone():
     sites = two_zones()
     sites.isolate_zones()
@@ -140,7 +140,7 @@ def test_a_partition_is_one_fact_about_a_zone():
     assert border(sites) == BORDERS
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_death_of_an_inner_node_is_known_in_other_zones():
     sites = two_zones()
     sites.stop("a6")
@@ -148,7 +148,7 @@ def test_the_death_of_an_inner_node_is_known_in_other_zones():
     assert reported(sites, "b6", "member-down") == {"a6"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_restarts_while_cut_off_remembers_since_when():
     sites = two_zones(5)
     far = replica_id(sites, "b5")
@@ -163,7 +163,7 @@ def test_a_node_that_restarts_while_cut_off_remembers_since_when():
     assert views(sites, "a5")["b5"].incarnation == 0, "nobody was told that it is down"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_only_the_larger_side_forgets_a_lost_site_and_it_rejoins():
     sites = start(f"{names('a', 6)} {names('b', 4)}", tuning=with_tuning(forget_after_ms=40_000))
     sites.isolate_zones()
@@ -174,7 +174,7 @@ def test_only_the_larger_side_forgets_a_lost_site_and_it_rejoins():
     sites.wait(lambda: sites.are_all_alive() and sites.have_converged(), 30_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("link", "was_mesh"), [("a5 b4", True), ("a5 b4", False), ("a5 b2", True), ("a2 b3", False)]
 )
@@ -199,7 +199,7 @@ def test_one_link_between_two_zones_is_enough(link, was_mesh):
     sites.wait(lambda: border(sites) == BORDERS, 60_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_inner_node_that_loses_its_zone_turns_to_the_others():
     sites = two_zones(7)
     sites.partition("a7", names("a", 6))
@@ -208,7 +208,7 @@ def test_an_inner_node_that_loses_its_zone_turns_to_the_others():
     assert "a7" in border(sites)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_far_inner_member_is_not_replaced_by_a_namesake_during_a_partition():
     """Two sites name their nodes from one template. No frame of the far namesake shows that it still runs."""
     sites = start(f"{names('a', 5)} b1 b2 b3")

@@ -9,7 +9,7 @@ from kvgossip.wire import codec, messages
 from kvgossip.wire.handling import Lane
 from tests.replica.manual_replica import kv
 from tests.replica.membership.border.zones import names, replicate, request, start, two_zones, write_copies
-from tests.suites import long
+from tests.suites import slow
 
 SMALL = ("h1", "a1,b1,c1,d1")
 LARGE = (names("h", 5), f"{names('a', 5)},{names('b', 4)}")
@@ -42,12 +42,12 @@ def test_an_inner_node_reaches_all_members_without_a_link_of_its_own():
     assert not {"a4", "a5", "b4", "b5"} & set().union(*sites.crossed)
 
 
-@pytest.mark.parametrize(("layout", "name"), [(SMALL, "a1"), long(LARGE, "a5"), long(LARGE, "a2")])
+@pytest.mark.parametrize(("layout", "name"), [(SMALL, "a1"), slow(LARGE, "a5"), slow(LARGE, "a2")])
 def test_quorums_and_checks_work_at_a_branch(layout, name):
     assert_all_respond(star(*layout), name)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_write_at_a_large_branch_crosses_its_uplink_once():
     sites = star("h1", f"{names('a', 5)},b1,c1,d1")
     for _ in range(3):
@@ -55,7 +55,7 @@ def test_a_write_at_a_large_branch_crosses_its_uplink_once():
     assert +sites.entries == {"h": 3, "b": 3, "c": 3, "d": 3}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_detour_ends_when_the_direct_link_returns():
     sites = star(*SMALL)
     assert sites["a1"].replica.peers.routes.is_forwarded(sites["b1"].address)
@@ -66,7 +66,7 @@ def test_a_detour_ends_when_the_direct_link_returns():
     assert "Via" not in sites.messages
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_requests_take_another_hub_node_when_one_dies():
     sites = star("h1 h2", "a1,b1,c1")
     for name in ("h1", "h2"):

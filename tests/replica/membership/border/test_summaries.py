@@ -12,7 +12,7 @@ def table(sites, name):
     return sites[name].replica.peers.membership.table
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_inner_node_learns_that_a_majority_has_been_running():
     sites = two_zones()
     since_ms = sites.ms
@@ -25,7 +25,7 @@ def test_an_inner_node_learns_that_a_majority_has_been_running():
         assert not table(sites, "a6").has_running_majority(since_ms)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_member_that_is_not_probed_has_no_suspicion_level():
     sites = two_zones()
     sites.run(30_000)
@@ -33,7 +33,7 @@ def test_a_member_that_is_not_probed_has_no_suspicion_level():
     assert {(each.state, each.phi) for each in far} == {("alive", 0.0)}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_border_does_not_vouch_for_neighbors_that_died_in_a_restart():
     """Six of thirteen members run, and the rows on their disks say that all do."""
     sites = start(f"{names('a', 3)} {names('b', 9)} c1", tuning=with_tuning(suspicion_mult=60))
@@ -46,7 +46,7 @@ def test_a_border_does_not_vouch_for_neighbors_that_died_in_a_restart():
     assert table(sites, "a1").has_live_majority
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "wrong", [names("a", 5), "a1 a2 a3 b1 b2 b3", "a3 a4 a5 b7"], ids=["a zone", "the borders", "inner nodes"]
 )
@@ -63,7 +63,7 @@ def test_a_minority_of_wrong_clocks_is_corrected_wherever_it_is(wrong):
             )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_loads_of_far_inner_members_arrive_and_are_added_up():
     sites = two_zones()
     for memory_bytes in (1_000, 5_000):
@@ -74,7 +74,7 @@ def test_the_loads_of_far_inner_members_arrive_and_are_added_up():
         assert (total.count, total.sum) == (12, 12 * memory_bytes)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_changes_that_gossip_has_missed_cross_by_a_comparison_of_tables():
     sites = two_zones(tuning=with_tuning(news_bytes_max=1))
     sites.drops = lambda sender, receiver, name: name == "MemberNews" and sender[0] != receiver[0]

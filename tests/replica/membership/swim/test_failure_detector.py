@@ -126,7 +126,7 @@ def test_a_round_trip_is_measured_by_the_targets_own_ack_only() -> None:
 # -- target selection
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_each_member_is_probed_within_two_passes_and_none_more_than_its_share() -> None:
     nodes = connected_nodes(*range(1, 21))
     node = nodes[0]
@@ -155,7 +155,7 @@ def test_overdue_member_is_probed_first() -> None:
     ] == [17]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_only_a_few_nodes_prioritize_a_suspect() -> None:
     """On average 8 of 100 nodes do, so that the suspect is not flooded with pings."""
     prioritized_count = 0
@@ -308,7 +308,7 @@ def test_in_a_large_cluster_a_member_that_was_never_heard_is_probed_several_time
     assert probed == [*node.table.suspects] * probe_count
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_newcomer_grace_is_granted_once_per_minute() -> None:
     node = SwimNode(1)
     for number in range(2, 200):

@@ -19,6 +19,7 @@ from kvgossip.replica.membership.swim.dissemination import QUEUED_MEMBERS_MAX
 from kvgossip.wire import codec, messages
 from tests.simulation.swim.cluster import MemberCluster
 from tests.simulation.swim.node import MemberNode
+from tests.suites import cases
 
 REFUTED_MS = 1_000
 """The time in which a refutation reaches all members on a healthy network."""
@@ -83,7 +84,7 @@ def test_false_left_claim_is_refuted_promptly(state: MemberState) -> None:
     scenario.check()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_repeated_false_claims_are_each_refuted() -> None:
     scenario = ByzantineCluster()
     for incarnation in range(20):
@@ -118,10 +119,7 @@ def test_out_of_range_incarnation_fails_to_decode() -> None:
             codec.decode(codec.encode(claim(scenario.victim, MemberState.DOWN, incarnation=incarnation)))
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
-    "state", [MemberState.ALIVE, MemberState.SUSPECT, MemberState.DOWN, MemberState.LEFT]
-)
+@cases("state", [MemberState.ALIVE, MemberState.SUSPECT, MemberState.DOWN, MemberState.LEFT], quick=1)
 def test_claim_with_the_maximum_incarnation_does_not_remove_a_live_node(state: MemberState) -> None:
     """The victim cannot outrank it, so it reports a clone. The replica then takes a new identity."""
     scenario = ByzantineCluster()
@@ -146,7 +144,7 @@ def test_forged_later_generation_triggers_clone_detection() -> None:
     scenario.cluster.check()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_fake_members_cause_little_traffic_to_a_third_party() -> None:
     """Fifty fake members share the address of a third party.
 
@@ -187,7 +185,7 @@ def fake_members(scenario: ByzantineCluster, first: int, count: int) -> messages
     return messages.MemberNews(tuple(records), ())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_flood_of_fake_members_fills_a_bounded_table_and_evicts_no_real_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -219,7 +217,7 @@ def test_flood_of_fake_members_fills_a_bounded_table_and_evicts_no_real_one(
     assert sent <= 2_000, f"{sent:.0f} bytes/s a node although nothing happens"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_hundred_thousand_invented_members_cost_one_node_a_bounded_amount_of_memory() -> None:
     scenario = ByzantineCluster()
     membership = scenario.victim.membership
@@ -247,7 +245,7 @@ def test_a_forged_record_of_a_live_node_that_moves_it_elsewhere_is_corrected() -
     scenario.check()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_pings_on_behalf_of_a_faulty_member_are_bounded() -> None:
     """Each ping-req causes one ping to a member, and requests beyond the limit are dropped."""
     scenario = ByzantineCluster()

@@ -292,7 +292,7 @@ def rows_of(driver: TableDriver) -> set[tuple[object, ...]]:
     return {(x.replica, x.version, row_claim) for x, row_claim in (*peers, own)}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @LAWS
 @given(st.lists(any_update, max_size=8), st.lists(any_update, max_size=8))
 def test_fingerprints_are_equal_exactly_where_tables_agree(
@@ -303,7 +303,7 @@ def test_fingerprints_are_equal_exactly_where_tables_agree(
     assert (left.table.fingerprint == right.table.fingerprint) == (rows_of(left) == rows_of(right))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @LAWS
 @given(st.lists(any_update, max_size=8), st.randoms(use_true_random=False))
 def test_merging_updates_is_commutative_and_idempotent(

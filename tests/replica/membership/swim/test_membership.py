@@ -150,7 +150,7 @@ def test_a_member_that_only_one_node_cannot_hear_stays_alive() -> None:
         assert not [kind for kind, _ in node.changes() if kind in ("down", "suspect")]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_half_of_the_cluster_is_alive_a_few_messages_after_the_heal() -> None:
     nodes = connected_nodes(*range(1, 9))
     halves = {node.replica: node.replica <= 4 for node in nodes}

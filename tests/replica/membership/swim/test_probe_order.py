@@ -71,7 +71,7 @@ def test_down_successor_is_skipped() -> None:
     assert Counter(prober.probe(60, dead=(2,)))[ReplicaId(3)] >= 30
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_other_zones_get_their_share_of_the_probes_and_each_member_a_turn() -> None:
     zones = ["a"] * 4 + ["b"] * 10 + ["c"] * 10
     members = [member(number, zone) for number, zone in enumerate(zones, 1)]

@@ -42,7 +42,7 @@ def cluster_after_replacement(name: str = "n3") -> list[SwimNode]:
     return [node1, node2, new]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_replaced_member_is_down_at_first_and_then_permanently_forgotten() -> None:
     nodes = cluster_after_replacement()
     run(nodes, 0, WAIT_MS - 1_000)
@@ -174,7 +174,7 @@ def test_a_successor_that_hears_of_its_predecessor_forgets_it(state: object) -> 
     assert new.known_ids() == {1}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_forgotten_member_can_still_rejoin() -> None:
     nodes = cluster_after_replacement()
     run(nodes, 0, WAIT_MS + 5_000)

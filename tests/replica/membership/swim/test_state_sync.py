@@ -67,8 +67,8 @@ def largest_member(number: int, letter: str = "x") -> Member:
 # -- bounds --------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("letter", [pytest.param("x", marks=pytest.mark.extended), "🜚"])
+@pytest.mark.slow
+@pytest.mark.parametrize("letter", [pytest.param("x", marks=pytest.mark.nightly), "🜚"])
 def test_no_message_exceeds_its_bound_with_2000_members_with_the_longest_records(letter: str) -> None:
     """``SwimNode`` checks the size of every message."""
     members = [largest_member(number, letter) for number in range(2_000)]
@@ -156,7 +156,7 @@ def test_partial_digests_include_the_local_node_and_recent_changes() -> None:
     assert len(set.union(*mentioned)) > 800, "the rest is random: all come in their turn"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_joiner_of_a_cluster_of_1000_learns_all_in_bounded_messages() -> None:
     seed = SwimNode(1, *[member(i) for i in range(2, 1_001)])
     joiner = SwimNode(5_000)
