@@ -34,7 +34,7 @@ from typing import NamedTuple
 
 import pytest
 
-DEFAULT_TESTS = ["tests/replica", "tests/replica"]
+DEFAULT_TESTS = ["tests/replica"]
 MEMORY_BYTES_MAX = 4 << 30
 """Without an operand, a loop may never end. This limit and the next two turn that into a failed test."""
 SLOWDOWN_MAX = 5

@@ -20,7 +20,7 @@ class Scenario(NamedTuple):
     """The steps that lead to the first state, named as in the report of a violation."""
     steps: tuple[str, ...]
     depths: tuple[int, int, int]
-    """For the quick, the long and the extended suite."""
+    """For the quick, the slow and the nightly tier."""
     last_steps: tuple[str, ...] = ()
     """If given, every history ends with one of these, which does not count toward the depth."""
     clusters: tuple[int, int, int] = (0, 0, 0)

@@ -298,7 +298,7 @@ def machine() -> Machine:
     [
         pytest.param(0, id="quick"),
         pytest.param(1, id="long", marks=pytest.mark.slow),
-        pytest.param(2, id="extended", marks=pytest.mark.nightly),
+        pytest.param(2, id="nightly", marks=pytest.mark.nightly),
     ],
 )
 def test_no_history_breaks_a_promise(machine: Machine, name: str, suite: int) -> None:
