@@ -16,7 +16,7 @@ from kvgossip.service.errors import OperationError
 
 GRACE_S = 1.0
 ACCESS_PROBLEMS = frozenset(
-    {Problem.UNKNOWN_ACCOUNT, Problem.TOO_MANY_GUESSES, Problem.UNKNOWN_HOST, Problem.MISSING_PERMISSION}
+    {Problem.UNKNOWN_ACCOUNT, Problem.TOO_MANY_GUESSES, Problem.UNKNOWN_HOST, Problem.MISSING_RIGHT}
 )
 """Problems that reject a request before its body is read."""
 _REFUSAL_PROBLEMS = {

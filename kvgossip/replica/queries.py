@@ -143,6 +143,10 @@ class ReplicaQueries:
 
     # -- membership
 
+    @property
+    def cluster_id(self) -> bytes:
+        return self.peers.local_cluster.identity.id
+
     def members(self, now: Now) -> list[MemberStatus]:
         """Return the status of this node, followed by the other members sorted by name."""
         local, *others = member_statuses(self.peers.membership, now)

@@ -17,7 +17,7 @@ CHUNK_BYTES = 64 << 10
 _ERROR_PREFIXES = {
     Reason.UNKNOWN_ACCOUNT: "WRONGPASS",
     Reason.TOO_MANY_GUESSES: "WRONGPASS",
-    Reason.MISSING_PERMISSION: "NOPERM this account lacks the permission:",
+    Reason.MISSING_RIGHT: "NOPERM this account lacks the permission:",
     Reason.NOT_READY: "LOADING",
     Reason.BEHIND: "LOADING",
     Reason.INCOMPLETE: "TRYAGAIN",  # on LOADING, clients may resend a whole pipeline, including its writes

@@ -167,7 +167,7 @@ class Permit:
         if not authenticator.is_valid(account):
             self._revoked = (Reason.UNKNOWN_ACCOUNT, "the account or its credential was revoked")
         elif lost & self._in_use:
-            self._revoked = (Reason.MISSING_PERMISSION, str(min(lost & self._in_use)))
+            self._revoked = (Reason.MISSING_RIGHT, str(min(lost & self._in_use)))
         else:
             if self._on_changed is not None:
                 self._on_changed()
@@ -261,4 +261,4 @@ def _readable_prefixes(permissions: Permissions, prefix: bytes) -> list[bytes]:
 
 def _permission_error(permission: Permission) -> OperationError:
     """Build the error for a missing permission. Its detail is the line to add to the account."""
-    return OperationError(Reason.MISSING_PERMISSION, str(permission))
+    return OperationError(Reason.MISSING_RIGHT, str(permission))

@@ -74,7 +74,7 @@ async def _make_change(
 async def _apply(node: Node, change: AccountChange, author: str, origin: WriteOrigin | None) -> ChangeId:
     """Store a grant. Enforce a revocation at once, and start to store it."""
     rows = node.accounts.rows
-    body = rows.body_for(change, author, node.replica.peers.local_cluster.identity.id)
+    body = rows.body_for(change, author, node.replica.cluster_id)
     caller, write = Caller(node, origin=origin), write_of(body)
     if not change.is_revocation:
         rejection = (

@@ -6,9 +6,9 @@ therefore rejected if their headers show another origin:
 
 * The browser sets ``Sec-Fetch-Site``, but only over TLS and to loopback. The accepted values are
   ``same-origin`` and ``none``, which means that no page was involved.
-* Without that header, ``WebOrigin`` must match the host that the request was sent to.
+* Without that header, ``Origin`` must match the host that the request was sent to.
 * A page can become same-origin by pointing its own name at this machine (DNS rebinding). If there is an
-  ``WebOrigin``, the ``Host`` must therefore be an IP address, a name that nobody can register, such as
+  ``Origin``, the ``Host`` must therefore be an IP address, a name that nobody can register, such as
   ``localhost``, or the host of an allowed origin.
 
 Pages cannot forge these headers. Non-browser clients send neither, so they always pass. Reads pass too,

@@ -63,7 +63,7 @@ class PolicyTable(Component):
             entry = self._rows.put(row, None if body is None else Value(body), now)
         if entry is None:  # ``put`` found no later timestamp to write with
             return Rejected(
-                RejectReason.TIMESTAMPS_EXHAUSTED, "the key has the highest possible timestamp (year 3000)"
+                RejectReason.STAMPS_EXHAUSTED, "the key has the highest possible timestamp (year 3000)"
             )
         return Written(entry.dot, entry.timestamp, etag="", created=row.value is None, context=None)
 

@@ -56,7 +56,7 @@ class RejectReason(Enum):
     """The node accepts no writes until it restarts, as after a commit with an unknown outcome."""
     OVERLOADED = "overloaded"
     """Too many bytes are already waiting for the disk."""
-    TIMESTAMPS_EXHAUSTED = "stamps-exhausted"
+    STAMPS_EXHAUSTED = "stamps-exhausted"
     """The entry already has the highest possible HLC timestamp, so no write can supersede it."""
     PRECONDITION_FAILED = "precondition-failed"
     NOT_A_NUMBER = "not-a-number"

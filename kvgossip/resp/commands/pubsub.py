@@ -68,7 +68,7 @@ def check_publishable(keyspace: Keyspace, channel: bytes, payload: bytes) -> Non
         raise CommandError(f"ERR only the server may publish on Sentinel's channel {channel.decode()}")
     if not keyspace.caller.permit.permissions.may_write(channel):
         missing = Permission(Action.WRITE, channel.decode("utf-8", "replace"))
-        raise OperationError(Reason.MISSING_PERMISSION, str(missing))
+        raise OperationError(Reason.MISSING_RIGHT, str(missing))
 
 
 async def _subscribe(kind: TopicKind, client: RedisClient, *names: bytes) -> Reply:

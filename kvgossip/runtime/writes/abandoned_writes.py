@@ -80,7 +80,7 @@ class Hold(NamedTuple):
 
 
 class WriteSource(Protocol):
-    """The client of a queued write: an ``WriteOrigin``, or a ``CoroutineOrigin`` in this process."""
+    """The client of a queued write: a ``WriteOrigin``, or a ``CoroutineOrigin`` in this process."""
 
     is_delayed: bool
     """False if its writes need no check, unless the queue holds them."""

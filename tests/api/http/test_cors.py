@@ -158,7 +158,7 @@ def test_cors_lists_cover_all_api_methods_and_headers() -> None:
 
 
 def test_no_cors_headers_without_allowed_origins() -> None:
-    assert cors_headers(CIMultiDict(WebOrigin=APP), frozenset()) == {}
+    assert cors_headers(CIMultiDict(Origin=APP), frozenset()) == {}
 
 
 # -- against a running node
@@ -206,7 +206,7 @@ def test_cross_origin_request_has_no_side_effects(strict: RunningServer, headers
 
 
 def test_dns_rebinding_write_stores_nothing(strict: RunningServer) -> None:
-    response = strict.put("/v1/kv/rebound", b"x", Host="evil.example", WebOrigin=EVIL)
+    response = strict.put("/v1/kv/rebound", b"x", Host="evil.example", Origin=EVIL)
     assert (response.status, response.problem) == (403, "foreign-page")
     assert strict.get("/v1/kv/rebound").status == 404
 
@@ -293,8 +293,8 @@ def test_responses_vary_by_origin(open_to_app: RunningServer) -> None:
 
 def test_allowed_origin_can_write_through_proxy(open_to_app: RunningServer) -> None:
     for host in ("app.example", "127.0.0.1", "kvgossip:7700"):
-        assert open_to_app.put("/v1/kv/proxied", b"x", Host=host, WebOrigin=APP).status in (201, 204)
-    response = open_to_app.put("/v1/kv/proxied", b"x", WebOrigin=EVIL)
+        assert open_to_app.put("/v1/kv/proxied", b"x", Host=host, Origin=APP).status in (201, 204)
+    response = open_to_app.put("/v1/kv/proxied", b"x", Origin=EVIL)
     assert (response.status, response.problem) == (403, "foreign-page")
     assert json.loads(response.body)["detail"].endswith(f"--allow-origin {EVIL}")
 

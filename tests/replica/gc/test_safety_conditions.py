@@ -68,8 +68,8 @@ for_each_condition = pytest.mark.parametrize(
         mutant_without(
             "an expiry row is collected one horizon after its elements",
             "model/gc/horizon.py",
-            "entry.expiry.at_ms <= self.cleared_ms and entry.stamp < stamp_at(self.cleared_ms)\n",
-            "entry.expiry.at_ms <= self.expired_ms and entry.stamp < stamp_at(self.expired_ms)\n",
+            "entry.expiry.at_ms <= self.cleared_ms and entry.timestamp < timestamp_at(self.cleared_ms)\n",
+            "entry.expiry.at_ms <= self.expired_ms and entry.timestamp < timestamp_at(self.expired_ms)\n",
             f"{COLLECTOR_TEST}expiry_row_stays_until_all_members_have_removed_the_elements",
         ),
         mutant_without(

@@ -34,7 +34,7 @@ def add_in_old_format(pair, node, increment, owner, ttl_ms):
     """Increment and set the TTL. The row is converted before the commit, so that no history is gossiped."""
     node.replica.write([increment, Touch(owner, pair.wall_ms(node) + ttl_ms)], pair.now(node))
     stage_in_old_format(node.replica, owner)
-    pair.perform(node)
+    node.perform_effects()
 
 
 def pair_with_old_row(owner, key):

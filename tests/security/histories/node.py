@@ -99,12 +99,13 @@ class Response(NamedTuple):
 class Node:
     """The public methods up to ``view`` are the inputs. The others are called by the product."""
 
-    is_ready, is_bootstrapping = True, False
+    is_ready, is_unready = True, False
     abandoned_writes = SimpleNamespace(is_settling=False)
 
     def __init__(self, machine: Machine) -> None:
         self._machine, self._modules = machine, machine.product.modules
-        self.replica = self
+        self.replica = self.admission = self.bootstrap = self.local_member = self
+        self.rows = self.convergence_checks = self
         self._peers: list[SimpleNamespace] = []
         self._links: list[Link] = []
         self._sent: list[tuple[int, object]] = []
@@ -355,8 +356,10 @@ class Node:
     is_incomplete = property(lambda self: self._phase in ("copying", "restoring"))
     why_incomplete = property(lambda self: "is incomplete" if self.is_incomplete else None)
     bootstrap_remedy = None
-    outdated_peers = SimpleNamespace(report=lambda now_ms: [])
-    disk_problem = property(lambda self: _DISK_PROBLEMS[self._disk])
+    peers = SimpleNamespace(
+        cluster_check=SimpleNamespace(outdated_peers=SimpleNamespace(report=lambda _: []))
+    )
+    health_problem = property(lambda self: _DISK_PROBLEMS[self._disk])
 
     def now(self) -> SimpleNamespace:
         return SimpleNamespace(monotonic_ms=0)

@@ -110,10 +110,7 @@ async def _start(nodes: Sequence[SimulatedNode], first: SimulatedNode, progress:
         node.start()
     for index, node in enumerate(nodes):
         progress.advance(index / len(nodes))
-        while (
-            node.replica.bootstrap.is_unready
-            or node.replica.peers.local_cluster.identity.id != first.replica.peers.local_cluster.identity.id
-        ):
+        while node.replica.bootstrap.is_unready or node.replica.cluster_id != first.replica.cluster_id:
             if now_s() > READY_TIMEOUT_S:
                 raise CommandError(f"the nodes were not ready within {READY_TIMEOUT_S:.0f} s")
             await asyncio.sleep(POLL_S)

@@ -119,7 +119,7 @@ class KeyState:
     def _check_limits(self, event: WriteEvent, data: bytes) -> Rejected | None:
         if event.timestamp > TIMESTAMP_MAX:
             detail = "the entry has the highest possible timestamp (year 3000)"
-            return Rejected(RejectReason.TIMESTAMPS_EXHAUSTED, detail)
+            return Rejected(RejectReason.STAMPS_EXHAUSTED, detail)
         # Merges can push an entry over the size limit. It stays writable as long as it does not grow.
         old_size = len(self._old_data or b"")
         if len(data) > ENTRY_BYTES_MAX and len(data) > old_size:

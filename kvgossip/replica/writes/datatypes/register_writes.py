@@ -78,7 +78,7 @@ def stage_register_write(
     timestamp = group_commit.hlc.next(now, above=old_timestamp)
     if timestamp > TIMESTAMP_MAX:
         detail = "the entry has the highest possible timestamp (year 3000)"
-        return Rejected(RejectReason.TIMESTAMPS_EXHAUSTED, detail, context)
+        return Rejected(RejectReason.STAMPS_EXHAUSTED, detail, context)
 
     entry: Entry
     if key[0] == _KV:

@@ -140,7 +140,7 @@ def _plan_write(
         timestamp = Timestamp(timestamp + 1)
     if timestamp > TIMESTAMP_MAX:
         return Rejected(
-            RejectReason.TIMESTAMPS_EXHAUSTED, "the expiry has the highest possible timestamp (year 3000)"
+            RejectReason.STAMPS_EXHAUSTED, "the expiry has the highest possible timestamp (year 3000)"
         )
     new = next_expiry(old, dot, timestamp, at_ms, wall_ms=now.wall_ms)
     return _ExpiryWrite(collection, dot, timestamp, old, new)
