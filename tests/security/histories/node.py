@@ -355,7 +355,7 @@ class Node:
     is_restoring = property(lambda self: self._phase == "restoring")
     is_incomplete = property(lambda self: self._phase in ("copying", "restoring"))
     why_incomplete = property(lambda self: "is incomplete" if self.is_incomplete else None)
-    bootstrap_remedy = None
+    remedy = None
     peers = SimpleNamespace(
         cluster_check=SimpleNamespace(outdated_peers=SimpleNamespace(report=lambda _: []))
     )
