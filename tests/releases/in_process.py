@@ -2,16 +2,17 @@
 
 import importlib
 import sys
+from pathlib import Path
 from types import ModuleType
 
 from tests.releases.nodes import Code
 
 
 class Version:
-    """``manual_replica``, imported against one version of the package."""
+    """One version of the package, with the module ``harness`` of the tests that were written for it."""
 
-    def __init__(self, code: Code) -> None:
-        self.harness = self._import(code)
+    def __init__(self, code: Code, harness: str, tests_parent: Path) -> None:
+        self.harness = _import_apart(code, harness, tests_parent)
 
     def node(self, name: str, **options):
         return self.harness.ManualReplica(name, seeds=["unresolved"], **options)
@@ -25,19 +26,18 @@ class Version:
             node.replica.handle_connected(seed, node.now)
         node.pump()
 
-    @staticmethod
-    def _import(code: Code) -> ModuleType:
-        def is_affected(name: str) -> bool:
-            return name.partition(".")[0] == "kvgossip" or name == "tests.replica.manual_replica"
 
-        saved = {name: sys.modules.pop(name) for name in list(sys.modules) if is_affected(name)}
-        sys.path.insert(0, str(code.directory))
-        try:
-            assert importlib.import_module("kvgossip").__file__.startswith(str(code.directory))
-            return importlib.import_module("tests.replica.manual_replica")
-        finally:
-            del sys.path[0]
-            for name in [name for name in sys.modules if is_affected(name)]:
-                del sys.modules[name]
-            sys.modules.update(saved)
-            vars(sys.modules["tests.replica"]).pop("manual_replica", None)
+def _import_apart(code: Code, module: str, tests_parent: Path) -> ModuleType:
+    def take_modules() -> dict[str, ModuleType]:
+        names = [name for name in sys.modules if name.partition(".")[0] in ("kvgossip", "tests")]
+        return {name: sys.modules.pop(name) for name in names}
+
+    saved = take_modules()
+    sys.path[:0] = str(code.directory), str(tests_parent)
+    try:
+        assert importlib.import_module("kvgossip").__file__.startswith(str(code.directory))
+        return importlib.import_module(module)
+    finally:
+        del sys.path[:2]
+        take_modules()
+        sys.modules.update(saved)

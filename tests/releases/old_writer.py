@@ -2,6 +2,7 @@
 
     old_writer.py DIRECTORY SEED
 
+It uses that release's names, and its ``tests/store``, which must be in ``DIRECTORY``.
 Each image ``N`` comes with a file ``N.rows``, the pickled rows and metadata that the release itself reads.
 """
 
@@ -14,9 +15,9 @@ from kvgossip.store.rocks import limits
 from kvgossip.store.rocks.store import RocksStore
 
 from kvgossip.errors import CommitRefusedError
-from kvgossip.store.interface import CommitBatch
+from kvgossip.store.interface import Batch
 
-sys.path.append(str(Path(__file__).parents[1] / "store"))
+sys.path.append(str(Path(sys.argv[1], "tests", "store")))
 
 from images import take_image
 from rows import SEED, change, commit, key, removal, value
@@ -38,9 +39,7 @@ def write(store: RocksStore) -> None:
             else change(store, name, value(body()))
             for name in map(str, rng.sample(range(1_500), 150))
         ]
-        commit(
-            store, CommitBatch(changes, {f"record {rng.randrange(5)}": rng.choice((None, rng.randbytes(9)))})
-        )
+        commit(store, Batch(changes, {f"record {rng.randrange(5)}": rng.choice((None, rng.randbytes(9)))}))
 
 
 def all_rows(store: RocksStore) -> list[tuple[bytes, bytes]]:
@@ -50,11 +49,11 @@ def all_rows(store: RocksStore) -> list[tuple[bytes, bytes]]:
 def rebuild(store: RocksStore) -> None:
     """This deletes ranges of the metadata's column family."""
     for seed in (SEED + 1, SEED):
-        commit(store, CommitBatch(digest_seed=seed))
+        commit(store, Batch(digest_seed=seed))
 
 
 def ingest(store: RocksStore) -> None:
-    commit(store, CommitBatch([removal(store, name[1:].decode()) for name, _ in all_rows(store)]))
+    commit(store, Batch([removal(store, name[1:].decode()) for name, _ in all_rows(store)]))
     export, staged = source.export_snapshot({}), store.import_snapshot()
     while block := export.read(1 << 16):
         staged.feed(block)

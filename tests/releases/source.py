@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 PATHS = ("kvgossip", "pyproject.toml")
@@ -12,15 +13,15 @@ class MissingSourceError(Exception):
     """The checkout cannot provide a commit. The message names the cause and the remedy."""
 
 
-def export_source(checkout: Path, commit: str, archive: Path) -> None:
-    """Write the package as of ``commit`` to the tar file ``archive``. Raises ``MissingSourceError``."""
+def export_source(checkout: Path, commit: str, archive: Path, paths: Sequence[str] = PATHS) -> None:
+    """Write ``paths`` as of ``commit`` to the tar file ``archive``. Raises ``MissingSourceError``."""
     if not (checkout / ".git").exists():
         raise MissingSourceError(f"{checkout} has no git history: run the tests in a full `git clone`")
     if shutil.which("git") is None:
         raise MissingSourceError("git is not installed")
     is_shallow = _git(checkout, "rev-parse", "--is-shallow-repository") == "true"
     if _git(checkout, "rev-list", "--ignore-missing", "--max-count=1", commit):
-        _git(checkout, "archive", "--format=tar", f"--output={archive.absolute()}", commit, *PATHS)
+        _git(checkout, "archive", "--format=tar", f"--output={archive.absolute()}", commit, *paths)
     elif is_shallow:
         raise MissingSourceError(f"{checkout} is a shallow clone: run `git fetch --unshallow`")
     else:

@@ -104,6 +104,7 @@ def test_a_damaged_directory_converts_after_a_repair_by_0_16_0(released: Code, t
 def test_compactions_ingested_tables_range_deletes_and_large_values_convert(
     released: Code, tmp_path: Path
 ) -> None:
+    LAST_WITH_ROCKSDB.export(tmp_path, "tests/store")
     released.run(Path(__file__).with_name("old_writer.py"), tmp_path, "1")
     expectations = sorted(tmp_path.glob("*.rows"))
     assert len(expectations) == 10

@@ -121,12 +121,14 @@ def describe(cases: list[tuple[Side, Side]]) -> str:
 
 @pytest.fixture(scope="module")
 def current() -> Version:
-    return Version(CURRENT)
+    return Version(CURRENT, "tests.replica.manual_replica", CURRENT.directory)
 
 
 @pytest.fixture(scope="module")
-def last(shared) -> Version:
-    return Version(LAST.build(shared))
+def last(shared, tmp_path_factory) -> Version:
+    code = LAST.build(shared)
+    paths = ("tests/__init__.py", "tests/convergence.py", "tests/node")
+    return Version(code, "tests.node.manual_replica", LAST.export(tmp_path_factory.mktemp("last"), *paths))
 
 
 @pytest.mark.slow
