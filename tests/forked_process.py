@@ -18,7 +18,7 @@ import pickle
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cache
 from inspect import signature
@@ -111,7 +111,7 @@ class ForkedProcess(PatientProcess):
 
 
 @contextmanager
-def starting_nodes_as(process_type: type[PatientProcess]) -> Iterator[None]:
+def starting_nodes_as(process_type: Callable[..., PatientProcess]) -> Iterator[None]:
     """Make every ``NodeProcess`` start a process of this type."""
     module = SimpleNamespace(**{**vars(subprocess), "Popen": process_type})
     with patch("kvgossip.lab.local_cluster.subprocess", module):

@@ -29,22 +29,15 @@ from bench.harness.prefilled_store import VALUE_BYTES, name_of
 from bench.reporting.comparisons import COMPARISONS, render_comparison
 from kvgossip import Client as PythonClient
 from tests.api.server import memory_node, serving
+from tests.bench.responses import GET, GRPC_TRAILERS, OK, PUT, grpc_response
 
 KEYS = 20
-GET, PUT = Get(b"k", b"value"), Put(b"k", b"value")
-OK = b"HTTP/1.1 200 OK\r\n"
-GRPC_HEADERS = b"\0\0\1\1\4\0\0\0\1\x88"
-GRPC_TRAILERS = b"\0\0\0\1\5\0\0\0\1"
 RESULT = {
     "command": "python -m bench peers",
     "median": {"get_per_s_kvgossip": 100_040.0, "get_cpu_us_kvgossip": 9.2, "get_per_s_redis": 70_000.0},
     "runs": [{"get_to_redis": ratio} for ratio in (1.0, 1.5, 0.75)],
     "parameters": {"versions": {"redis": "7"}},
 }
-
-
-def grpc_response(message: bytes) -> bytes:
-    return GRPC_HEADERS + len(message).to_bytes(3) + b"\0\0\0\0\0\1" + message + GRPC_TRAILERS
 
 
 @pytest.fixture(scope="module")

@@ -23,8 +23,7 @@ from bench.comparison.workload import Listing, Load, Put, Renew
 from bench.reporting.comparisons import CLUSTER_LOADS
 from bench.reporting.report import render_page
 from tests.api.server import memory_node, serving
-from tests.bench.test_comparison import GRPC_TRAILERS, OK, PUT, grpc_response
-from tests.bench.test_workloads import receive_bytewise
+from tests.bench.responses import GRPC_TRAILERS, OK, PUT, grpc_response, receive_bytewise
 
 DISCOVERY = DiscoveryLoad("discovery", keys=6, reads=0.7, prefix_keys=3)
 needs_etcd = pytest.mark.skipif(not is_installed(ETCD), reason="needs etcd")

@@ -17,7 +17,7 @@ from bench.reporting.comparisons import render_workloads
 from bench.reporting.soak_table import render_soak
 from bench.storage.soak import soak
 from tests.api.server import memory_node, serving
-from tests.bench.test_comparison import OK, grpc_response
+from tests.bench.responses import OK, grpc_response, receive_bytewise
 
 VALUE = b"\r\n" * 50
 PUT = Put(b"k", VALUE, has_ttl=True)
@@ -25,13 +25,6 @@ MISS = Miss(b"k", fill=PUT)
 HASH = b"*10\r\n" + b"".join(b"$1\r\n%b\r\n$20\r\n%b\r\n" % (name, VALUE[:20]) for name in FIELDS)
 ETCD_NO_KEY = grpc_response(b"\0\0\0\0\2\x0a\0")
 ETCD_VERSION_299 = grpc_response(b"\0\0\0\0\7\x0a\0\x12\3\x20\xab\2")
-
-
-def receive_bytewise(connect, request, response):
-    client = connect("n:1")
-    client.send(request)
-    completed = [list(client.receive(bytes([byte]))) for byte in response]
-    assert completed == [[]] * (len(response) - 1) + [[request]]
 
 
 @pytest.mark.parametrize(

@@ -50,3 +50,9 @@ async def _next(stream, sentinel):
 def values_of(flags):
     inner = getattr(flags, "inner", flags)
     return dict(inner)
+
+
+def collections(kv, name):
+    if isinstance(kv, BlockingAdapter):
+        return [BlockingAdapter(named[name], kv.loop) for named in (kv.inner.sets, kv.inner.maps)]
+    return [kv.sets[name], kv.maps[name]]

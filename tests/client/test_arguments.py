@@ -14,7 +14,7 @@ from kvgossip.client.async_collections import AsyncMap, AsyncSet
 from kvgossip.client.collections import Map, Set
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from kvgossip.service.validation import TTL_S_MAX
-from tests.client.blocking_adapter import BlockingAdapter
+from tests.client.blocking_adapter import BlockingAdapter, collections
 
 VALID_NAMES = [f"{number:04}" for number in range(699)]
 
@@ -98,12 +98,6 @@ def test_none_as_a_name_is_rejected(kv):
     for collection in collections(kv, ""):
         with pytest.raises(ValueError, match="must not be empty"):
             collection.clear()
-
-
-def collections(kv, name):
-    if isinstance(kv, BlockingAdapter):
-        return [BlockingAdapter(named[name], kv.loop) for named in (kv.inner.sets, kv.inner.maps)]
-    return [kv.sets[name], kv.maps[name]]
 
 
 def test_a_batch_rejects_an_ill_typed_argument_when_it_is_queued(kv):

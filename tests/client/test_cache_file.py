@@ -1,7 +1,6 @@
 """A follower's cache file has the keys that were alive when it stopped, and no others."""
 
 import json
-import re
 import shutil
 import socket
 import time
@@ -13,13 +12,12 @@ import pytest
 
 from kvgossip.client.entry import Entry
 from kvgossip.client.following import live_mapping, renewal_checks, snapshot_file
-from kvgossip.client.following.live_mapping import LiveMapping
 from kvgossip.client.following.renewal_checks import RenewalChecks
-from kvgossip.client.following.subscription import StreamSource
 from kvgossip.client.http import failover
 from kvgossip.service import watch
 from tests.api.stub_server import UNREACHABLE_URL
 from tests.client.blocking_adapter import values_of
+from tests.client.cache_files import PRESENT, feed, load, put
 from tests.waiting import DEADLINE_S, until
 
 HOUR_S = 3_600
@@ -48,24 +46,6 @@ def prefix():
 @pytest.fixture
 def file(tmp_path):
     return tmp_path / "cache"
-
-
-def load(file, prefix=""):
-    """Load the file as a client of the node that it came from."""
-    nodes = [StreamSource(url) for url in re.findall(r'"url": "(.*?)"', file.read_text())] if prefix else []
-    return LiveMapping(prefix, json=False, on_change=None, cache_file=file, nodes=nodes)
-
-
-def feed(mapping, *events):
-    for event in events:
-        mapping._apply(mapping._tracker.handle_line(event))
-
-
-def put(key, **fields):
-    return {"event": "put", "key": key, "etag": "1", "value": "", "token": "scan", **fields}
-
-
-PRESENT = {"event": "present", "token": "present"}
 
 
 def test_only_renewed_keys_outlive_their_ttl_after_a_close_or_a_crash(connect, kv, prefix, file, clock):

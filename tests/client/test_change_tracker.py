@@ -8,7 +8,7 @@ import pytest
 from kvgossip.client.errors import AccessDeniedError, RejectedError, RequestError, UnreachableError
 from kvgossip.client.following.change_tracker import ChangeTracker
 from kvgossip.client.following.subscription import DELAY_S_MAX, ReconnectPolicy
-from tests.client.test_failover import make_node_order
+from tests.client.failover_outcomes import make_node_order
 
 
 def put(key, value, **extra):

@@ -25,24 +25,23 @@ from kvgossip.tools.remote.client import Client as CommandClient
 from kvgossip.tools.watch.event_stream import follow
 from tests.api.server import url_of
 from tests.client.blocking_adapter import values_of
-from tests.client.test_unhealthy_nodes import CURRENT, URLS, findings, pair, reply, run  # noqa: F401
+from tests.client.probe_responses import (
+    BEHIND,
+    CONNECTED,
+    CURRENT,
+    HEALTHY,
+    UNKNOWN,
+    URLS,
+    members,
+    reply,
+    run,
+)
 from tests.lab.partition.nodes import running_cluster
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.usefixtures("findings")
 ISOLATED = Finding(HealthProblem.ISOLATED, "")
 WARNING = "is cut off from the majority (isolated)"
-
-
-@pytest.fixture
-def report(request):
-    """``report(server, finding)`` sets the problem that the server's watches report."""
-    return request.getfixturevalue("findings").__setitem__
-
-
-@pytest.fixture
-def nodes(request):
-    return request.getfixturevalue("pair")
 
 
 @pytest.fixture
@@ -71,44 +70,44 @@ def test_a_silent_node_stays_ready_and_says_that_it_is_cut_off(server, monkeypat
     assert (response.status, response.body, response.headers["kv-cut-off"]) == (200, b"ok\n", "isolated")
 
 
-def test_a_stream_reports_a_partition_once_and_not_where_released_clients_look(server, report):
+def test_a_stream_reports_a_partition_once_and_not_where_released_clients_look(server, findings):
     with urlopen(f"{url_of(server)}/v1/kv?watch&prefix=once/", timeout=DEADLINE_S) as lines:
         events = map(json.loads, lines)
         assert "cut_off" not in next(events)
-        report(server, ISOLATED)
+        findings[server] = ISOLATED
         mark = next(events)
         assert (mark["cut_off"], mark.get("health")) == (["isolated"], None)
         headers = server.get("/v1/kv?watch&wait=0").headers
         assert (headers["kv-health"], headers["kv-cut-off"]) == ("ok", "isolated")
         assert server.node.key_feed.health._report_due_s == float("inf")
-        report(server, None)
+        findings[server] = None
         assert "cut_off" not in next(events)
 
 
-def test_a_follower_warns_once_while_all_nodes_are_cut_off_and_then_moves(connect, nodes, report, caplog):
-    first, second = nodes
+def test_a_follower_warns_once_while_all_nodes_are_cut_off_and_then_moves(connect, pair, findings, caplog):
+    first, second = pair
     with connect(f"{url_of(first)},{url_of(second)}").follow("both/") as flags:
-        report(second, ISOLATED)
-        report(first, ISOLATED)
+        findings[second] = ISOLATED
+        findings[first] = ISOLATED
         until(lambda: WARNING in caplog.text)
         assert tracker_of(flags).source.url == url_of(first)
-        report(second, None)
+        findings[second] = None
         until(lambda: tracker_of(flags).source.url == url_of(second) and not first.node.key_feed.count)
     assert caplog.text.count(WARNING) == 1
 
 
-def test_a_follower_of_one_node_warns(connect, server, report, caplog):
+def test_a_follower_of_one_node_warns(connect, server, findings, caplog):
     with connect(url_of(server)).follow("none/"):
-        report(server, ISOLATED)
+        findings[server] = ISOLATED
         until(lambda: WARNING in caplog.text)
 
 
-def test_events_arrive_while_a_probe_is_unanswered(connect, server, report):
+def test_events_arrive_while_a_probe_is_unanswered(connect, server, findings):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         silent.settimeout(DEADLINE_S)
         kv = connect(f"{url_of(server)},http://127.0.0.1:{silent.getsockname()[1]}", timeout=3_600)
         with kv.follow("silent/") as flags:
-            report(server, ISOLATED)
+            findings[server] = ISOLATED
             with silent.accept()[0] as probe:
                 assert probe.recv(4_096).startswith(b"GET /v1/kv?")
                 server.call("PUT", f"/v1/kv/silent/{id(kv)}", b"1")
@@ -118,17 +117,17 @@ def test_events_arrive_while_a_probe_is_unanswered(connect, server, report):
                     probe.recv(1)
 
 
-def test_a_command_loads_no_keys_from_a_cut_off_node_if_another_responds(nodes, report, monkeypatch):
+def test_a_command_loads_no_keys_from_a_cut_off_node_if_another_responds(pair, findings, monkeypatch):
     monkeypatch.setattr(node_search, "HEAD_START_S", DEADLINE_S)
-    first, second = nodes
-    report(first, ISOLATED)
+    first, second = pair
+    findings[first] = ISOLATED
     client = CommandClient(f"{url_of(first)},{url_of(second)}")
     with closing(follow(client, "/v1/kv?watch", is_copied=True)) as events:
         assert next(events)["url"].redacted == url_of(second)
 
 
 @pytest.mark.slow
-def test_renewals_and_expiries_behind_the_partition_do_not_hold_a_follower(connect, partition, report):
+def test_renewals_and_expiries_behind_the_partition_do_not_hold_a_follower(connect, partition, findings):
     minority, majority, here, there, cut = partition
     assert minority.call("PUT", "/v1/kv/web/b?ttl=1h&copies=3", b"1").status < 300
     with connect(f"{url_of(minority)},{url_of(majority)}").follow("web/") as services:
@@ -139,25 +138,25 @@ def test_renewals_and_expiries_behind_the_partition_do_not_hold_a_follower(conne
         until(lambda: "b" not in values_of(services), "it expires behind the partition")
         there.touch("web/b", 7_200)
         there.set("web/c", "1")
-        report(minority, ISOLATED)
+        findings[minority] = ISOLATED
         until(lambda: sorted(values_of(services)) == ["a", "b", "c"])
 
 
 @pytest.mark.slow
-def test_a_follower_stays_with_a_value_that_the_majority_lacks(connect, partition, report, caplog):
+def test_a_follower_stays_with_a_value_that_the_majority_lacks(connect, partition, findings, caplog):
     minority, majority, here, _, cut = partition
     with connect(f"{url_of(minority)},{url_of(majority)}").follow("web/") as services:
         cut()
         here.set("web/a", "2")
         until(lambda: services.get("a") == "2")
         here.touch("web/a", 7_200)
-        report(minority, ISOLATED)
+        findings[minority] = ISOLATED
         until(lambda: WARNING in caplog.text)
         assert (tracker_of(services).source.url, services.get("a")) == (url_of(minority), "2")
 
 
 @pytest.mark.slow
-def test_a_follower_that_started_behind_the_partition_moves_to_the_same_keys(connect, partition, report):
+def test_a_follower_that_started_behind_the_partition_moves_to_the_same_keys(connect, partition, findings):
     minority, majority, here, there, cut = partition
     cut()
     here.set("other", "1")
@@ -165,14 +164,14 @@ def test_a_follower_that_started_behind_the_partition_moves_to_the_same_keys(con
     with connect(f"{url_of(minority)},{url_of(majority)}").follow("web/") as services:
         here.touch("web/a", 0.05)
         until(lambda: not values_of(services), "it expires behind the partition")
-        report(minority, ISOLATED)
+        findings[minority] = ISOLATED
         until(lambda: services.get("a"))
         there.set("web/b", "1")
         until(lambda: sorted(values_of(services)) == ["a", "b"])
 
 
 @pytest.mark.slow
-def test_a_command_that_started_behind_the_partition_moves_too(partition, report):
+def test_a_command_that_started_behind_the_partition_moves_too(partition, findings):
     minority, majority, here, there, cut = partition
     cut()
     here.set("other", "1")
@@ -182,7 +181,7 @@ def test_a_command_that_started_behind_the_partition_moves_too(partition, report
         assert [next(events), next(events)] == [("put", "web/a"), ("present", None)]
         here.touch("web/a", 0.05)
         assert next(events) == ("expire", "web/a")
-        report(minority, ISOLATED)
+        findings[minority] = ISOLATED
         assert next(events) == ("put", "web/a")
         there.set("web/b", "1")
         assert ("put", "web/b") in events
@@ -191,13 +190,13 @@ def test_a_command_that_started_behind_the_partition_moves_too(partition, report
 @pytest.mark.slow
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
 def test_a_first_list_with_a_write_that_the_majority_lacks_holds_a_follower(
-    partition, report, caplog, method
+    partition, findings, caplog, method
 ):
     minority, majority, _, _, cut = partition
     cut()
     assert minority.call(method, "/v1/kv/web/a", b"").status == 204
     with Client(f"{url_of(minority)},{url_of(majority)}") as kv, kv.follow("web/") as services:
-        report(minority, ISOLATED)
+        findings[minority] = ISOLATED
         until(lambda: WARNING in caplog.text)
         assert tracker_of(services).source.url == url_of(minority)
         assert not services.get("a")
@@ -252,22 +251,11 @@ def test_a_key_that_has_outlived_its_ttl_stays_during_an_outage():
 # -- which node is better
 
 
-def members(*peers, phi=8):
-    rows = [
-        {"is_self": False, "state": state, "heard_ms_ago": heard_ms, "phi": phi} for state, heard_ms in peers
-    ]
-    return reply({"members": [{"is_self": True}, *rows]})
-
-
 def listing(*events, is_complete=True):
     return reply({"events": events, "present": is_complete, "token": "theirs"})
 
 
 A = {"event": "put", "key": "a", "etag": "1", "value": ""}
-HEALTHY = reply(CURRENT, Kv_Health="ok")
-BEHIND = reply({"present": False, "events": []}, Kv_Health="ok")
-UNKNOWN = reply({"events": [{"event": "reset", "reason": RESET_TOKEN_UNKNOWN}]}, Kv_Health="ok")
-CONNECTED = members(("alive", 900), ("down", 9_000))
 CANDIDATES = {
     "connected": ("mark", HEALTHY, CONNECTED),
     "hides-its-members": ("mark", HEALTHY, reply("", 403)),

@@ -35,18 +35,19 @@ from kvgossip.tools.mirror.acceptance import Override
 from kvgossip.tools.remote.client import Client as CommandClient
 from kvgossip.tools.watch import event_stream
 from tests.api.server import memory_node, serving, url_of
-from tests.client.frameworks import test_django_middleware as django_site
+from tests.client.failover_outcomes import READ, finish, make_response
+from tests.client.frameworks import django_site
 from tests.client.frameworks.django_settings import overriding
-from tests.client.test_cut_off_nodes import BEHIND, CONNECTED, HEALTHY, UNKNOWN, nodes, report  # noqa: F401
-from tests.client.test_failover import READ, finish, make_response
-from tests.client.test_unhealthy_nodes import (  # noqa: F401
+from tests.client.probe_responses import (
+    BEHIND,
     COLLECTED,
+    CONNECTED,
     CURRENT,
     DOUBT,
+    HEALTHY,
     READ_ONLY,
+    UNKNOWN,
     URLS,
-    findings,
-    pair,
     reply,
     run,
 )
@@ -78,9 +79,9 @@ def hurry(monkeypatch):
 
 
 @pytest.fixture
-def site(request, hurry):
+def site(pair, hurry):
     """Two nodes. The first one, ``near``, is behind a closed gate."""
-    near, far = request.getfixturevalue("nodes")
+    near, far = pair
     gate = Gate(f"127.0.0.1:{near.port}")
     with running([gate]):
         url = f"http://{gate.address}"
@@ -372,14 +373,14 @@ def test_a_busy_follower_returns_with_each_change_once(request, connect, site, i
     assert sorted(changes) == written
 
 
-def test_a_command_returns_once_its_first_node_has_caught_up(request, hurry, capsys):
-    (near, far), set_problem = map(request.getfixturevalue, ("nodes", "report"))
-    set_problem(near, Finding(HealthProblem.CATCHING_UP, ""))
+def test_a_command_returns_once_its_first_node_has_caught_up(pair, findings, hurry, capsys):
+    near, far = pair
+    findings[near] = Finding(HealthProblem.CATCHING_UP, "")
     client = CommandClient(f"{url_of(near)},{url_of(far)}")
     with closing(event_stream.follow(client, "/v1/kv?watch&prefix=none/", is_copied=True)) as events:
         assert next(events)["url"].redacted == url_of(far)
         assert next(events)["event"] == "present"
-        set_problem(near, None)
+        findings[near] = None
         assert next(event for event in events if "url" in event)["url"].redacted == url_of(near)
     assert capsys.readouterr().err == ""
 

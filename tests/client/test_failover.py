@@ -1,7 +1,5 @@
 """The failover and session state machines, driven by scripted outcomes instead of real nodes."""
 
-import json
-
 import pytest
 
 from kvgossip.client.errors import (
@@ -17,15 +15,21 @@ from kvgossip.client.http.failover import (
     FAILOVER_TIMEOUT_S,
     PIN_DURATION_S,
     PINS_MAX,
-    NodeOrder,
     first_attempt,
     send_with_failover,
 )
-from kvgossip.client.http.request import QUICK_BYTES_MAX, Headers, HttpResponse, Request
+from kvgossip.client.http.request import QUICK_BYTES_MAX, Request
 from kvgossip.client.http.session import ABANDONED_TOKENS_MAX, Session
-from kvgossip.client.nodes.node_url import parse_urls
+from tests.client.failover_outcomes import (
+    NOT_READY,
+    READ,
+    UNKNOWN,
+    WRITE,
+    finish,
+    make_node_order,
+    make_response,
+)
 
-READ, WRITE = Request("GET", "/v1/kv/a"), Request("PUT", "/v1/kv/a", b"")
 UNREACHABLE, DISCONNECTED = UnreachableError("no way there"), UnreachableError("it broke", maybe_applied=True)
 TIMED_OUT = TimedOut("no answer in time", maybe_applied=True)
 PROXY = ForeignResponse("no node", maybe_applied=True, status=404)
@@ -33,20 +37,7 @@ NO_ACCOUNT = AccessDeniedError("who are you", status=401)
 IDEMPOTENT_ADD = Request("POST", "/v1/kv/a?add=1", None, {"Idempotency-Key": "order-7"})
 
 
-def make_response(status, problem="", session=None):
-    lines = "Content-Type: application/problem+json\n" if problem else ""
-    if session:
-        lines += f"Kv-Session: {session}\n"
-    document = {"type": f"/problems/{problem}", "title": "", "detail": ""}
-    return HttpResponse(status, Headers(f"\n{lines}"), json.dumps(document).encode() if problem else b"")
-
-
-NOT_READY, UNKNOWN = make_response(503, "not-ready"), make_response(503, "outcome-unknown")
 STALLED = make_response(503, "disk-stalled")
-
-
-def make_node_order(count=3):
-    return NodeOrder(parse_urls(",".join(f"http://n{number}:1" for number in range(count))))
 
 
 def run_attempts(attempts, *outcomes):
@@ -247,11 +238,6 @@ def test_a_large_repeatable_write_gets_the_full_time_out(size, is_quick):
 def next_session_header(attempts, outcome=None):
     attempt = next(attempts) if outcome is None else attempts.send(outcome)
     return attempt.request.session
-
-
-def finish(attempts, outcome):
-    with pytest.raises(StopIteration):
-        attempts.send(outcome)
 
 
 def test_tokens_from_concurrent_requests_are_all_kept_and_merged():

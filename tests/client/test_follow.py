@@ -18,7 +18,7 @@ from kvgossip.replica.watches import cursor
 from tests.api.server import memory_node, serving, url_of
 from tests.api.stub_server import UNREACHABLE_URL
 from tests.client.blocking_adapter import values_of
-from tests.client.test_foreign_cache_file import FIRST_RELEASE
+from tests.client.cache_files import FIRST_RELEASE
 from tests.waiting import DEADLINE_S, until
 
 

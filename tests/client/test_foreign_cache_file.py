@@ -7,12 +7,8 @@ import pytest
 
 from kvgossip import SettingError
 from kvgossip.client.following import snapshot_file
-from tests.client.test_cache_file import PRESENT, feed, load, put
+from tests.client.cache_files import FIRST_RELEASE, PRESENT, feed, load, put
 
-FIRST_RELEASE = (
-    b'{"format": 1, "prefix": "", "token": "t", "heard_ms": 1, "items": '
-    b'{"old": {"value_base64": "MQ==", "type": "application/json", "etag": "1", "expires_ms": null}}}'
-)
 DEFAULTS = b'{"new-ui": false}'
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from kvgossip import Client
 from tests.api.server import memory_node, serving
-from tests.client import test_processes
+from tests.client import programs
 from tests.security.certificates import write_authority, write_certificate
 
 PREAMBLE = """
@@ -56,7 +56,7 @@ def dead_port():
 
 def run(server, *parts, **constants):
     definitions = "".join(f"{name} = {value!r}\n" for name, value in constants.items())
-    test_processes.run(server, PREAMBLE + definitions + "".join(map(dedent, parts)))
+    programs.run(server, PREAMBLE + definitions + "".join(map(dedent, parts)))
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])

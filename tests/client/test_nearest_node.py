@@ -25,7 +25,7 @@ from kvgossip.client.nodes.credentials_file import NEAREST, CredentialsFile
 from kvgossip.client.nodes.node_url import parse_urls
 from kvgossip.tools.mirror.cluster import Cluster
 from tests.api.stub_server import StubServer, problem, respond_with, stub_server
-from tests.client.test_failover import NOT_READY
+from tests.client.failover_outcomes import NOT_READY
 from tests.waiting import DEADLINE_S, until
 
 is_own_address = distance.is_own_address

@@ -8,7 +8,7 @@ import pytest
 
 from kvgossip.lab.local_cluster import LocalCluster
 from tests.faults.conftest import MakeCluster
-from tests.faults.forked_nodes import ForkedNode
+from tests.faults.forked_nodes import ForkedCluster
 
 
 @pytest.fixture
@@ -16,8 +16,7 @@ def make_cluster() -> Iterator[MakeCluster]:
     """``LocalCluster``, killed at the end of the test: a graceful stop waits seconds for a crashed peer."""
 
     def make(count: int, **options: Any) -> LocalCluster:
-        cluster = cleanup.enter_context(LocalCluster(count, **options))
-        cluster.nodes = [ForkedNode.like(node) for node in cluster.nodes]
+        cluster = cleanup.enter_context(ForkedCluster(count, **options))
         cleanup.callback(cluster.kill)
         return cluster
 

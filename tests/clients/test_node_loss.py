@@ -11,7 +11,8 @@ import pytest
 
 from kvgossip import Client, TooFewReplicasError, Unavailable, UnreachableError
 from tests.api.server import memory_node, serving
-from tests.waiting import DEADLINE_S, until
+from tests.faults.forked_nodes import start_and_wait
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
@@ -44,8 +45,7 @@ def freeze(node, others, kv):
 @pytest.mark.parametrize("fault", [kill_with_unreplicated_writes, restart, freeze])
 def test_the_application_survives_the_loss_of_its_node(make_cluster, fault):
     cluster = make_cluster(3)
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     kv = Client([node.url for node in cluster.nodes])
     until(lambda: _is_fully_replicated(kv), "all nodes have the value")
     stop, rounds, unknown = Event(), [0] * THREADS, []

@@ -11,6 +11,7 @@ import requests
 
 from kvgossip.lab.local_cluster import LocalCluster
 from tests.faults.conftest import need
+from tests.faults.forked_nodes import start_and_wait
 from tests.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.programs]
@@ -20,8 +21,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.programs]
 def url() -> Iterator[str]:
     need("curl")
     with LocalCluster(1) as cluster:
-        cluster.start()
-        cluster.wait_ready(DEADLINE_S)
+        start_and_wait(cluster)
         yield cluster.nodes[0].url
 
 

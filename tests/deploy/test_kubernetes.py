@@ -20,11 +20,10 @@ from kvgossip.runtime.settings import Settings
 from kvgossip.terminal.exit_code import CommandError
 from tests.deploy.documents import DOCKER, Yaml, at, items, load, mapping, settings_of
 from tests.deploy.kustomization import build
+from tests.deploy.manifests import DIRECTORIES, K8S, environment, resources, statefulset
 from tests.docs.markdown import read, section
 from tests.suites import cases
 
-K8S = DOCKER / "k8s"
-DIRECTORIES = (K8S / "base", K8S / "overlays" / "example")
 VERSIONS = ("1.30", "1.37")
 """The oldest Kubernetes version that supports the preStop sleep action, and a recent one."""
 STOP_S_MAX = 10
@@ -33,15 +32,6 @@ DNS_CACHE_S = 30
 SETTLE_S = 10
 """How long a restarted pod must have been Ready when the next one stops."""
 SERVICES = ("kvgossip", "kvgossip-redis", "kvgossip-peers")
-
-
-def resources(kind: str, directory_index: int = 0) -> list[dict[str, Yaml]]:
-    return [resource for resource in build(DIRECTORIES[directory_index]) if resource["kind"] == kind]
-
-
-def statefulset(directory_index: int = 0) -> dict[str, Yaml]:
-    (found,) = resources("StatefulSet", directory_index)
-    return found
 
 
 def pod_spec() -> Yaml:
@@ -55,23 +45,6 @@ def container() -> dict[str, Yaml]:
 
 def service(name: str) -> Yaml:
     (found,) = (r["spec"] for r in resources("Service") if at(r, "metadata", "name") == name)
-    return found
-
-
-def environment(directory_index: int = 0) -> dict[str, str]:
-    """Return the environment of the pod ``kvgossip-2`` in the namespace ``kvgossip``."""
-    fields = {"metadata.name": "kvgossip-2", "metadata.namespace": "kvgossip"}
-    spec = at(statefulset(directory_index), "spec", "template", "spec", "containers", 0, "env")
-    found: dict[str, str] = {}
-    for variable in items(spec):
-        if "valueFrom" in variable:
-            text = fields[str(at(variable, "valueFrom", "fieldRef", "fieldPath"))]
-        else:
-            text = str(variable["value"])
-            for name, value in found.items():
-                text = text.replace(f"$({name})", value)
-        assert "$(" not in text, "a variable is replaced only if it stands above"
-        found[str(variable["name"])] = text
     return found
 
 

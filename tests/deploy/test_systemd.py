@@ -4,7 +4,6 @@ import os
 import re
 import shutil
 import subprocess
-from collections import defaultdict
 from pathlib import Path
 
 import pytest
@@ -12,40 +11,20 @@ import pytest
 from kvgossip.cli.host.serve import OPEN_FILES_MAX
 from kvgossip.cli.main import build_parser
 from kvgossip.terminal.exit_code import CommandError, ExitCode
-from tests.deploy.documents import DOCKER, settings_of
+from tests.deploy.documents import settings_of
+from tests.deploy.systemd_unit import DROP_IN, UNIT, directives, environment
 from tests.suites import cases
 from tests.waiting import DEADLINE_S
 
-DIRECTORY = DOCKER / "systemd"
-UNIT = DIRECTORY / "kvgossip.service"
-DROP_IN = DIRECTORY / "credentials.conf"
 STOP_S_MAX = 10
 """How long an orderly stop may take."""
 EXPOSURE_MAX = 20
 """Tenths of the score of ``systemd-analyze security``: from 0, confined, to 100."""
 
 
-def directives() -> dict[str, list[str]]:
-    """Return the values of each directive, in order, across all sections of the unit and its drop-in."""
-    found: dict[str, list[str]] = defaultdict(list)
-    for line in (UNIT.read_text() + DROP_IN.read_text()).splitlines():
-        name, separator, value = line.partition("=")
-        if separator and not line.startswith("#"):
-            found[name].append(value)
-    return found
-
-
 def directive(name: str) -> str:
     (value,) = directives()[name]
     return value
-
-
-def environment() -> dict[str, str]:
-    """Return the service's environment, with the example environment file installed."""
-    file = [
-        line for line in (DIRECTORY / "kvgossip.env").read_text().splitlines() if not line.startswith("#")
-    ]
-    return dict(text.split("=", 1) for text in (*directives()["Environment"], *file))
 
 
 def installed(directory: Path, text: str) -> Path:

@@ -10,12 +10,14 @@ from time import monotonic
 from typing import Any
 from urllib.parse import quote
 
-from kvgossip.lab.local_cluster import NodeProcess
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 from tests.convergence import Convergence, differing_at
 from tests.delete_header import confirmed
+from tests.faults.forked_nodes import start_and_wait
 from tests.waiting import DEADLINE_S, until
 
 ACKNOWLEDGED = (201, 204)
+MAJORITY_TARGET = "/v1/kv/k?copies=majority&max-wait=30"
 
 
 @dataclass(frozen=True)
@@ -108,6 +110,14 @@ def status(node: NodeProcess) -> dict[str, Any]:
 def members(node: NodeProcess) -> dict[str, dict[str, Any]]:
     """Return a node's member list, keyed by name."""
     return {member["name"]: member for member in _json(node, "/v1/cluster/members")["members"]}
+
+
+def start_and_join(cluster: LocalCluster) -> LocalCluster:
+    """Start a cluster, and wait until every node knows all others."""
+    start_and_wait(cluster)
+    nodes = cluster.nodes
+    until(lambda: all(len(members(node)) == len(nodes) for node in nodes), "all know each other")
+    return cluster
 
 
 def wait_for_state(name: str, state: str, *, seen_by: NodeProcess) -> None:
@@ -207,3 +217,12 @@ class WriteLoad:
             else:
                 self.rejected.append(response)
         client.close()
+
+
+def write_and_read(writer: NodeProcess, reader: NodeProcess, phase: str) -> bytes:
+    """Write at one node and read at another, both with a majority. Return the last value."""
+    for number in range(50):
+        value = f"{phase} {number}".encode()
+        assert call(writer, "PUT", MAJORITY_TARGET, value).status in (201, 204)
+        assert call(reader, "GET", MAJORITY_TARGET).body == value
+    return value

@@ -54,6 +54,20 @@ def start(machine: Machine, line: str, *, under: Sequence[str] = ()) -> Backgrou
     return BackgroundCommand(machine.process, log)
 
 
+def serve(machine: Machine, line: str = "kvgossip serve") -> BackgroundCommand:
+    """Start a node, and wait until it is ready."""
+    node = start(machine, line)
+    node.wait_for("is ready")
+    return node
+
+
+def succeed(machine: Machine, line: str) -> str:
+    """Run a command line that must succeed, and return its output."""
+    result = run(machine, line)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
 def _argv(machine: Machine, line: str) -> list[str]:
     program, *words = shlex.split(line)
     assert program == "kvgossip"

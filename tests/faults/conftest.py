@@ -5,12 +5,12 @@ import shutil
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from typing import Any, NoReturn
+from typing import NoReturn
 
 import pytest
 
 from kvgossip.lab.local_cluster import LocalCluster
-from tests.faults.forked_nodes import ForkedNode
+from tests.faults.forked_nodes import ForkedCluster
 
 MakeCluster = Callable[..., LocalCluster]
 
@@ -35,13 +35,6 @@ def need(*programs: str, root: bool = False) -> None:
 @pytest.fixture
 def make_cluster(request: pytest.FixtureRequest) -> Iterator[MakeCluster]:
     """``LocalCluster``, stopped and removed at the end of the test. The fault tests fork their nodes."""
-    forks = request.node.get_closest_marker("root")
-
-    def make(count: int, **options: Any) -> LocalCluster:
-        cluster = cleanup.enter_context(LocalCluster(count, **options))
-        if forks:
-            cluster.nodes = [ForkedNode.like(node) for node in cluster.nodes]
-        return cluster
-
+    cluster_type = ForkedCluster if request.node.get_closest_marker("root") else LocalCluster
     with ExitStack() as cleanup:
-        yield make
+        yield lambda count, **options: cleanup.enter_context(cluster_type(count, **options))

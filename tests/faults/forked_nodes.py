@@ -3,11 +3,13 @@
 import subprocess
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
-from kvgossip.lab.local_cluster import NodeProcess, _environment
-from tests.forked_process import ForkedProcess, split_prefixes
+from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
+from tests.forked_process import ForkedProcess, split_prefixes, starting_nodes_as
 from tests.waiting import DEADLINE_S
 
 
@@ -28,14 +30,23 @@ class ForkedNode(NodeProcess):
         return split_prefixes(self.command)[0]
 
     def start(self) -> None:
-        environment = _environment(self.tuning)
-        self.started = Launch(
-            self.command,
-            self.log,
-            environment,
-            constants=self.constants,
-            waits_for_tracer=self.waits_for_tracer,
-        ).start()
+        fork = partial(ForkedProcess, constants=self.constants, waits_for_tracer=self.waits_for_tracer)
+        with starting_nodes_as(fork):
+            super().start()
+
+
+class ForkedCluster(LocalCluster):
+    """A ``LocalCluster`` of ``ForkedNode``s."""
+
+    def __init__(self, count: int, **options: Any) -> None:
+        super().__init__(count, **options)
+        self.nodes = [ForkedNode.like(node) for node in self.nodes]
+
+
+def start_and_wait(target: NodeProcess | LocalCluster) -> None:
+    """Start a node or a cluster, and wait until it serves requests."""
+    target.start()
+    target.wait_ready(DEADLINE_S)
 
 
 @dataclass(frozen=True)
@@ -47,7 +58,6 @@ class Launch:
     environment: Mapping[str, str]
     cwd: Path | None = None
     constants: Mapping[str, object] = field(default_factory=dict)
-    waits_for_tracer: bool = False
     error_log: Path | None = None
     """A separate file for stderr."""
 
@@ -62,7 +72,6 @@ class Launch:
                 env=self.environment,
                 start_new_session=True,
                 constants=self.constants,
-                waits_for_tracer=self.waits_for_tracer,
             )
 
 

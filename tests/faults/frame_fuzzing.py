@@ -24,6 +24,7 @@ from hypothesis import strategies as st
 
 from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 from tests.faults.calls import Client, get, put, status
+from tests.faults.forked_nodes import start_and_wait
 from tests.faults.hostile_frames import (
     BROKEN,
     FRAMES,
@@ -36,7 +37,6 @@ from tests.faults.hostile_frames import (
 from tests.faults.memory import MemoryWatch
 from tests.faults.raw_peer import RawPeer, cluster_secret
 from tests.hypothesis_inputs import seeded_examples
-from tests.waiting import DEADLINE_S
 
 GROWN_BYTES_MAX = 64 << 20
 FRAMES_KEPT = 200
@@ -205,8 +205,7 @@ def main() -> None:
     started_s = time.monotonic()
     with LocalCluster(1) as cluster:
         node = cluster.nodes[0]
-        cluster.start()
-        cluster.wait_ready(DEADLINE_S)
+        start_and_wait(cluster)
         fuzzer = fuzz(
             node, seconds=arguments.seconds, examples=arguments.examples, rng_seed=arguments.rng_seed
         )

@@ -11,6 +11,7 @@ import pytest
 from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import get, put
 from tests.faults.conftest import MakeCluster
+from tests.faults.forked_nodes import start_and_wait
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
@@ -93,8 +94,7 @@ def node(make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch) -> NodeProc
         "KVGOSSIP_TUNING_CONNECTION_IDLE_MS", "5000"
     )  # else silent clients stay for two minutes
     node = make_cluster(1).nodes[0]
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
     assert put(node, "k", "v").status == 201
     assert put(node, "big", "v" * 100_000).status == 201
     return node

@@ -17,6 +17,7 @@ import pytest
 from kvgossip.lab.local_cluster import NodeProcess, free_addresses
 from kvgossip.runtime.memory_limit import memory_groups, read_memory_limit
 from tests.faults.conftest import MakeCluster, cannot_run, need
+from tests.faults.forked_nodes import start_and_wait
 from tests.resp.port import Client
 from tests.waiting import DEADLINE_S
 
@@ -105,8 +106,7 @@ def test_a_node_of_256_mb_survives_a_thousand_watchers_and_broken_uploads(
 ) -> None:
     (node,) = make_cluster(1).nodes
     node.command[:0] = ["sh", "-c", 'echo $$ > "$0" && exec "$@"', str(cgroup / "cgroup.procs")]
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
     assert read_memory_limit(Path(f"/proc/{node.process.pid}")) == pytest.approx(LIMIT_BYTES, abs=1 << 16)
     for number in range(WARM_VALUES):
         send_request(node, "PUT", f"/v1/kv/warm/{number}", os.urandom(WARM_VALUE_BYTES))
@@ -132,8 +132,7 @@ def test_a_node_of_256_mb_serves_large_redis_reads_and_transactions(
     host, port = address.split(":")
     node.command[:0] = ["sh", "-c", 'echo $$ > "$0" && exec "$@"', str(cgroup / "cgroup.procs")]
     node.command += ["--redis-listen", address]
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
 
     def last_reply(commands: list) -> list:
         with closing(Client(socket.create_connection((host, int(port)), timeout=DEADLINE_S))) as client:
@@ -155,8 +154,7 @@ def test_a_node_of_256_mb_keeps_headroom_while_many_clients_write_the_largest_va
 ) -> None:
     (node,) = make_cluster(1).nodes
     node.command[:0] = ["sh", "-c", 'echo $$ > "$0" && exec "$@"', str(cgroup / "cgroup.procs")]
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
     value = os.urandom(1 << 20)
     with ThreadPoolExecutor(32) as pool:
         list(pool.map(lambda number: send_request(node, "PUT", f"/v1/kv/large/{number}", value), range(128)))

@@ -17,6 +17,7 @@ from kvgossip.tools.remote.current_values import read_range
 from kvgossip.tools.remote.nodes import Nodes
 from tests.faults.calls import call, converged
 from tests.faults.conftest import MakeCluster
+from tests.faults.forked_nodes import start_and_wait
 from tests.middleboxes import CHUNK_BYTES, Tap, running
 from tests.waiting import DEADLINE_S, until
 
@@ -144,8 +145,7 @@ def test_prefixes_end_equal_after_crashes_and_a_cut_link(make_cluster: MakeClust
                 node.kill()
                 workload.write_burst()
                 workload.wait_for_progress()
-                node.start()
-                node.wait_ready(DEADLINE_S)
+                start_and_wait(node)
 
             for link in links:
                 link.is_cut = True

@@ -15,7 +15,8 @@ import pytest
 from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import call, converged, put
 from tests.faults.conftest import MakeCluster
-from tests.waiting import DEADLINE_S, until
+from tests.faults.forked_nodes import start_and_wait
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
@@ -75,8 +76,7 @@ class Watcher:
 
 def test_watchers_that_switch_nodes_end_with_the_stores_contents(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3, flags=["--allow-faults"])
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     nodes, rng = cluster.nodes, Random(1)
     watchers = [Watcher(nodes, seed) for seed in range(4)]
     for number in range(ROUNDS):
@@ -94,8 +94,7 @@ def test_watchers_that_switch_nodes_end_with_the_stores_contents(make_cluster: M
             call(victim, "DELETE", "/v1/faults")
         else:
             victim.kill()
-            victim.start()
-            victim.wait_ready(DEADLINE_S)
+            start_and_wait(victim)
     until(lambda: converged(nodes), "all nodes hold the same")
     listed = call(nodes[0], "GET", "/v1/kv?prefix=w/&values&limit=1000").json()["items"]
     store = {item["key"]: item["value"] for item in listed}

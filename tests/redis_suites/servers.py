@@ -4,6 +4,7 @@ import subprocess
 from dataclasses import dataclass
 
 from kvgossip.lab.local_cluster import LocalCluster, free_addresses
+from tests.faults.forked_nodes import start_and_wait
 from tests.waiting import DEADLINE_S
 
 
@@ -49,6 +50,5 @@ def start_with_redis_ports(cluster: LocalCluster) -> list[Server]:
     addresses = free_addresses(len(cluster.nodes))
     for node, address in zip(cluster.nodes, addresses, strict=True):
         node.command += ["--redis-listen", address]
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     return [Server(address) for address in addresses]

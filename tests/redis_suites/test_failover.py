@@ -11,10 +11,11 @@ import pytest
 
 from tests.faults.calls import converged
 from tests.faults.conftest import MakeCluster, need
+from tests.faults.forked_nodes import start_and_wait
 from tests.redis_suites.installation import python_environment
 from tests.redis_suites.runs import isolated_variables
 from tests.redis_suites.servers import Server, start_with_redis_ports
-from tests.waiting import DEADLINE_S, until
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
@@ -83,8 +84,7 @@ def test_the_application_goes_on_and_every_acknowledged_write_survives(make_clus
         application.wait_for_writes_at(servers[0])
         preferred.kill()
         application.wait_for_writes_at(servers[1])
-        preferred.start()
-        preferred.wait_ready(DEADLINE_S)
+        start_and_wait(preferred)
         application.wait_for_writes_at(servers[0])
         rounds = application.stop()
 

@@ -28,12 +28,13 @@ import redis
 from kvgossip.lab.local_cluster import NodeProcess, free_addresses
 from kvgossip.resp.failover import discoveries
 from tests.faults.conftest import MakeCluster, need
+from tests.faults.forked_nodes import start_and_wait
 from tests.faults.strace import injecting_into_commits, need_strace
 from tests.redis_suites import installation
 from tests.redis_suites.runs import isolated_variables
 from tests.redis_suites.servers import Server, start_with_redis_ports
 from tests.redis_suites.sites import Visitor, serving
-from tests.redis_suites.test_traefik import SERVICE_URL, backend, route
+from tests.redis_suites.traefik import SERVICE_URL, backend, route
 from tests.resp.port import redis_port
 from tests.runtime.disk.hung_disk import NO_TIMEOUT, hung_disk
 from tests.security.accounts import token, write_accounts
@@ -164,8 +165,7 @@ class Deployment:
         return [int(server.port) for server in self.servers].index(int(port))
 
     def start(self, node: NodeProcess) -> None:
-        node.start()
-        node.wait_ready(DEADLINE_S)
+        start_and_wait(node)
 
     def crash(self, wait_for_clients: Callable[[], None]) -> None:
         node = self.nodes[self.master()]

@@ -1,44 +1,15 @@
 """Traefik's Redis provider, which rereads its routes only when a keyspace notification arrives."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Thread
-
 import pytest
 
 from kvgossip.lab.local_cluster import free_addresses
 from tests.redis_suites.conftest import MakeServers
 from tests.redis_suites.installation import traefik
 from tests.redis_suites.sites import Visitor, serving
+from tests.redis_suites.traefik import SERVICE_URL, backend, route
 from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.programs]
-
-SERVICE_URL = "traefik/http/services/shop/loadbalancer/servers/0/url"
-
-
-@contextmanager
-def backend(name: str) -> Iterator[str]:
-    """Run a web server that responds with its name, and yield its URL."""
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            self.send_response(200)
-            self.end_headers()
-            self.wfile.write(name.encode())
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05}, daemon=True).start()
-        try:
-            yield f"http://127.0.0.1:{server.server_port}"
-        finally:
-            server.shutdown()
-
-
-def route(name: str) -> dict[str, str]:
-    router = f"traefik/http/routers/{name}"
-    return {f"{router}/rule": f"Path(`/{name}`)", f"{router}/service": "shop"}
 
 
 def test_traefik_reads_routes_at_one_node_and_follows_changes_made_at_another(

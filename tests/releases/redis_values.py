@@ -13,6 +13,7 @@ EXPIRES_MS = 4_102_444_800_000
 """The start of 2100, which is beyond the longest TTL of the HTTP API."""
 FIELDS = {b"user": b"ada", NOT_UTF_8: BINARY, LOOKS_ESCAPED: b""}
 STRINGS = {"redis:text": b"hello", "redis:binary": BINARY, "redis:empty": b""}
+TYPES = ("counter", "set", "hash")
 
 
 def redis_flags() -> tuple[str, str]:
@@ -86,3 +87,20 @@ def check_redis_databases(node: NodeProcess) -> None:
         assert set(last.smembers(LOOKS_ESCAPED)) == set(FIELDS)
     with connect(node, 2) as flushed:
         assert flushed.dbsize() == 0
+
+
+def add(node: NodeProcess, name: str, amount: int) -> None:
+    """Add ``amount`` to a counter, to a set as a member, and to a hash field."""
+    with connect(node) as redis:
+        redis.incrby(f"{name}:counter", amount)
+        redis.sadd(f"{name}:set", amount)
+        redis.hincrby(f"{name}:hash", "field", amount)
+
+
+def for_each_type(node: NodeProcess, command: str, name: str, *arguments: int) -> list[int]:
+    with connect(node) as redis:
+        return [redis.execute_command(command, f"{name}:{type_}", *arguments) for type_ in TYPES]
+
+
+def renew(node: NodeProcess, name: str) -> None:
+    assert all(for_each_type(node, "PEXPIREAT", name, EXPIRES_MS))

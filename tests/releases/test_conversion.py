@@ -15,7 +15,6 @@ from kvgossip.cli.main import main
 from kvgossip.errors import StoreError, StoreFullError
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.gc.deadline import GC_DEADLINE_MAX
-from kvgossip.model.ids import Key
 from kvgossip.replica.membership.local_cluster import stored_digest_seed
 from kvgossip.store.directory.checks import has_database
 from kvgossip.store.directory.files import CONVERTING, DATABASE, is_engine_file
@@ -27,10 +26,10 @@ from kvgossip.store.sqlite.rocksdb_reader import RocksDirectory
 from kvgossip.store.sqlite.store import SqliteStore
 from kvgossip.terminal.exit_code import ExitCode
 from tests.faults.conftest import need
+from tests.releases.conversion import MANY, convert
 from tests.releases.release import CHECKOUT, LAST_WITH_ROCKSDB, WITH_ROCKSDB, Release, unpack
 from tests.store.crashes import crash_images, read_files
 
-MANY = 1 << 30
 DAMAGED_MESSAGE = r"left unchanged.*kvgossip repair.*0\.16\.0.*peers"
 
 
@@ -44,17 +43,6 @@ def stopped(tmp_path: Path) -> Path:
 def killed(stopped: Path) -> Path:
     """Its WAL has rows that no table has."""
     return stopped.with_name("killed")
-
-
-def convert(path: Path) -> dict[str, object]:
-    with closing(open_directory(path, stored_digest_seed)) as store:
-        return {
-            "rows": store.scan(Key(b""), None, rows_max=MANY, bytes_max=MANY),
-            "deadlines": store.scan_gc_deadlines(1, GC_DEADLINE_MAX, rows_max=MANY),
-            "records": list(store.scan_meta("")),
-            "root": store.tree.root,
-            "loss": store.data_loss_reason,
-        }
 
 
 def convert_copy(path: Path) -> dict[str, object]:

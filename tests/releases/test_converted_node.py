@@ -9,9 +9,9 @@ from kvgossip.cli.main import main
 from kvgossip.store.directory.files import CONVERTING
 from kvgossip.terminal.exit_code import ExitCode
 from tests.faults.calls import get, put, status
+from tests.releases.conversion import convert
 from tests.releases.nodes import Code, MixedCluster
 from tests.releases.release import CURRENT, LAST_WITH_ROCKSDB, unpack
-from tests.releases.test_conversion import convert
 from tests.store.crashes import crash_images, read_files
 from tests.waiting import DEADLINE_S
 

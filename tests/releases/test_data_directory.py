@@ -1,6 +1,5 @@
 """The present code opens the data directories of a release: all rows are there, and new writes work."""
 
-import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from hashlib import sha256
@@ -15,14 +14,25 @@ from kvgossip.terminal.exit_code import ExitCode
 from tests.faults.calls import Client, call, status
 from tests.releases.nodes import GC_INTERVAL_VARIABLE, MixedCluster, check_no_errors, stop
 from tests.releases.redis_values import check_redis_databases, check_redis_values, redis_flags
-from tests.releases.release import CURRENT, FIFTH, RELEASES, WITH_ROCKSDB, Release, cases_of, unpack
+from tests.releases.release import (
+    CURRENT,
+    FIFTH,
+    MIRROR_DESTINATION,
+    MIRROR_PREFIX,
+    MIRROR_STATE_FILE,
+    RELEASES,
+    WITH_ROCKSDB,
+    Release,
+    cases_of,
+    unpack,
+)
 from tests.releases.visible_state import (
-    KINDS,
     Directory,
     Reading,
     SavedContext,
     VisibleRow,
-    list_keys,
+    check_readings,
+    check_rows,
     read_row,
     read_watch,
     take_reading,
@@ -87,32 +97,6 @@ def test_directory_of_a_release_opens_with_all_its_data(
         assert status(node)["root"] == root
         check_rows(node, rows.values())
         check_readings(node, readings)
-
-
-def check_rows(node: NodeProcess, rows: Iterable[VisibleRow], *, allow_gc: bool = False) -> None:
-    """Assert that a node returns these rows, both individually and in listings.
-
-    With ``allow_gc``, tombstones may have been garbage collected.
-    """
-    now_ms = time.time_ns() // 1_000_000
-    expected = [row.at(now_ms) for row in rows]
-    client = Client(node)
-    for row in expected:
-        seen = read_row(client, row.kind, row.key)
-        assert seen == row or (allow_gc and seen == row.after_gc())
-    for kind in KINDS:
-        live = [row.key for row in expected if row.kind == kind and row.values]
-        keys = {row.key for row in expected if row.kind == kind}
-        assert [key for key in list_keys(client, kind) if key in keys] == sorted(live, key=str.encode)
-    client.close()
-
-
-def check_readings(node: NodeProcess, readings: Iterable[Reading]) -> None:
-    """Assert that a node shows these counters, sets, maps, TTLs and versions."""
-    client = Client(node)
-    for reading in readings:
-        assert take_reading(client, reading.target) == reading
-    client.close()
 
 
 def update_counters_and_collections(node: NodeProcess, readings: Iterable[Reading]) -> list[Reading]:
@@ -191,27 +175,22 @@ def overwrite(node: NodeProcess, key: str) -> VisibleRow:
 
 # -- the state file and the marker of a mirror
 
-PREFIX = "mirrored/"
-DESTINATION = "branch"
-"""The name of the destination's cluster, node and data directory."""
-STATE_FILE = "mirror.json"
-
 
 def default_name(destination):
     """Return the name that release 0.5.0 gives the state file if there is no ``--state-file``."""
-    digest = sha256(f'[["{destination.api}"],["{PREFIX}"]]'.encode()).hexdigest()
+    digest = sha256(f'[["{destination.api}"],["{MIRROR_PREFIX}"]]'.encode()).hexdigest()
     return f"mirror-{digest[:16]}.json"
 
 
 def mirror(source, destination, *flags):
     return main(
-        ["mirror", "--once", "--prefix", PREFIX, "--from", source.url, "--to", destination.url, *flags]
+        ["mirror", "--once", "--prefix", MIRROR_PREFIX, "--from", source.url, "--to", destination.url, *flags]
     )
 
 
 def mirrored(node):
     with kvgossip.Client(node.url) as kv:
-        return {key.removeprefix(PREFIX): kv.get_entry(key).body for key in kv.list(PREFIX)}
+        return {key.removeprefix(MIRROR_PREFIX): kv.get_entry(key).body for key in kv.list(MIRROR_PREFIX)}
 
 
 @contextmanager
@@ -223,9 +202,9 @@ def mirrored_pair(old: Release, directory: Path) -> Iterator[tuple[NodeProcess, 
     unpack(old.data, directory)
     with (
         MixedCluster(old.read_contents().cluster, directory, directory / "secret") as sources,
-        MixedCluster(DESTINATION, directory, directory / "secret") as destinations,
+        MixedCluster(MIRROR_DESTINATION, directory, directory / "secret") as destinations,
     ):
-        source, destination = sources.add("stopped", CURRENT), destinations.add(DESTINATION, CURRENT)
+        source, destination = sources.add("stopped", CURRENT), destinations.add(MIRROR_DESTINATION, CURRENT)
         for node in (source, destination):
             node.wait_ready(DEADLINE_S)
         yield source, destination
@@ -236,11 +215,11 @@ def test_a_mirror_resumes_from_the_state_file_of_0_5_0(tmp_path, monkeypatch, ca
     with mirrored_pair(FIFTH, tmp_path) as (source, destination):
         # Only the state file proves that the destination's keys came from this source.
         assert mirror(source, destination, "--state-file", str(tmp_path / "absent")) == ExitCode.CONFLICT
-        assert f"{PREFIX}changed" in capfd.readouterr().err
+        assert f"{MIRROR_PREFIX}changed" in capfd.readouterr().err
         assert mirrored(destination) == dict.fromkeys(("kept", "changed", "deleted"), b"mirrored")
 
         (tmp_path / "kvgossip").mkdir()
-        (tmp_path / STATE_FILE).rename(tmp_path / "kvgossip" / default_name(destination))
+        (tmp_path / MIRROR_STATE_FILE).rename(tmp_path / "kvgossip" / default_name(destination))
         assert mirror(source, destination) == ExitCode.OK
         assert mirrored(destination) == {"kept": b"mirrored", "changed": b"later"}
 
@@ -250,8 +229,8 @@ def test_a_mirror_honors_the_marker_and_the_state_file_of_a_release(old, tmp_pat
     with mirrored_pair(old, tmp_path) as (source, destination):
         (marker,) = call(destination, "GET", "/v1/mirrors").json()["mirrors"]
         source_id = call(source, "GET", "/v1/mirrors").json()["cluster_id"]
-        assert (marker["link"]["prefix"], marker["link"]["source"]) == (PREFIX, source_id)
-        saved, lost = (("--state-file", str(tmp_path / name)) for name in (STATE_FILE, "absent"))
+        assert (marker["link"]["prefix"], marker["link"]["source"]) == (MIRROR_PREFIX, source_id)
+        saved, lost = (("--state-file", str(tmp_path / name)) for name in (MIRROR_STATE_FILE, "absent"))
 
         for state_file, reason in ((saved, "that the state file records"), (lost, "close a loop")):
             assert mirror(destination, source, *state_file) == ExitCode.CONFLICT
@@ -262,7 +241,7 @@ def test_a_mirror_honors_the_marker_and_the_state_file_of_a_release(old, tmp_pat
         # Only the marker proves that the destination's keys came from this source.
         assert mirror(source, destination, *lost) == ExitCode.OK
         assert mirrored(destination) == {"kept": b"mirrored", "changed": b"later"}
-        assert call(source, "DELETE", f"/v1/kv/{PREFIX}changed").status == 204
+        assert call(source, "DELETE", f"/v1/kv/{MIRROR_PREFIX}changed").status == 204
         assert mirror(source, destination, *saved) == ExitCode.OK
         assert mirrored(destination) == {"kept": b"mirrored"}
         assert call(destination, "GET", "/v1/mirrors").json()["mirrors"] == [marker]

@@ -9,7 +9,7 @@ from tests.faults.calls import call, status
 from tests.releases.nodes import GC_INTERVAL_VARIABLE, MixedCluster, check_no_errors
 from tests.releases.redis_values import check_redis_databases, check_redis_values, redis_flags
 from tests.releases.release import CURRENT, RELEASES, Release, cases_of
-from tests.releases.test_data_directory import check_readings, check_rows
+from tests.releases.visible_state import check_readings, check_rows
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.slow

@@ -11,7 +11,7 @@ from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import call, get, put
 from tests.releases.nodes import MixedCluster
 from tests.releases.release import CURRENT, FOURTH, LAST_REFUSED, RELEASES, Release, cases_of
-from tests.releases.test_data_directory import check_readings, check_rows
+from tests.releases.visible_state import check_readings, check_rows
 from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.slow

@@ -4,8 +4,9 @@ That file may be read years later, so values are saved with their expiry times, 
 what remains at a given time. The longest TTL is ten years.
 """
 
+import time
 from base64 import b64decode
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from hashlib import sha256
 from typing import Any
@@ -13,6 +14,7 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
+from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import Client, Response
 
 KINDS = ("kv", "mv")
@@ -173,3 +175,29 @@ def _values(kind: str, response: Response) -> Iterator[VisibleValue]:
 
 def _value(body: bytes, dot: str, content_type: str, expires_ms: int | None) -> VisibleValue:
     return VisibleValue(dot, content_type, len(body), sha256(body).hexdigest(), expires_ms)
+
+
+def check_rows(node: NodeProcess, rows: Iterable[VisibleRow], *, allow_gc: bool = False) -> None:
+    """Assert that a node returns these rows, both individually and in listings.
+
+    With ``allow_gc``, tombstones may have been garbage collected.
+    """
+    now_ms = time.time_ns() // 1_000_000
+    expected = [row.at(now_ms) for row in rows]
+    client = Client(node)
+    for row in expected:
+        seen = read_row(client, row.kind, row.key)
+        assert seen == row or (allow_gc and seen == row.after_gc())
+    for kind in KINDS:
+        live = [row.key for row in expected if row.kind == kind and row.values]
+        keys = {row.key for row in expected if row.kind == kind}
+        assert [key for key in list_keys(client, kind) if key in keys] == sorted(live, key=str.encode)
+    client.close()
+
+
+def check_readings(node: NodeProcess, readings: Iterable[Reading]) -> None:
+    """Assert that a node shows these counters, sets, maps, TTLs and versions."""
+    client = Client(node)
+    for reading in readings:
+        assert take_reading(client, reading.target) == reading
+    client.close()

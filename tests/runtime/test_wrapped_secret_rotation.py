@@ -12,7 +12,7 @@ from kvgossip.lab.local_cluster import LocalCluster
 from tests.faults.calls import converged, has_key, put
 from tests.faults.failover_clients import FailoverLoad
 from tests.faults.forked_nodes import ForkedNode
-from tests.faults.peers.test_secret_changes import REJECTION_EVENTS, events, know_each_other, restart
+from tests.faults.peers.restarts import REJECTION_EVENTS, events, know_each_other, restart
 from tests.secret_rotation import check_tokens_are_accepted, rotation_files, wrap
 from tests.waiting import DEADLINE_S, until
 

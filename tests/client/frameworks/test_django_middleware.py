@@ -4,19 +4,18 @@ import asyncio
 import copy
 
 import pytest
-from asgiref.sync import sync_to_async
 from django.contrib.sessions.backends import signed_cookies
 from django.core.exceptions import ImproperlyConfigured
-from django.http import HttpResponse, StreamingHttpResponse
+from django.http import HttpResponse
 from django.test import AsyncClient, Client, RequestFactory
-from django.urls import path
 
 from kvgossip.django.cache import Cache
 from kvgossip.django.middleware import SessionMiddleware
 from kvgossip.django.sessions import SessionStore
+from tests.client.frameworks import django_site
 from tests.client.frameworks.django_settings import PREFIX
+from tests.client.frameworks.django_site import OURS, page, reopen, visit
 
-OURS = "kvgossip.django.middleware.SessionMiddleware"
 DJANGOS = "django.contrib.sessions.middleware.SessionMiddleware"
 
 
@@ -33,41 +32,10 @@ def outer(get_response):
     return middleware
 
 
-def visit(request):
-    request.session["visits"] = request.session.get("visits", 0) + 1
-    request.session.save()
-    return HttpResponse(f"{request.session['visits']} {request.session.session_key}")
-
-
-async def async_visit(request):
-    return await sync_to_async(reopen)(request)
-
-
-def stream(request):
-    request.session["streamed"] = True
-    return StreamingHttpResponse(request.session.session_key for _ in range(1))
-
-
-def reopen(request):
-    """Replace the session as allauth does, and check that the replacement reads the write before it."""
-    request.session["reopened"] = True
-    request.session.save()
-    key, token = request.session.session_key, request.session._attach().client.session
-    assert token
-    assert SessionStore()._handle_for(key).client.session == token
-    assert not SessionStore("another-session")._attach().client.session
-    request.session = type(request.session)(session_key=key)
-    assert request.session._attach().client.session == token
-    return visit(request)
-
-
-urlpatterns = [path("", visit), path("async", async_visit), path("stream", stream), path("reopen", reopen)]
-
-
 @pytest.fixture(autouse=True)
 def site(configure):
     configure(
-        ROOT_URLCONF=__name__,
+        ROOT_URLCONF=django_site.__name__,
         ALLOWED_HOSTS=["*"],
         SESSION_ENGINE="kvgossip.django.sessions",
         MIDDLEWARE=[OURS],
@@ -78,11 +46,6 @@ def browser_with(cookie):
     browser = Client()
     browser.cookies["sessionid"] = cookie
     return browser
-
-
-def page(response):
-    visits, key = response.content.decode().split()
-    return int(visits), key
 
 
 @pytest.mark.parametrize("middleware", [OURS, f"{__name__}.Subclass"])

@@ -9,9 +9,9 @@ import pytest
 from tests.clients.environments import build_environment
 from tests.clients.frameworks import allauth_site
 from tests.clients.frameworks.allauth_site import PASSWORD
-from tests.clients.frameworks.test_workers import Browser, start, whoami
+from tests.clients.frameworks.site_browser import Browser, whoami
 from tests.clients.workers import workers
-from tests.faults.calls import converged
+from tests.faults.calls import converged, start_and_join
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until
 
@@ -37,7 +37,7 @@ def key_of(browser: Browser) -> str:
 def test_sessions_are_listed_ended_and_logged_across_nodes(make_cluster: MakeCluster, tmp_path: Path) -> None:
     environment = build_environment(tmp_path / "venv", *REQUIREMENTS)
     (packages,) = environment.directory.glob("lib/*/site-packages")
-    cluster = start(make_cluster, 2)
+    cluster = start_and_join(make_cluster(2))
     shutil.copy(allauth_site.__file__, tmp_path / "app.py")
     environment.run("app.py", "migrate", cwd=tmp_path, env={"KVGOSSIP_URL": cluster.nodes[0].url})
     variables = [{"PYTHONPATH": str(packages)}] * 2

@@ -8,7 +8,7 @@ from kvgossip import Client
 from kvgossip.flask import Sessions
 from kvgossip.lab.local_cluster import LocalCluster
 from tests.clients.workers import example
-from tests.waiting import DEADLINE_S
+from tests.faults.forked_nodes import start_and_wait
 
 pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
@@ -21,8 +21,7 @@ class User(UserMixin):
 @pytest.mark.parametrize("remember", [False, True])
 def test_the_manuals_logout_ends_the_login(remember: bool) -> None:
     with LocalCluster(1) as cluster:
-        cluster.start()
-        cluster.wait_ready(DEADLINE_S)
+        start_and_wait(cluster)
         app = flask.Flask(__name__)
         app.secret_key, app.session_interface = (
             "secret",

@@ -17,9 +17,9 @@ from kvgossip.django.sessions import SessionStore
 from kvgossip.flask import Sessions
 from kvgossip.lab.local_cluster import LocalCluster
 from tests.client.frameworks.django_settings import overriding
-from tests.client.frameworks.test_flask import Site
-from tests.faults.calls import call, converged, members
-from tests.waiting import DEADLINE_S, until
+from tests.client.frameworks.flask_site import Site
+from tests.faults.calls import call, converged, start_and_join
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
@@ -27,9 +27,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.programs]
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
     with LocalCluster(2, flags=["--allow-faults"]) as cluster:
-        cluster.start()
-        cluster.wait_ready(DEADLINE_S)
-        until(lambda: all(len(members(node)) == 2 for node in cluster.nodes), "the nodes have met")
+        start_and_join(cluster)
         yield cluster
 
 

@@ -1,17 +1,14 @@
 """Buttons that write act once per gesture, with real mouse and key events."""
 
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.api.server import RunningServer, memory_node, serving
-from tests.clients.lab import CONTROLS, TOUR, wait_until_idle
-from tests.clients.pages.test_laboratory import faults, open_lab
-from tests.clients.pages.test_pages import page, sign_in
-from tests.clients.tab import Tab, open_tab
-from tests.faults.conftest import need
+from tests.clients.lab import CONTROLS, TOUR, faults, open_lab, wait_until_idle
+from tests.clients.pages.screens import page, sign_in
+from tests.clients.tab import Tab
 from tests.node_fixtures import server_per_module
 from tests.security.accounts import password, write_accounts
 
@@ -37,13 +34,6 @@ LAYOUTS = {
     "a write replaces navigation": "button('A', plain, button('B', writeAction))",
 }
 FORM = "el('form', {onsubmit: writeAction(() => record(field.value))}, field, el('button', {}, 'Add'))"
-
-
-@pytest.fixture(scope="module")
-def tab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tab]:
-    need("chromium")
-    with open_tab(tmp_path_factory.mktemp("browser")) as opened:
-        yield opened
 
 
 server = server_per_module

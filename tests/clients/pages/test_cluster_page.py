@@ -15,22 +15,14 @@ from kvgossip.runtime.node import Node
 from kvgossip.runtime.telemetry.log import Log
 from tests.api.admin.second_node import QUICK, joined, members_of
 from tests.api.server import RunningServer, memory_node, serving
-from tests.clients.pages.test_pages import FAINT_TEXTS, page
-from tests.clients.tab import Tab, open_tab
-from tests.faults.conftest import need
+from tests.clients.pages.screens import FAINT_TEXTS, page
+from tests.clients.tab import Tab
 from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 POLL = "document.dispatchEvent(new Event('visibilitychange'))"
 RESULT = "document.querySelector('.health output').textContent"
-
-
-@pytest.fixture(scope="module")
-def tab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tab]:
-    need("chromium")
-    with open_tab(tmp_path_factory.mktemp("browser")) as opened:
-        yield opened
 
 
 @pytest.fixture

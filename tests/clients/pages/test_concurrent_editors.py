@@ -8,14 +8,13 @@ from itertools import count
 
 import pytest
 
-from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
-from tests.clients.pages.test_editor import CHANGED, INSTRUMENTS
-from tests.clients.pages.test_pages import key_screen
+from kvgossip.lab.local_cluster import NodeProcess
+from tests.clients.pages.screens import CHANGED, INSTRUMENTS, key_screen
 from tests.clients.tab import Tab, open_tab
 from tests.faults.calls import call
 from tests.faults.conftest import need
-from tests.faults.forked_nodes import ForkedNode
-from tests.waiting import DEADLINE_S, until
+from tests.faults.forked_nodes import ForkedCluster, start_and_wait
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
@@ -108,12 +107,10 @@ class Editors:
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Editors]:
     need("chromium")
     with (
-        LocalCluster(3, flags=("--allow-faults",)) as cluster,
+        ForkedCluster(3, flags=("--allow-faults",)) as cluster,
         open_tab(tmp_path_factory.mktemp("browser")) as tab,
     ):
-        cluster.nodes = [ForkedNode.like(node) for node in cluster.nodes]
-        cluster.start()
-        cluster.wait_ready(DEADLINE_S)
+        start_and_wait(cluster)
         here, there, _ = cluster.nodes
         assert call(there, "PUT", "/v1/history/kv?prefix=&keep=1h").status == 200
         until(lambda: call(here, "GET", "/v1/history?copies=3").status == 200, "all nodes are members")

@@ -11,32 +11,23 @@ from typing import Any
 import pytest
 
 from tests.api.server import RunningServer, memory_node, serving
-from tests.clients.pages.test_pages import key_screen, page
+from tests.clients.pages.screens import (
+    BLOCKS_UNLOAD,
+    CHANGED,
+    HELD,
+    INSTRUMENTS,
+    UNAPPLIED_503,
+    key_screen,
+    page,
+)
 from tests.clients.tab import Tab, open_tab
 from tests.faults.conftest import need
 
 pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 FOLDERS = count()
-CHANGED = "has changed since you opened"
-INSTRUMENTS = """
-var questions = 0, question = '', agrees = false, nextWrite = null, release = null;
-var realFetch = realFetch ?? fetch, realNow = realNow ?? Date.now;
-Date.now = realNow;
-confirm = (text) => { questions += 1; question = text; return agrees; };
-fetch = (url, options) => {
-  if (!nextWrite || options.method === 'GET' || url.endsWith('/batch')) return realFetch(url, options);
-  const fault = nextWrite;
-  nextWrite = null;
-  return fault((to = url) => realFetch(to, options), url);
-};
-"""
-"""Counts and answers the page's questions, and passes the next write to ``nextWrite``."""
 LOST = "async (send) => { await send(); throw new TypeError(); }"
 APPLIED_502 = "async (send) => { await send(); return new Response('', {status: 502}); }"
-UNAPPLIED_503 = "async () => new Response('', {status: 503})"
-HELD = "async (send) => { await new Promise((done) => { release = done; }); return send(); }"
-BLOCKS_UNLOAD = "!dispatchEvent(new Event('beforeunload', {cancelable: true}))"
 
 
 @dataclass

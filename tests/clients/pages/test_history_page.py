@@ -10,9 +10,8 @@ import pytest
 
 from kvgossip.service.history.parsing import parse_time_ms
 from tests.api.server import RunningServer, memory_node, serving
-from tests.clients.pages.test_pages import FAINT_TEXTS, MARKUP, key_screen, page, sign_in
-from tests.clients.tab import Tab, open_tab
-from tests.faults.conftest import need
+from tests.clients.pages.screens import CHANGES, FAINT_TEXTS, MARKUP, key_screen, page, sign_in
+from tests.clients.tab import Tab
 from tests.security.accounts import password, write_accounts
 from tests.waiting import until
 
@@ -20,15 +19,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
 ROWS = "[...document.querySelectorAll('.versions tbody tr')]"
 CELLS = f"{ROWS}.map((row) => [...row.cells].slice(2).map((cell) => cell.textContent))"
-CHANGES = "[...document.querySelectorAll('.diff ins, .diff del')].map((one) => one.textContent)"
 VIEW = "View of the version"
-
-
-@pytest.fixture(scope="module")
-def tab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tab]:
-    need("chromium")
-    with open_tab(tmp_path_factory.mktemp("browser")) as tab:
-        yield tab
 
 
 @pytest.fixture(scope="module")

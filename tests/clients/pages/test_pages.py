@@ -15,15 +15,15 @@ from kvgossip.service import key_browser
 from tests.api.admin.test_account_warnings import set_members
 from tests.api.admin.test_lag import BEHIND, STALLED, UNKNOWN
 from tests.api.server import RunningServer, memory_node, serving, stopped_wall_clock
-from tests.clients.tab import Tab, open_tab
-from tests.faults.conftest import MakeCluster, need
+from tests.clients.pages.screens import FAINT_TEXTS, MARKUP, key_screen, page, sign_in, wait_for_rows
+from tests.clients.tab import Tab
+from tests.faults.conftest import MakeCluster
+from tests.faults.forked_nodes import start_and_wait
 from tests.other_host import from_another_host
 from tests.security.accounts import password, write_accounts
-from tests.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.programs]
 
-MARKUP = "<img src=x onerror=document.title='ran'>"
 SCREENS = {
     "cluster": "#/cluster",
     "keys": "#/keys/kv/app%2F",
@@ -40,29 +40,6 @@ SCREENS = {
 }
 IS_DRAWN = """document.querySelector('h1') && document.querySelector('h1').textContent !== '…'
     && (!document.querySelector('.list') || document.querySelector('.list a'))"""
-FAINT_TEXTS = r"""(() => {
-  const channels = (color) => color.match(/[\d.]+/g).map((one) => one / (color.startsWith('rgb') ? 255 : 1));
-  const linear = (one) => (one <= 0.04045 ? one / 12.92 : ((one + 0.055) / 1.055) ** 2.4);
-  const light = (color) => [0.2126, 0.7152, 0.0722]
-    .reduce((sum, weight, index) => sum + weight * linear(channels(color)[index]), 0.05);
-  const behind = (one) => {
-    const color = getComputedStyle(one).backgroundColor;
-    return channels(color)[3] === 0 ? behind(one.parentElement) : color;
-  };
-  const ratio = (one) => light(getComputedStyle(one).color) / light(behind(one));
-  const hasText = (one) => [...one.childNodes].some((child) => child instanceof Text && child.data.trim());
-  return [...document.querySelectorAll('body *')].filter((one) => hasText(one) && one.checkVisibility())
-    .filter((one) => Math.max(ratio(one), 1 / ratio(one)) < 4.5)
-    .map((one) => one.outerHTML);
-})()"""
-"""The elements whose text has less contrast than WCAG 2 demands at level AA."""
-
-
-@pytest.fixture(scope="module")
-def tab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tab]:
-    need("chromium")
-    with open_tab(tmp_path_factory.mktemp("browser")) as tab:
-        yield tab
 
 
 @pytest.fixture(scope="module")
@@ -75,14 +52,6 @@ def server() -> Iterator[RunningServer]:
         server.put("/v1/map/site?field=theme", b"dark", Content_Type="text/plain")
         server.call("POST", "/v1/kv/hits?add=7")
         yield server
-
-
-def page(server: RunningServer, screen: str = "") -> str:
-    return f"http://127.0.0.1:{server.port}/ui{screen}"
-
-
-def key_screen(name: str, kind: str = "kv") -> str:
-    return f"#/key/{kind}/{quote(name, safe='')}"
 
 
 @pytest.mark.parametrize("screen", SCREENS)
@@ -481,12 +450,6 @@ def shop() -> Iterator[RunningServer]:
         yield server
 
 
-def wait_for_rows(tab: Tab, *names: str) -> None:
-    """Wait until the list has exactly these rows."""
-    script = "[...document.querySelectorAll('.list a')].map((one) => one.textContent).join('|')"
-    tab.until(f"{script} === {json.dumps('|'.join(names))}")
-
-
 def press(tab: Tab, key: str) -> None:
     for kind in ("keyDown", "keyUp"):
         tab.call("Input.dispatchKeyEvent", type=kind, key=key)
@@ -621,8 +584,7 @@ def test_a_down_node_is_reported_as_unreachable_rather_than_missing_a_write(
     tab: Tab, make_cluster: MakeCluster
 ) -> None:
     cluster = make_cluster(2)
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     first, second = cluster.nodes
     tab.open(f"{first.url}/ui")
     tab.shows("All 2 nodes are healthy")
@@ -636,8 +598,7 @@ def test_the_last_state_stays_visible_while_the_node_is_unreachable(
     tab: Tab, make_cluster: MakeCluster
 ) -> None:
     cluster = make_cluster(2)
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     first, second = cluster.nodes
     tab.open(f"{first.url}/ui")
     tab.shows("All 2 nodes are healthy")
@@ -671,13 +632,6 @@ def server_with_accounts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[R
     )
     with serving(memory_node(accounts=accounts)) as server:
         yield server
-
-
-def sign_in(tab: Tab, name: str, secret: str) -> None:
-    tab.shows("Sign in to kvgossip")
-    tab.type("Account name", name)
-    tab.type("Password or token", secret)
-    tab.click("Sign in")
 
 
 def test_the_ui_reflects_the_permissions_of_the_signed_in_account(

@@ -12,7 +12,7 @@ from kvgossip.runtime.node import Node
 from kvgossip.runtime.telemetry.log import Log
 from tests.api.server import memory_node, serving
 from tests.clients.browser import trust
-from tests.clients.pages.test_pages import key_screen, sign_in
+from tests.clients.pages.screens import key_screen, sign_in
 from tests.clients.tab import Tab, open_tab
 from tests.faults.conftest import need
 from tests.security.accounts import password, write_accounts

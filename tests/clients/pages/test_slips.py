@@ -12,11 +12,18 @@ import pytest
 
 from kvgossip.service.history.parsing import matches_dot
 from tests.api.server import RunningServer, memory_node, serving
-from tests.clients.pages.test_editor import BLOCKS_UNLOAD, HELD, INSTRUMENTS, UNAPPLIED_503
-from tests.clients.pages.test_history_page import CHANGES
-from tests.clients.pages.test_pages import key_screen, page, sign_in, wait_for_rows
-from tests.clients.tab import Tab, open_tab
-from tests.faults.conftest import need
+from tests.clients.pages.screens import (
+    BLOCKS_UNLOAD,
+    CHANGES,
+    HELD,
+    INSTRUMENTS,
+    UNAPPLIED_503,
+    key_screen,
+    page,
+    sign_in,
+    wait_for_rows,
+)
+from tests.clients.tab import Tab
 from tests.security.accounts import basic, password, token, write_accounts
 from tests.waiting import DEADLINE_S
 
@@ -31,13 +38,6 @@ PASTE = """((label, text) => {
   return document.querySelector(`[aria-label='${label}']`).dispatchEvent(event);
 })"""
 TOKEN = "a-token-for-the-prefix-app-and-nothing-else"
-
-
-@pytest.fixture(scope="module")
-def tab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tab]:
-    need("chromium")
-    with open_tab(tmp_path_factory.mktemp("browser")) as tab:
-        yield tab
 
 
 @pytest.fixture(scope="module")

@@ -11,7 +11,7 @@ from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 from kvgossip.terminal.exit_code import ExitCode
 from tests.faults.calls import ACKNOWLEDGED, call, converged, get, put, put_mv, siblings, status
 from tests.faults.conftest import MakeCluster
-from tests.faults.forked_nodes import ForkedNode
+from tests.faults.forked_nodes import ForkedNode, start_and_wait
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
@@ -100,8 +100,7 @@ def test_restored_node_loses_nothing_and_resurrects_nothing(
 ) -> None:
     cluster = make_cluster(3)
     first, second, third = cluster.nodes
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     backup = write_and_back_up(cluster)
     wait_converged(cluster.nodes)
     old, version = status(third), get(first, "kept").headers["etag"]
@@ -129,16 +128,14 @@ def test_write_that_only_the_backup_has_is_recovered(make_cluster: MakeCluster) 
     """The node made the write in isolation, and was lost before it could replicate it."""
     cluster = make_cluster(2)
     first, second = cluster.nodes
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     write(second, "shared", "x")
     wait_converged(cluster.nodes)
     second.kill()
     write(first, "only", "here")
     kvgossip("backup", cluster.directory / "backup", "--url", first.url)
     first.kill()
-    second.start()
-    second.wait_ready(DEADLINE_S)
+    start_and_wait(second)
     assert get(second, "only").status == 404
     write(second, "shared", "later")
     restore(cluster.directory / "backup", first)
@@ -152,8 +149,7 @@ def test_a_cluster_that_lost_all_nodes_starts_from_a_backup(make_cluster: MakeCl
     """The documented procedure for the loss of all nodes. The third node never comes back."""
     cluster = make_cluster(3)
     first, second, third = cluster.nodes
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     backup = write_and_back_up(cluster)
     wait_converged(cluster.nodes)
     cluster_id = status(first)["cluster_id"]
@@ -165,8 +161,7 @@ def test_a_cluster_that_lost_all_nodes_starts_from_a_backup(make_cluster: MakeCl
         node.constants["kvgossip.replica.membership.swim.membership.FORGET_AFTER_PROBES"] = 3  # default: 30
     restore_alone(backup, second)  # it need not be the node that made the backup
     assert get(second, "kept").body == b"old"
-    first.start()
-    first.wait_ready(DEADLINE_S)
+    start_and_wait(first)
     wait_converged([first, second])
     until(lambda: ("n3", "down") in members(second), "the third node is taken for down")
     kvgossip("forget", third.name, "--url", second.url)
@@ -186,8 +181,7 @@ def test_old_node_returning_after_a_full_restore_contributes_its_newer_state(
 ) -> None:
     cluster = make_cluster(3)
     first, second, third = cluster.nodes
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     backup = write_and_back_up(cluster)
     wait_converged(cluster.nodes)
     change(third)
@@ -199,12 +193,10 @@ def test_old_node_returning_after_a_full_restore_contributes_its_newer_state(
     if has_new_secret:
         (cluster.directory / "secret").write_text("the next secret of this cluster")
     restore_alone(backup, second)
-    first.start()
-    first.wait_ready(DEADLINE_S)
+    start_and_wait(first)
     wait_converged([first, second])
     assert has_value(first, "deleted", "old")
-    third.start()
-    third.wait_ready(DEADLINE_S)
+    start_and_wait(third)
     wait_converged(cluster.nodes)
     check_later_state(cluster.nodes)
 
@@ -218,8 +210,7 @@ def members(node: NodeProcess) -> set[tuple[str, str]]:
 def test_a_rewind_reaches_all_nodes(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(2)
     second = cluster.nodes[1]
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     backup = write_and_back_up(cluster)
     wait_converged(cluster.nodes)
     change(second)

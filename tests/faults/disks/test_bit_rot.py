@@ -27,6 +27,7 @@ from kvgossip.store.directory.files import DATABASE
 from tests.cli.processes import command
 from tests.faults.calls import call, converged, status
 from tests.faults.conftest import MakeCluster
+from tests.faults.forked_nodes import start_and_wait
 from tests.faults.strace import JOURNAL_FILES
 from tests.waiting import DEADLINE_S, until
 
@@ -129,8 +130,7 @@ def load(corrupted: NodeProcess, healthy: NodeProcess) -> Rows:
         until(lambda: converged((corrupted, healthy)), "both hold the load")
         if part < 2:
             assert corrupted.stop() == 0
-            corrupted.start()
-            corrupted.wait_ready(DEADLINE_S)
+            start_and_wait(corrupted)
     corrupted.kill()
     healthy.kill()
     return Rows(current, older)
@@ -160,15 +160,13 @@ def flip(directory: Path, rng: Random) -> str:
 
 def recover(corrupted: NodeProcess, healthy: NodeProcess, rows: Rows) -> str:
     """Start both nodes, repair the corrupted one if needed, and describe the outcome."""
-    healthy.start()
-    healthy.wait_ready(DEADLINE_S)
+    start_and_wait(healthy)
     root = status(healthy)["root"]
     corrupted.start()
     outcome = outcome_of_start(corrupted, healthy, rows)
     if "repair" in outcome:
         repair(corrupted, outcome)
-        corrupted.start()
-        corrupted.wait_ready(DEADLINE_S)
+        start_and_wait(corrupted)
         until(lambda: converged((corrupted, healthy)), "the peer brings everything back")
         until(lambda: status(corrupted)["incomplete_because"] is None, "it knows that it is complete")
     for node in (corrupted, healthy):

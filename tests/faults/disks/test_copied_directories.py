@@ -16,6 +16,7 @@ from tests.faults.calls import (
     status,
 )
 from tests.faults.conftest import MakeCluster
+from tests.faults.forked_nodes import start_and_wait
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
@@ -36,23 +37,17 @@ def settle(cluster: LocalCluster, written: dict[str, str]) -> None:
     assert len({status(node)["replica"] for node in cluster.nodes}) == len(cluster.nodes)
 
 
-def restart(node: NodeProcess) -> None:
-    node.start()
-    node.wait_ready(DEADLINE_S)
-
-
 @pytest.mark.parametrize("is_isolated", [False, True], ids=["among-others", "cut-off"])
 def test_a_restored_backup_loses_nothing(make_cluster: MakeCluster, is_isolated: bool) -> None:
     """Writes that the restored node makes before it reaches a peer must not cover unseen values."""
     cluster = make_cluster(2)
     first, second = cluster.nodes
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     written = write(first, "before")
     assert first.stop() == 0
     backup = cluster.directory / "backup"
     shutil.copytree(first.data_dir, backup)
-    restart(first)
+    start_and_wait(first)
     written |= write(first, "since")
     assert put_mv(first, "cart", "since").status in ACKNOWLEDGED
     settle(cluster, written)
@@ -61,11 +56,11 @@ def test_a_restored_backup_loses_nothing(make_cluster: MakeCluster, is_isolated:
         second.kill()  # so that no peer can tell the first node that it is a copy
     shutil.rmtree(first.data_dir)
     shutil.copytree(backup, first.data_dir)
-    restart(first)
+    start_and_wait(first)
     written |= write(first, "restored", 30)
     assert put_mv(first, "cart", "restored").status in ACKNOWLEDGED
     if is_isolated:
-        restart(second)
+        start_and_wait(second)
     settle(cluster, written)
     for node in cluster.nodes:
         assert siblings(node, "cart") == {"since", "restored"}
@@ -76,8 +71,7 @@ def test_cloned_directory_becomes_a_second_member_and_nothing_is_lost(make_clust
     first, second, copy = cluster.nodes
     for node in (first, second):
         node.command += ["--wait-for-seeds", "0"]  # the third seed is the future copy
-        node.start()
-        node.wait_ready(DEADLINE_S)
+        start_and_wait(node)
     written = write(first, "before")
     assert first.stop() == 0
     shutil.copytree(first.data_dir, copy.data_dir)
@@ -93,14 +87,13 @@ def test_cloned_directory_becomes_a_second_member_and_nothing_is_lost(make_clust
 def test_a_wiped_directory_is_a_new_replica_and_gets_everything_back(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(2)
     first, second = cluster.nodes
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     written = write(first, "first") | write(second, "second")
     settle(cluster, written)
     old = status(first)["replica"]
     first.kill()
     shutil.rmtree(first.data_dir)
-    restart(first)
+    start_and_wait(first)
     assert status(first)["replica"] != old
     written |= write(first, "again")
     settle(cluster, written)
@@ -108,8 +101,7 @@ def test_a_wiped_directory_is_a_new_replica_and_gets_everything_back(make_cluste
 
 def test_nodes_that_start_simultaneously_get_distinct_replica_ids(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(4)
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     written: dict[str, str] = {}
     for node in cluster.nodes:
         written |= write(node, node.name)

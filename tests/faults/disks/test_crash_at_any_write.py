@@ -8,7 +8,7 @@ from kvgossip.lab.local_cluster import ClusterError, NodeProcess
 from kvgossip.store.directory.files import DATABASE
 from tests.faults.calls import WriteLoad, check_writes_survive, status
 from tests.faults.conftest import MakeCluster
-from tests.faults.forked_nodes import ForkedNode
+from tests.faults.forked_nodes import ForkedNode, start_and_wait
 from tests.faults.strace import injecting, need_strace
 from tests.waiting import DEADLINE_S
 
@@ -46,16 +46,14 @@ def test_a_kill_in_a_fold_loses_nothing_acknowledged(
 ) -> None:
     need_strace()
     node = make_cluster(1).nodes[0]
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
     with (
         injecting(node, f"{calls}:signal=SIGKILL:when={number}", [file]),
         WriteLoad(node, "fold", value="x" * 100_000) as load,
     ):
         assert node.process.wait(DEADLINE_S) == -9
     assert load.acknowledged
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
     check_writes_survive(node, load.acknowledged)
     assert "log-lost" not in node.log.read_text()
 

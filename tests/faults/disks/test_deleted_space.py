@@ -7,7 +7,8 @@ import pytest
 from kvgossip.store.directory.files import used_bytes
 from tests.faults.calls import ACKNOWLEDGED, Client, check_writes_survive, put
 from tests.faults.conftest import MakeCluster
-from tests.waiting import DEADLINE_S, until
+from tests.faults.forked_nodes import start_and_wait
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
@@ -20,8 +21,7 @@ def test_idle_node_reclaims_90_percent_of_deleted_space(
 ) -> None:
     monkeypatch.setenv("KVGOSSIP_TUNING_COMPACTION_QUIET_MS", "1000")  # default: three minutes
     node = make_cluster(1).nodes[0]
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
     kept = {f"kept{number}": f"value {number}" for number in range(100)}
     for key, value in kept.items():
         assert put(node, key, value).status == 201

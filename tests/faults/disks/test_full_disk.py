@@ -4,8 +4,7 @@ import sqlite3
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -17,7 +16,7 @@ from kvgossip.cli.main import main
 from kvgossip.lab.local_cluster import NodeProcess
 from kvgossip.replica.commit_handler import RESTAGE_MS
 from kvgossip.store.directory.files import DATABASE
-from kvgossip.store.directory.limits import RESERVE_BYTES, SMALL_DISK_BYTES, VALUES_BYTES_MIN, free_bytes
+from kvgossip.store.directory.limits import RESERVE_BYTES, VALUES_BYTES_MIN, free_bytes
 from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.processes import command
 from tests.faults.calls import (
@@ -31,30 +30,16 @@ from tests.faults.calls import (
     put,
     status,
 )
-from tests.faults.conftest import MakeCluster, cannot_run, need
+from tests.faults.conftest import MakeCluster
+from tests.faults.disks.small_disks import fill, set_data_dir, small_disk
+from tests.faults.forked_nodes import start_and_wait
 from tests.faults.strace import injecting, need_strace
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
-DISK_BYTES = SMALL_DISK_BYTES
 VALUE_BYTES = 250_000
 ANYWHERE = ("--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0")
-
-
-@contextmanager
-def small_disk(path: Path, size: int = DISK_BYTES) -> Iterator[Path]:
-    """A disk of ``size`` bytes in memory, mounted at ``path``."""
-    need("mount", "umount", root=True)
-    path.mkdir()
-    command = ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(path)]
-    mounted = subprocess.run(command, capture_output=True, text=True)
-    if mounted.returncode != 0:
-        cannot_run(f"no small disk can be mounted: {mounted.stderr.strip()}")
-    try:
-        yield path
-    finally:
-        subprocess.run(["umount", "-l", str(path)], check=True)
 
 
 def test_full_disk_rejects_writes_with_507_and_recovers_when_space_returns(
@@ -63,8 +48,7 @@ def test_full_disk_rejects_writes_with_507_and_recovers_when_space_returns(
     with small_disk(tmp_path / "disk") as disk:
         node = make_cluster(1).nodes[0]
         set_data_dir(node, disk / "data")
-        node.start()
-        node.wait_ready(DEADLINE_S)
+        start_and_wait(node)
         acknowledged = {f"before{n}": f"v{n}" for n in range(20)}
         for key, value in acknowledged.items():
             assert put(node, key, value).status == 201
@@ -85,8 +69,7 @@ def test_full_disk_rejects_writes_with_507_and_recovers_when_space_returns(
         fill(filler, free_bytes(disk))
         assert put(node, "full", "v").status == 507
         node.kill()
-        node.start()
-        node.wait_ready(DEADLINE_S)
+        start_and_wait(node)
         check_writes_survive(node, acknowledged)  # reads still work
         rejected = put(node, "full", "v")
         assert (rejected.status, rejected.problem) == (507, "disk-full")
@@ -111,8 +94,7 @@ def test_a_disk_that_fills_up_during_a_fold_loses_nothing(
     with small_disk(tmp_path / "disk") as disk:
         node = make_cluster(1).nodes[0]
         set_data_dir(node, disk / "data")
-        node.start()
-        node.wait_ready(DEADLINE_S)
+        start_and_wait(node)
         with injecting(node, "pwrite64:delay_enter=600s", [file]) as is_folding:
             with WriteLoad(node, "fold", value="x" * 100_000, pause_s=0.02) as load:
                 until(is_folding, "a fold is held")
@@ -122,16 +104,14 @@ def test_a_disk_that_fills_up_during_a_fold_loses_nothing(
         assert main(["compact", "--url", node.url]) == ExitCode.FAILURE, "the fold cannot finish"
         if is_restarted:
             node.kill()
-            node.start()
-            node.wait_ready(DEADLINE_S)
+            start_and_wait(node)
         check_writes_survive(node, load.acknowledged)
         (disk / "filler").unlink()
         until(lambda: put(node, "after", "v").status in ACKNOWLEDGED, "writes go on once there is space")
         assert main(["compact", "--url", node.url]) == ExitCode.OK
         assert (node.data_dir / DATABASE).stat().st_size > 100_000 * len(load.acknowledged)
         node.kill()
-        node.start()
-        node.wait_ready(DEADLINE_S)
+        start_and_wait(node)
         check_writes_survive(node, {**load.acknowledged, "after": "v"})
         assert "log-lost" not in node.log.read_text()
 
@@ -143,8 +123,7 @@ def test_node_reports_a_full_disk_as_long_as_it_rejects_client_writes(
     with small_disk(tmp_path / "disk") as disk:
         node = make_cluster(1).nodes[0]
         set_data_dir(node, disk / "data")
-        node.start()
-        node.wait_ready(DEADLINE_S)
+        start_and_wait(node)
         with WriteLoad(node, "large", value="x" * 500_000, pause_s=0.01) as load:
             until(lambda: load.acknowledged, "there is space")
             fill(disk / "filler", free_bytes(disk) - VALUES_BYTES_MIN + (40 << 20))
@@ -162,8 +141,7 @@ def test_deletes_on_a_full_disk_make_room_for_new_values(make_cluster: MakeClust
     with small_disk(tmp_path / "disk", VALUES_BYTES_MIN + (500 << 20)) as disk:
         node = make_cluster(1).nodes[0]
         set_data_dir(node, disk / "data")
-        node.start()
-        node.wait_ready(DEADLINE_S)
+        start_and_wait(node)
         client = Client(node)
         count = 0
         while (response := put_random(client, f"k{count}")).status == 201:
@@ -180,8 +158,7 @@ def test_deletes_on_a_full_disk_make_room_for_new_values(make_cluster: MakeClust
         check_random(client, kept, deleted)
         client.close()
         node.kill()
-        node.start()
-        node.wait_ready(DEADLINE_S)
+        start_and_wait(node)
         client = Client(node)
         check_random(client, kept, deleted)
         client.close()
@@ -219,20 +196,6 @@ def check_reports_full(node: NodeProcess) -> None:
     assert b'kvgossip_trouble{kind="disk-full"} 1.0' in call(node, "GET", "/metrics").body
 
 
-def set_data_dir(node: NodeProcess, data_dir: Path) -> None:
-    node.command[node.command.index(str(node.data_dir))] = str(data_dir)
-    node.data_dir = data_dir
-
-
-def fill(path: Path, size: int) -> None:
-    with path.open("wb", buffering=0) as file:
-        try:
-            for _ in range(size // (1 << 16) + 1):
-                file.write(b"\0" * min(1 << 16, size))
-        except OSError:  # to the last byte
-            pass
-
-
 @pytest.mark.parametrize("kind", ["unwritable", "foreign files", "foreign database", "locked", "taken port"])
 def test_unusable_directory_or_port_gives_one_error_line_and_exit_code_1(
     make_cluster: MakeCluster, tmp_path: Path, kind: str
@@ -256,8 +219,7 @@ def test_unusable_directory_or_port_gives_one_error_line_and_exit_code_1(
         assert content(data_dir) == before
     elif kind == "locked":
         node = make_cluster(1).nodes[0]
-        node.start()
-        node.wait_ready(DEADLINE_S)
+        start_and_wait(node)
         check_start_fails(node.data_dir, flags, named=str(node.data_dir))
         assert put(node, "k", "v").status == 201  # the first node keeps serving
     else:

@@ -13,7 +13,7 @@ from kvgossip.store.directory.limits import RESERVE_BYTES, VALUES_BYTES_MIN, fre
 from kvgossip.store.interface import CommitBatch
 from kvgossip.store.sqlite.space import LOW_SPACE_DIVISOR
 from kvgossip.store.sqlite.store import SqliteStore
-from tests.faults.disks.test_full_disk import fill, small_disk
+from tests.faults.disks.small_disks import fill, small_disk
 from tests.store.rows import SEED, change, commit, key
 from tests.waiting import until
 

@@ -6,7 +6,8 @@ import pytest
 
 from tests.faults.calls import Client, call, get, put, status
 from tests.faults.conftest import MakeCluster
-from tests.waiting import DEADLINE_S, until
+from tests.faults.forked_nodes import start_and_wait
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
@@ -15,8 +16,7 @@ KEYS = 20_000
 
 def test_five_empty_nodes_that_start_together_do_not_bootstrap(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(5)
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     assert put(cluster.nodes[0], "greeting", "hello").status == 201
     until(lambda: get(cluster.nodes[4], "greeting").body == b"hello", "the last one has it, too")
     for node in cluster.nodes:
@@ -26,8 +26,7 @@ def test_five_empty_nodes_that_start_together_do_not_bootstrap(make_cluster: Mak
 
 def test_node_with_a_new_disk_never_reports_an_existing_key_as_missing(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     new = cluster.nodes[2]
     lines = b"".join(b'{"op":"put","key":"k%05d","value":"real"}\n' % i for i in range(KEYS))
     assert call(cluster.nodes[0], "POST", "/v1/batch", lines).status == 200

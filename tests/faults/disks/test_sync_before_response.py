@@ -13,10 +13,11 @@ import pytest
 from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import WriteLoad
 from tests.faults.conftest import MakeCluster
+from tests.faults.forked_nodes import start_and_wait
 from tests.faults.strace import JOURNAL_FILES, Call, need_strace, read_calls, traced
 from tests.simulation.mutants.runner import mutated_package
 from tests.simulation.world.mutant import Mutant
-from tests.waiting import DEADLINE_S, until
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
@@ -46,8 +47,7 @@ def find_unsynced_writes(node: NodeProcess, trace: Path, prefix: list[str]) -> l
     """Put the node under load, and return the keys that were acknowledged before they were durable."""
     need_strace()
     node.command = [*prefix, *traced(trace), *node.command]
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
     with WriteLoad(node, "strace", threads=8, pause_s=0.001) as load:
         until(lambda: len(load.acknowledged) >= WRITES_MIN or load.unanswered, "enough writes")
         node.check_alive()

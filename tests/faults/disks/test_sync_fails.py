@@ -22,6 +22,7 @@ from tests.faults.calls import (
     wait_for_state,
 )
 from tests.faults.conftest import MakeCluster
+from tests.faults.forked_nodes import start_and_wait
 from tests.faults.strace import injecting, injecting_into_commits, need_strace
 from tests.waiting import DEADLINE_S, until
 
@@ -36,8 +37,7 @@ def test_after_a_sync_failed_nothing_is_acknowledged_and_a_restart_recovers(
 ) -> None:
     need_strace()
     node = make_cluster(1).nodes[0]
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
     with injecting_into_commits(node, "error=EIO:when=20+"), WriteLoad(node, "eio", pause_s=0.001) as load:
         until(lambda: len(load.rejected) >= 20, "writes are rejected")
     print(f"{len(load.acknowledged)} acknowledged before the EIO, {len(load.rejected)} refused after it")
@@ -54,8 +54,7 @@ def test_after_a_sync_failed_nothing_is_acknowledged_and_a_restart_recovers(
     check_writes_survive(node, acknowledged)  # reads still work
     assert get(node, "late").status == 404
     node.stop()
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
     check_writes_survive(node, acknowledged)
     assert put(node, "late", "v").status == 201
 
@@ -64,8 +63,7 @@ def test_reads_and_gossip_continue_while_a_sync_is_blocked(make_cluster: MakeClu
     need_strace()
     cluster = make_cluster(3, tuning={"commit_timeout_ms": 0})
     slow, second, third = cluster.nodes
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     assert put(slow, "read", "v").status == 201
     until(lambda: len(members(second)) == len(members(slow)) == 3, "all know each other")
     with ThreadPoolExecutor(1) as pool, injecting_into_commits(slow, "delay_enter=600s") as is_syncing:
@@ -90,8 +88,7 @@ def test_a_hung_sync_is_reported_until_it_ends(
     need_strace()
     cluster = make_cluster(2, tuning={"commit_timeout_ms": 1_500})
     hung, other = cluster.nodes
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     until(lambda: len(members(other)) == 2, "they know each other")
     assert put(hung, "old", "v").status == 201
 
@@ -127,8 +124,7 @@ def test_a_disk_that_needs_a_second_for_a_sync_does_not_keep_a_node_from_stoppin
 ) -> None:
     need_strace()
     node = make_cluster(1).nodes[0]
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
     slow_disk = (
         injecting(node, "fsync,fdatasync:delay_enter=1s")
         if is_close_slow
@@ -137,8 +133,7 @@ def test_a_disk_that_needs_a_second_for_a_sync_does_not_keep_a_node_from_stoppin
     with slow_disk, WriteLoad(node, "slow", value=LARGE_VALUE, pause_s=0.05) as load:
         until(lambda: len(load.acknowledged) >= 3 * load.threads, "some commits have ended")
         assert node.stop() == 0
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
     check_writes_survive(node, load.acknowledged)
 
 
@@ -149,16 +144,14 @@ def test_after_an_eio_in_a_fold_writes_stop_and_a_restart_recovers(
 ) -> None:
     need_strace()
     node = make_cluster(1).nodes[0]
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
     with injecting(node, f"{calls}:error=EIO", [file]), WriteLoad(node, "eio", value=LARGE_VALUE) as load:
         until(lambda: load.rejected, "writes are rejected")
     assert {response.status for response in load.rejected} == {503}
     assert status(node)["read_only_because"]
     check_writes_survive(node, load.acknowledged)  # reads still work
     node.kill()
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
     check_writes_survive(node, load.acknowledged)
     assert put(node, "late", "v").status == 201
     assert "log-lost" not in node.log.read_text()
@@ -168,8 +161,7 @@ def test_a_hung_fold_stalls_writes_but_not_reads(make_cluster: MakeCluster) -> N
     """Commits continue until the journal is full, so the overlay cannot grow without a limit."""
     need_strace()
     node = make_cluster(1, tuning={"commit_timeout_ms": 1_500}).nodes[0]
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
     with (
         injecting(node, "fsync,fdatasync:delay_enter=600s") as is_syncing,
         WriteLoad(node, "hung", value=9 * LARGE_VALUE, pause_s=0.01) as load,

@@ -21,7 +21,7 @@ from kvgossip.client.errors import UnreachableError
 from kvgossip.replica.gc.tombstone_collector import STEP_MS
 from kvgossip.store.directory.limits import RESERVE_BYTES, free_bytes
 from tests.faults.calls import call, get, has_key, members, status
-from tests.faults.disks.test_full_disk import fill, set_data_dir, small_disk
+from tests.faults.disks.small_disks import fill, set_data_dir, small_disk
 from tests.faults.health.cluster import (
     BULK_PREFIX,
     REDIS_PORT,

@@ -1,6 +1,5 @@
 """Nodes that listen on all interfaces are reachable, whether or not their host names resolve."""
 
-import sys
 from functools import partial
 
 import pytest
@@ -16,23 +15,12 @@ from tests.faults.calls import (
     wait_for_state,
 )
 from tests.faults.conftest import MakeCluster, need
+from tests.faults.forked_nodes import start_and_wait
 from tests.faults.name_server import UNKNOWN, name_server
-from tests.faults.namespaces import network
-from tests.forked_process import with_host_name
-from tests.waiting import DEADLINE_S, until
+from tests.faults.namespaces import network, on_machine
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
-
-
-def on_machine(node: NodeProcess, host_name: str) -> str:
-    """Let ``node`` listen on all addresses of a machine with this name. Returns its address."""
-    address = node.peer.partition(":")[0]
-    moved = {node.api: "0.0.0.0:7700", node.peer: "[::]:7701"}
-    command = [moved.get(argument, argument) for argument in node.command]
-    at = command.index(sys.executable)
-    node.command = [*command[:at], *with_host_name(host_name), *command[at:]]
-    node.api, node.peer = f"{address}:7700", f"{address}:7701"
-    return address
 
 
 @pytest.mark.parametrize(
@@ -58,8 +46,7 @@ def test_cluster_stays_connected_without_its_seed(
             dict(zip(host_names, addresses, strict=True)) if is_known else dict.fromkeys(host_names, UNKNOWN)
         )
         with name_server(net, hosts):
-            cluster.start()
-            cluster.wait_ready(DEADLINE_S)
+            start_and_wait(cluster)
             until(lambda: all(len(members(node)) == 3 for node in nodes), "all know each other")
             with WriteLoad(second, "second", 2, pause_s=0.05) as load:
                 until(lambda: is_linked(second, "n3") and is_linked(third, "n2"), "they have met")
@@ -68,8 +55,7 @@ def test_cluster_stays_connected_without_its_seed(
                 assert put(second, "after", "v").status == 201
                 until(partial(has_key, third, "after"), "a rumor arrives without the seed")
                 wait_for_state("n2", "alive", seen_by=third)
-            seed.start()
-            seed.wait_ready(DEADLINE_S)
+            start_and_wait(seed)
             until(lambda: converged(nodes), "all hold the same")
             expected = host_names if is_known else addresses
             for node in nodes:

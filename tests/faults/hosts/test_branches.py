@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.command_lines import BackgroundCommand, run, start
+from tests.faults.command_lines import serve, succeed
 from tests.faults.virtual_hosts import Machine, machines
 from tests.forked_process import with_host_name
 from tests.waiting import until
@@ -26,18 +26,6 @@ with Client(credentials_file=sys.argv[1]) as kv:
         assert (kv.get(key), kv.get("app/price")) == ("sold", "5")
         print("ok", flush=True)
 """
-
-
-def succeed(machine: Machine, line: str) -> str:
-    result = run(machine, line)
-    assert result.returncode == 0, result.stdout + result.stderr
-    return result.stdout.strip()
-
-
-def serve(machine: Machine, line: str = "kvgossip serve") -> BackgroundCommand:
-    node = start(machine, line)
-    node.wait_for("is ready")
-    return node
 
 
 @contextmanager
@@ -74,7 +62,7 @@ def test_branches_keep_every_key_and_fail_no_request_through_a_cut_and_restarts(
         succeed(office, "kvgossip init")
         nodes = [serve(office, "kvgossip serve --zone office")]
         for branch, zone in ((north, "north"), (south, "south")):
-            nodes.append(serve(branch, f"{succeed(office, 'kvgossip invite')} --zone {zone}"))
+            nodes.append(serve(branch, f"{succeed(office, 'kvgossip invite').strip()} --zone {zone}"))
         succeed(office, f"kvgossip account add app --write app/ --save-credentials app.toml {admin}")
         succeed(office, f"kvgossip set app/price 5 {admin}")
         succeed(office, check)

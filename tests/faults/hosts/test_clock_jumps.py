@@ -15,6 +15,7 @@ from kvgossip.cli.main import main
 from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import Client, Response, call, converged, get, has_key, put, status, wait_for_probes
 from tests.faults.conftest import MakeCluster, cannot_run, need
+from tests.faults.forked_nodes import start_and_wait
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
@@ -45,8 +46,7 @@ def test_writes_supersede_although_a_wall_clock_jumps(make_cluster: MakeCluster,
     skewed, correct = cluster.nodes
     skewed.command = [*wrong_clock(offset), *skewed.command]
     offset.write_text("+6h")
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     stamps_ms = [write_and_replicate(skewed, correct, "a"), write_and_replicate(correct, skewed, "b")]
     check_offset(skewed, +6)
     for text, hours, at_restart in (
@@ -59,8 +59,7 @@ def test_writes_supersede_although_a_wall_clock_jumps(make_cluster: MakeCluster,
             assert skewed.stop() == 0
         offset.write_text(text)
         if at_restart:
-            skewed.start()
-            skewed.wait_ready(DEADLINE_S)
+            start_and_wait(skewed)
         stamps_ms.append(write_and_replicate(skewed, correct, f"wrong {len(stamps_ms)}"))
         stamps_ms.append(write_and_replicate(correct, skewed, f"right {len(stamps_ms)}"))
         check_offset(skewed, hours)
@@ -76,8 +75,7 @@ def test_a_correction_outlives_the_stop_of_a_healthy_node(make_cluster: MakeClus
     survivor, stopped, skewed = cluster.nodes
     skewed.command = [*wrong_clock(offset), *skewed.command]
     offset.write_text("-5m")
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     until(lambda: is_corrected(skewed, by_s=300), "the wrong clock is corrected")
     for key, ttl_s in (("short", 1), ("long", 120)):
         assert call(survivor, "PUT", f"/v1/kv/{key}?ttl={ttl_s}", b"session").status == 201
@@ -92,8 +90,7 @@ def test_a_correction_outlives_the_stop_of_a_healthy_node(make_cluster: MakeClus
     check_expiry(skewed)
 
     assert skewed.stop() == 0
-    skewed.start()
-    skewed.wait_ready(DEADLINE_S)
+    start_and_wait(skewed)
     until(lambda: is_corrected(skewed, by_s=-300), "one node that agrees brings the correction back")
     check_expiry(skewed)
 
@@ -104,8 +101,7 @@ def test_a_node_with_a_shifted_clock_folds_its_journal(make_cluster: MakeCluster
     cluster = make_cluster(1)
     [node] = cluster.nodes
     node.command = [*wrong_clock(offset), *node.command]
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     assert call(node, "PUT", "/v1/kv/before", b"x").status == 201
     assert main(["compact", "--url", node.url]) == 0
     assert call(node, "PUT", "/v1/kv/after", b"x").status == 201
@@ -163,8 +159,7 @@ def test_clock_jump_is_corrected_immediately(make_cluster: MakeCluster, tmp_path
     skewed, _, writer = cluster.nodes
     skewed.command = [*wrong_clock(offset), *skewed.command]
     offset.write_text("+0")
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     until(lambda: peer_clock_count(skewed) == 2, "it has heard the clocks of both others")
     wait_for_probes([skewed], 2)  # it has voted since
     assert call(writer, "PUT", "/v1/kv/session?ttl=120", b"live").status == 201
@@ -185,8 +180,7 @@ def test_forward_step_counts_as_a_suspend(make_cluster: MakeCluster, tmp_path: P
     guest, peer = cluster.nodes
     guest.command = [*wrong_clock(offset), *guest.command]
     offset.write_text("+0")
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     assert put(guest, "flag", "old").status == 201
     until(lambda: read_fresh(guest) == 200, "it has synced")
     offset.write_text("+1h")
@@ -205,8 +199,7 @@ def test_single_node_stays_usable_after_a_step(make_cluster: MakeCluster, tmp_pa
     (node,) = cluster.nodes
     node.command = [*wrong_clock(offset), *node.command]
     offset.write_text("+0")
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     client = Client(node)
     assert client.put("flag", "old").status == 201
     for step in ("+1h", "-1h"):

@@ -4,9 +4,10 @@ import pytest
 
 from tests.faults.calls import WriteLoad, check_writes_survive, converged, members
 from tests.faults.conftest import MakeCluster
+from tests.faults.forked_nodes import start_and_wait
 from tests.faults.name_server import name_server
 from tests.faults.namespaces import network
-from tests.waiting import DEADLINE_S, until
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
@@ -24,16 +25,13 @@ def test_hanging_dns_lookups_delay_neither_joining_nor_stopping(
             0, "env"
         )  # not forked, since only a whole interpreter shows what delays its exit
         with name_server(net, {"first.test": host}, is_patient=True):
-            first.start()
-            first.wait_ready(DEADLINE_S)
+            start_and_wait(first)
             with WriteLoad(first, "names", 2, pause_s=0.03) as load:
-                second.start()
-                second.wait_ready(DEADLINE_S)
+                start_and_wait(second)
                 until(lambda: len(members(second)) == 2, "it has joined by the last seed")
                 assert second.stop() == 0
                 assert "stop-hung" not in second.log.read_text()
-                second.start()
-                second.wait_ready(DEADLINE_S)
+                start_and_wait(second)
             until(lambda: len(members(second)) == 2 and converged(cluster.nodes), "both hold the same")
         assert not load.rejected
         for node in cluster.nodes:

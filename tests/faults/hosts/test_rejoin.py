@@ -14,11 +14,13 @@ from tests.faults.calls import (
     members,
     probes_sent,
     put,
+    start_and_join,
     status,
     wait_for_probes,
     wait_for_state,
 )
 from tests.faults.conftest import MakeCluster
+from tests.faults.forked_nodes import start_and_wait
 from tests.faults.namespaces import network
 from tests.timers import DEFAULT_TIMERS
 from tests.waiting import DEADLINE_S, until
@@ -33,9 +35,7 @@ def test_frozen_node_is_detected_recovers_and_suspects_no_peer(make_cluster: Mak
     cluster = make_cluster(3)
     first, second, frozen = cluster.nodes
     frozen.constants.update(DEFAULT_TIMERS)
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
-    until(lambda: all(len(members(node)) == 3 for node in cluster.nodes), "all know each other")
+    start_and_join(cluster)
     acknowledged = {"k": "v"}
     assert put(frozen, "k", "v").status == 201
     frozen.process.send_signal(signal.SIGSTOP)
@@ -64,9 +64,7 @@ def test_frozen_node_is_detected_recovers_and_suspects_no_peer(make_cluster: Mak
 def test_both_sides_of_a_packet_filter_write_and_converge_after_the_heal(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(5)
     with network(cluster.nodes) as net:
-        cluster.start()
-        cluster.wait_ready(DEADLINE_S)
-        until(lambda: all(len(members(node)) == 5 for node in cluster.nodes), "all know each other")
+        start_and_join(cluster)
         left, right = cluster.nodes[0], cluster.nodes[4]
         net.partition([1, 2])
         with (
@@ -91,8 +89,7 @@ def test_both_sides_of_a_packet_filter_write_and_converge_after_the_heal(make_cl
 
 def test_all_nodes_killed_at_once_come_back_with_everything(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     acknowledged: dict[str, str] = {}
     for attempt in range(2):
         loads = [WriteLoad(node, f"{attempt}{node.name}", threads=2, pause_s=0.005) for node in cluster.nodes]
@@ -104,8 +101,7 @@ def test_all_nodes_killed_at_once_come_back_with_everything(make_cluster: MakeCl
             node.process.wait(DEADLINE_S)
         for load in loads:
             acknowledged |= load.acknowledged
-        cluster.start()
-        cluster.wait_ready(DEADLINE_S)
+        start_and_wait(cluster)
         until(lambda: converged(cluster.nodes), "all agree after the restart")
         for node in cluster.nodes:
             check_writes_survive(node, acknowledged)
@@ -126,9 +122,7 @@ def test_cpu_starved_node_serves_suspects_no_peer_and_converges(
     cluster = make_cluster(3)
     first, second, starved = cluster.nodes
     starved.constants.update(DEFAULT_TIMERS)
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
-    until(lambda: all(len(members(node)) == 3 for node in cluster.nodes), "all know each other")
+    start_and_join(cluster)
     last_probe = probes_sent(first) + STARVED_PROBES
 
     def starve_once() -> bool:

@@ -10,7 +10,7 @@ import pytest
 
 from tests.docs.console import output_matches, parse_steps
 from tests.docs.markdown import read, scripts, section
-from tests.faults.command_lines import BackgroundCommand, run, start
+from tests.faults.command_lines import run, serve, start, succeed
 from tests.faults.conftest import need
 from tests.faults.virtual_hosts import Machine, machines
 from tests.waiting import DEADLINE_S, until
@@ -41,18 +41,6 @@ def on(machine: Machine, *command: str) -> subprocess.CompletedProcess[str]:
         timeout=DEADLINE_S,
         check=False,
     )
-
-
-def serve(machine: Machine, line: str) -> BackgroundCommand:
-    node = start(machine, line)
-    node.wait_for("is ready: API https://")
-    return node
-
-
-def succeed(machine: Machine, line: str) -> str:
-    result = run(machine, line)
-    assert result.returncode == 0, result.stdout + result.stderr
-    return result.stdout
 
 
 def test_six_commands_form_a_cluster_that_serves_an_application_and_no_stranger(tmp_path: Path) -> None:

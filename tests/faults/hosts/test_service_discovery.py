@@ -18,6 +18,7 @@ from kvgossip import Client
 from kvgossip.lab.local_cluster import NodeProcess, _environment
 from tests.docs.markdown import ROOT, blocks, read, section
 from tests.faults.conftest import MakeCluster, need
+from tests.faults.forked_nodes import start_and_wait
 from tests.faults.namespaces import network
 from tests.forked_process import split_prefixes, with_host_name
 from tests.waiting import DEADLINE_S, until
@@ -196,8 +197,7 @@ def test_no_request_fails_through_a_kill_a_restart_a_freeze_and_partitions(
         a.node.stop()
         outlast_the_ttl(b)
         assert registered(b) == set(NAMES[:2])
-        a.node.start()
-        a.node.wait_ready(DEADLINE_S)
+        start_and_wait(a.node)
         check_service(hosts, NAMES[:2], "an instance was killed, and a node restarted")
         c.start_script(INSTANCE)
         check_service(hosts, NAMES, "the instance came back")

@@ -12,8 +12,7 @@ import pytest
 from kvgossip.client.nodes.credentials_file import CredentialsFile
 from tests.docs.console import ConsoleStep, Shell
 from tests.docs.markdown import read, scripts, section
-from tests.faults.command_lines import run, start
-from tests.faults.hosts.test_secure_cluster import serve, succeed
+from tests.faults.command_lines import run, serve, start, succeed
 from tests.faults.virtual_hosts import Machine, machines
 from tests.forked_process import with_host_name
 from tests.waiting import until

@@ -15,10 +15,11 @@ from kvgossip.runtime.transport.handshake import HandshakeError
 from kvgossip.wire import codec, messages
 from tests.faults.calls import get, put, status
 from tests.faults.conftest import MakeCluster
+from tests.faults.forked_nodes import start_and_wait
 from tests.faults.frame_fuzzing import fuzz
 from tests.faults.hostile_frames import BOMBS, BROKEN, FRAMES, authenticated_peer, request_root
 from tests.faults.raw_peer import TEXT, RawPeer, cluster_secret
-from tests.waiting import DEADLINE_S, until
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
@@ -55,8 +56,7 @@ class NodeBaseline:
 @pytest.fixture
 def node(make_cluster: MakeCluster) -> NodeProcess:
     node = make_cluster(1).nodes[0]
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
     assert put(node, "k", "v").status == 201
     return node
 

@@ -8,7 +8,8 @@ import pytest
 from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import call, converged, get, has_key, members, status
 from tests.faults.conftest import MakeCluster
-from tests.waiting import DEADLINE_S, until
+from tests.faults.forked_nodes import start_and_wait
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
@@ -24,8 +25,7 @@ def test_two_nodes_that_stopped_at_different_times_do_not_resurrect_a_key(make_c
     If the two simply start together, that order is a race. A bandwidth limit and two kills force it.
     """
     cluster = make_cluster(3, tuning=TUNING)
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     staying, early, late = cluster.nodes
     until(lambda: all(len(members(node)) == 3 for node in cluster.nodes), "all know each other")
     write(staying, "first", copies=3)
@@ -60,8 +60,7 @@ def test_two_nodes_that_stopped_at_different_times_do_not_resurrect_a_key(make_c
 
 def start(*nodes: NodeProcess) -> None:
     for node in nodes:
-        node.start()
-        node.wait_ready(DEADLINE_S)
+        start_and_wait(node)
 
 
 def write(node: NodeProcess, key: str, *, copies: int) -> None:

@@ -8,11 +8,20 @@ from contextlib import ExitStack
 import pytest
 
 from kvgossip.lab.local_cluster import NodeProcess
-from tests.faults.calls import ACKNOWLEDGED, WriteLoad, call, check_writes_survive, converged, members, status
+from tests.faults.calls import (
+    ACKNOWLEDGED,
+    WriteLoad,
+    call,
+    check_writes_survive,
+    converged,
+    members,
+    status,
+    write_and_read,
+)
 from tests.faults.conftest import MakeCluster
-from tests.faults.peers.test_majority_reads import write_and_read
+from tests.faults.forked_nodes import start_and_wait
 from tests.timers import DEFAULT_TIMERS
-from tests.waiting import DEADLINE_S, until
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
@@ -23,8 +32,7 @@ def test_gossiping_cluster_keeps_its_guarantees_under_faults(make_cluster: MakeC
     )
     first, second, third, killed, frozen = nodes = cluster.nodes
     frozen.constants.update(DEFAULT_TIMERS)
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     until(lambda: all(len(members(node)) == 5 for node in nodes), "all know each other")
     with ThreadPoolExecutor(3) as pool:
         list(pool.map(overwrite_everywhere, nodes[:3]))
@@ -38,8 +46,7 @@ def test_gossiping_cluster_keeps_its_guarantees_under_faults(make_cluster: MakeC
         write_and_read(first, third, "two down")
         assert call(first, "DELETE", "/v1/kv/contended").status == 204
         frozen.process.send_signal(signal.SIGCONT)
-        killed.start()
-        killed.wait_ready(DEADLINE_S)
+        start_and_wait(killed)
 
         rule = json.dumps({"block": [node.name for node in nodes if node is not second]}).encode()
         assert call(second, "POST", "/v1/faults", rule).status == 200

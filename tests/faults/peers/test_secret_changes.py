@@ -1,6 +1,5 @@
 """Rotates the cluster secret in three rolling steps, without affecting clients."""
 
-import json
 from functools import partial
 
 import pytest
@@ -8,43 +7,22 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 from kvgossip.terminal.exit_code import ExitCode
-from tests.faults.calls import converged, get, members, put, status
+from tests.faults.calls import converged, get, put, status
 from tests.faults.conftest import MakeCluster
 from tests.faults.failover_clients import FailoverLoad
+from tests.faults.forked_nodes import start_and_wait
+from tests.faults.peers.restarts import REJECTION_EVENTS, events, know_each_other, restart
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 OLD, NEW = "the old secret of this cluster", "the new secret of this cluster"
 STEPS = (f"kvgossip-secrets\n{OLD}\n{NEW}\n", f"kvgossip-secrets\n{NEW}\n{OLD}\n", f"{NEW}\n")
-REJECTION_EVENTS = ("peer-refused", "secret-differs", "cluster-differs")
-"""The events that a node logs when it cannot link with a peer."""
 
 
 def set_secret(cluster: LocalCluster, text: str) -> None:
     """Change the file of all nodes. They read it when they start."""
     (cluster.directory / "secret").write_text(text)
-
-
-def restart(node: NodeProcess) -> None:
-    assert node.stop() == 0
-    node.start()
-    node.wait_ready(DEADLINE_S)
-
-
-def know_each_other(nodes: list[NodeProcess]) -> bool:
-    """Return True if every node sees all others as alive, and reports no link problem."""
-    tables = [members(node) for node in nodes]
-    return all(
-        len(table) == len(nodes)
-        and all(m["state"] == "alive" and not m["link_trouble"] for m in table.values())
-        for table in tables
-    )
-
-
-def events(node: NodeProcess, *names: str) -> list[dict[str, object]]:
-    lines = [line for line in node.log.read_text().splitlines() if line.startswith("{")]
-    return [event for event in map(json.loads, lines) if event["event"] in names]
 
 
 def test_secret_rotation_under_load_causes_no_failed_request_or_split(
@@ -53,8 +31,7 @@ def test_secret_rotation_under_load_causes_no_failed_request_or_split(
     cluster = make_cluster(3)
     nodes = cluster.nodes
     set_secret(cluster, f"{OLD}\n")
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     until(lambda: know_each_other(nodes), "all know each other")
     assert put(nodes[0], "before", "v").status == 201
     until(lambda: all(get(node, "before").status == 200 for node in nodes), "all have it")
@@ -94,8 +71,7 @@ def test_node_that_missed_the_rotation_logs_the_remedy_once(
     cluster = make_cluster(4)
     *nodes, stale = cluster.nodes
     set_secret(cluster, f"{OLD}\n")
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     until(lambda: know_each_other(cluster.nodes), "all know each other")
     assert put(stale, "before", "v").status == 201  # nodes that never had data wait for their stopped seed
     until(lambda: all_have(cluster.nodes, "before"), "all have data")
@@ -108,8 +84,7 @@ def test_node_that_missed_the_rotation_logs_the_remedy_once(
         node.wait_ready(DEADLINE_S)
     assert put(nodes[0], "meanwhile", "v").status == 201
     set_secret(cluster, f"{OLD}\n")
-    stale.start()
-    stale.wait_ready(DEADLINE_S)
+    start_and_wait(stale)
     until(lambda: events(stale, "secret-differs"), "it says what is wrong")
     (event,) = events(stale, *REJECTION_EVENTS)
     assert "the other nodes have a different secret" in str(event["reason"])

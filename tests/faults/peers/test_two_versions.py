@@ -6,11 +6,21 @@ from pathlib import Path
 import pytest
 
 from kvgossip.lab.local_cluster import NodeProcess
-from tests.faults.calls import call, check_writes_survive, converged, get, members, put, status
+from tests.faults.calls import (
+    call,
+    check_writes_survive,
+    converged,
+    get,
+    members,
+    put,
+    start_and_join,
+    status,
+)
 from tests.faults.conftest import MakeCluster
+from tests.faults.forked_nodes import start_and_wait
 from tests.simulation.mutants.runner import mutated_package
 from tests.simulation.world.mutant import Mutant
-from tests.waiting import DEADLINE_S, until
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
@@ -38,9 +48,7 @@ def test_fields_and_messages_of_a_later_version_are_ignored_and_counted(make_clu
     old, later, _ = cluster.nodes
     with mutated_package(LATER_MINOR) as (directory, environment):
         run_as(later, directory, environment)
-        cluster.start()
-        cluster.wait_ready(DEADLINE_S)
-        until(lambda: all(len(members(node)) == 3 for node in cluster.nodes), "all know each other")
+        start_and_join(cluster)
         written = {}
         for number in range(40):
             for node in cluster.nodes:
@@ -50,8 +58,7 @@ def test_fields_and_messages_of_a_later_version_are_ignored_and_counted(make_clu
         for number in range(40, 80):
             assert put(old, f"{old.name}-{number}", str(number)).status == 201
             written[f"{old.name}-{number}"] = str(number)
-        later.start()
-        later.wait_ready(DEADLINE_S)
+        start_and_wait(later)
         until(lambda: converged(cluster.nodes), "all agree")
         for node in cluster.nodes:
             check_writes_survive(node, written)
@@ -78,8 +85,7 @@ def test_different_wire_version_is_rejected_and_both_sides_keep_serving(make_clu
         node.command += ["--wait-for-seeds", "0"]  # an empty node would wait for the seed that rejects it
     with mutated_package(NEXT_WIRE) as (directory, environment):
         run_as(newer, directory, environment)
-        cluster.start()
-        cluster.wait_ready(DEADLINE_S)
+        start_and_wait(cluster)
         assert put(first, "one", "v").status == 201
         assert put(newer, "next", "v").status == 201
         until(lambda: get(second, "one").status == 200, "those of one version gossip")

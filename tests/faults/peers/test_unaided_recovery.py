@@ -5,7 +5,8 @@ import pytest
 from kvgossip.lab.local_cluster import NodeProcess
 from tests.faults.calls import call, members, status, wait_for_state
 from tests.faults.conftest import MakeCluster
-from tests.waiting import DEADLINE_S, until
+from tests.faults.forked_nodes import start_and_wait
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
@@ -14,16 +15,14 @@ def start_without_seeds(node: NodeProcess) -> None:
     if "--seeds" in node.command:
         position = node.command.index("--seeds")
         del node.command[position : position + 2]
-    node.start()
-    node.wait_ready(DEADLINE_S)
+    start_and_wait(node)
 
 
 def test_nodes_without_seeds_reunite_and_agree_on_a_member_that_one_has_forgotten(
     make_cluster: MakeCluster,
 ) -> None:
     cluster = make_cluster(4, tuning={"frontier_interval_ms": 1_000})
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
+    start_and_wait(cluster)
     witness, first, second, retired = cluster.nodes
     until(lambda: call(first, "PUT", "/v1/kv/key?copies=4", b"1").status in (201, 204), "all have the key")
 
