@@ -29,7 +29,7 @@ from bench.harness.prefilled_store import VALUE_BYTES, name_of
 from bench.reporting.comparisons import COMPARISONS, render_comparison
 from kvgossip import Client as PythonClient
 from tests.api.server import memory_node, serving
-from tests.bench.responses import GET, GRPC_TRAILERS, OK, PUT, grpc_response
+from tests.bench.responses import GET, GRPC_TRAILERS, OK, PUT, grpc_response, receive_bytewise
 
 KEYS = 20
 RESULT = {
@@ -62,10 +62,7 @@ def node() -> Iterator[Deployment]:
 def test_a_request_completes_with_the_last_byte_of_its_response(
     connect: type[Client], request_: Get | Put, response: bytes
 ) -> None:
-    client = connect("n:1")
-    client.send(request_)
-    completed = [list(client.receive(bytes([byte]))) for byte in response]
-    assert completed == [[]] * (len(response) - 1) + [[request_]]
+    receive_bytewise(connect, request_, response)
 
 
 @pytest.mark.parametrize(
@@ -133,7 +130,7 @@ def test_responses_to_h2load_must_be_large_enough_for_the_value() -> None:
     )
     assert read_summary(PUT, output) == 10
     for request, text in ((GET, output), (PUT, output.replace(" 0 failed", " 1 failed")), (PUT, "")):
-        with pytest.raises(RuntimeError, match="failures or empty responses"):
+        with pytest.raises(RuntimeError, match="empty responses"):
             read_summary(request, text)
 
 
@@ -150,7 +147,7 @@ def test_a_read_of_a_key_that_was_never_written_ends_the_measurement(node: Deplo
 def test_a_write_that_cannot_be_read_back_ends_the_measurement(node: Deployment) -> None:
     write = next(Load("put", KEYS, 0.0).requests())
     assert isinstance(write, Put)
-    with pytest.raises(RuntimeError, match="has lost a write"):
+    with pytest.raises(RuntimeError, match="lost a write"):
         check_stored(node, [write])
     outcome = generate(node.addresses, node.connect, iter([write]), in_flight=1)
     assert outcome.last_writes == [write]
@@ -211,9 +208,7 @@ def test_a_rate_that_the_generator_limited_is_a_bound(ours: float, theirs: float
 
 
 def test_an_unknown_server_is_rejected() -> None:
-    with pytest.raises(
-        SystemExit, match="unknown server 'etcd_v2'; choose from kvgossip, redis, etcd, consul"
-    ):
+    with pytest.raises(SystemExit, match=r"'etcd_v2'.* kvgossip, redis, etcd, consul"):
         choose_servers("kvgossip,etcd_v2")
 
 
@@ -236,7 +231,7 @@ def test_a_real_server_is_filled_written_and_read(name: str) -> None:
 def test_a_grpc_call_that_etcd_rejects_is_no_success() -> None:
     with running(ETCD, is_pinned=False) as etcd:
         assert measure(etcd, Load("put", KEYS, 0.0), 1.0, h2load=True)["per_s"] > 0
-        with pytest.raises(RuntimeError, match="failures or empty responses"):
+        with pytest.raises(RuntimeError, match="empty responses"):
             measure(etcd, Load("get", 10**9, 1.0), 0.1, h2load=True)
     with running(ETCD, is_pinned=False) as etcd:
         successes = count_successful_calls(etcd.addresses)

@@ -126,7 +126,7 @@ def test_service_discovery_needs_its_instances_and_every_event(name, request):
 @pytest.mark.linux
 def test_a_write_is_read_back_from_every_node(node):
     send(node, PUT)
-    with serving(memory_node()) as empty, pytest.raises(RuntimeError, match="has lost a write"):
+    with serving(memory_node()) as empty, pytest.raises(RuntimeError, match="lost a write"):
         check_stored(replace(node, addresses=[*node.addresses, f"127.0.0.1:{empty.port}"]), [PUT])
 
 

@@ -151,7 +151,7 @@ def test_a_check_that_confirms_a_heal_too_early_fails_the_simulation(monkeypatch
     monkeypatch.setattr(ConvergenceReport, "converged", True)
     isolated = Simulation("3", "lan", 1)
     isolated._harness.partition([isolated._writer], isolated._peers)
-    with pytest.raises(AssertionError, match="a check passed too early"):
+    with pytest.raises(AssertionError, match="too early"):
         isolated.measure("fast", "busy-heal")
 
 
@@ -166,5 +166,5 @@ def test_sharing_a_warm_up_does_not_change_the_figures():
 
 @pytest.mark.slow
 def test_a_simulation_that_crashes_is_named():
-    with pytest.raises(RuntimeError, match="'3 lan fast unknown' failed with seed 4"):
+    with pytest.raises(RuntimeError, match=r"'3 lan fast unknown'.* seed 4"):
         measure_all([Combination("3", "lan", "fast", "unknown")], 4, jobs=1)

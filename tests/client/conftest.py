@@ -74,3 +74,9 @@ def pair():
     with running_cluster(2) as cluster:
         until(lambda: len({server.node.cluster_id for server in cluster.nodes}) == 1)
         yield cluster.nodes
+
+
+@pytest.fixture
+def client(server):
+    with kvgossip.Client(f"http://127.0.0.1:{server.port}") as client:
+        yield client

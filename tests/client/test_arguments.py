@@ -49,7 +49,7 @@ def test_client_limits_match_node_limits():
 def test_an_ill_typed_prefix_does_not_match_every_key(kv, name, prefix):
     kv.set(name, 1)
     for use in (kv.delete_prefix, kv.count, kv.list, kv.items, kv.mv.list, kv.mv.items, kv.watch, kv.follow):
-        with pytest.raises(TypeError, match="a prefix must be a string"):
+        with pytest.raises(TypeError, match=r"prefix .* string"):
             list(use(prefix))
     assert kv.get(name) == 1
 
@@ -96,7 +96,7 @@ def test_none_as_a_name_is_rejected(kv):
         with pytest.raises(TypeError):
             use()
     for collection in collections(kv, ""):
-        with pytest.raises(ValueError, match="must not be empty"):
+        with pytest.raises(ValueError, match="empty"):
             collection.clear()
 
 

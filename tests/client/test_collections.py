@@ -35,55 +35,52 @@ def test_touch_changes_only_the_expiry(kv):
     assert kv.get_entry("client/session").expires_ms is None
 
 
-def test_a_set_behaves_like_a_python_set(server):
-    with kvgossip.Client(url_of(server)) as kv:
-        admins = kv.sets["client/admins"]
-        admins.add("ada")
-        assert admins.update(["ada", "bob", "eve/ü"]) == 2
-        assert "bob" in admins
-        assert 7 not in admins
-        assert set(admins) == admins == {"ada", "bob", "eve/ü"}
-        assert admins | {"zoe"} == {"ada", "bob", "eve/ü", "zoe"}
-        admins -= {"bob"}
+def test_a_set_behaves_like_a_python_set(client):
+    admins = client.sets["client/admins"]
+    admins.add("ada")
+    assert admins.update(["ada", "bob", "eve/ü"]) == 2
+    assert "bob" in admins
+    assert 7 not in admins
+    assert set(admins) == admins == {"ada", "bob", "eve/ü"}
+    assert admins | {"zoe"} == {"ada", "bob", "eve/ü", "zoe"}
+    admins -= {"bob"}
+    admins.remove("ada")
+    with pytest.raises(KeyError):
         admins.remove("ada")
-        with pytest.raises(KeyError):
-            admins.remove("ada")
-        with pytest.raises(TypeError):
-            admins.update("letters")
-        assert (len(admins), list(kv.sets)) == (1, ["client/admins"])
-        assert admins.touch(60)
-        admins.clear()
-        assert not admins.touch(60)
-        assert not admins
+    with pytest.raises(TypeError):
+        admins.update("letters")
+    assert (len(admins), list(client.sets)) == (1, ["client/admins"])
+    assert admins.touch(60)
+    admins.clear()
+    assert not admins.touch(60)
+    assert not admins
 
 
-def test_a_map_behaves_like_a_python_dict(server):
-    with kvgossip.Client(url_of(server)) as kv:
-        site = kv.maps["client/site"]
-        fields = {"theme": "dark", "beta": True, "limits": {"a": [1]}, "raw": b"\xff"}
-        for name, value in fields.items():
-            site[name] = value
-        assert {name: site[name] for name in site} == dict(site.items()) == fields
-        assert site.add("hits", 3) == 3
-        site.update({"theme": "light", "price": 4})
-        assert (site["theme"], site.get("none", 7), site.sum(), len(site)) == ("light", 7, 7, 6)
-        assert site.pop("price") == 4
-        with pytest.raises(KeyError):
-            del site["price"]
-        with pytest.raises(TypeError):
-            site.update({"theme": object()})
-        assert "client/site" in list(kv.maps)
-        site.clear()
-        assert dict(site) == {}
+def test_a_map_behaves_like_a_python_dict(client):
+    site = client.maps["client/site"]
+    fields = {"theme": "dark", "beta": True, "limits": {"a": [1]}, "raw": b"\xff"}
+    for name, value in fields.items():
+        site[name] = value
+    assert {name: site[name] for name in site} == dict(site.items()) == fields
+    assert site.add("hits", 3) == 3
+    site.update({"theme": "light", "price": 4})
+    assert (site["theme"], site.get("none", 7), site.sum(), len(site)) == ("light", 7, 7, 6)
+    assert site.pop("price") == 4
+    with pytest.raises(KeyError):
+        del site["price"]
+    with pytest.raises(TypeError):
+        site.update({"theme": object()})
+    assert "client/site" in list(client.maps)
+    site.clear()
+    assert dict(site) == {}
 
 
 @pytest.mark.slow
-def test_many_elements_come_in_pages(server):
-    with kvgossip.Client(url_of(server)) as kv:
-        many = kv.sets["client/many"]
-        assert many.update(f"{number:04}" for number in range(1_500)) == 1_500
-        assert [int(member) for member in many] == list(range(1_500))
-        assert many.difference_update(map(str, range(1_000, 2_000))) == 500
+def test_many_elements_come_in_pages(client):
+    many = client.sets["client/many"]
+    assert many.update(f"{number:04}" for number in range(1_500)) == 1_500
+    assert [int(member) for member in many] == list(range(1_500))
+    assert many.difference_update(map(str, range(1_000, 2_000))) == 500
 
 
 def test_the_async_client_supports_sets_and_maps(server):
@@ -111,18 +108,17 @@ def test_the_async_client_supports_sets_and_maps(server):
     asyncio.run(use())
 
 
-def test_none_as_a_field_never_selects_the_whole_map(server):
-    with kvgossip.Client(url_of(server)) as kv:
-        cart = kv.maps["client/cart"]
-        cart.update({"tea": 1, "milk": 2})
-        assert (cart.pop(None, 7), cart.get(None, 7), None in cart) == (7, 7, False)
-        with pytest.raises(KeyError):
-            cart.pop(None)
-        with pytest.raises(TypeError):
-            del cart[None]
-        with pytest.raises(TypeError):
-            cart[None]
-        assert dict(cart.items()) == {"tea": 1, "milk": 2}
+def test_none_as_a_field_never_selects_the_whole_map(client):
+    cart = client.maps["client/cart"]
+    cart.update({"tea": 1, "milk": 2})
+    assert (cart.pop(None, 7), cart.get(None, 7), None in cart) == (7, 7, False)
+    with pytest.raises(KeyError):
+        cart.pop(None)
+    with pytest.raises(TypeError):
+        del cart[None]
+    with pytest.raises(TypeError):
+        cart[None]
+    assert dict(cart.items()) == {"tea": 1, "milk": 2}
 
 
 def test_none_as_a_field_never_selects_the_whole_map_of_the_async_client(server):

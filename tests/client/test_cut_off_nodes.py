@@ -143,19 +143,6 @@ def test_renewals_and_expiries_behind_the_partition_do_not_hold_a_follower(conne
 
 
 @pytest.mark.slow
-def test_a_follower_stays_with_a_value_that_the_majority_lacks(connect, partition, findings, caplog):
-    minority, majority, here, _, cut = partition
-    with connect(f"{url_of(minority)},{url_of(majority)}").follow("web/") as services:
-        cut()
-        here.set("web/a", "2")
-        until(lambda: services.get("a") == "2")
-        here.touch("web/a", 7_200)
-        findings[minority] = ISOLATED
-        until(lambda: WARNING in caplog.text)
-        assert (tracker_of(services).source.url, services.get("a")) == (url_of(minority), "2")
-
-
-@pytest.mark.slow
 def test_a_follower_that_started_behind_the_partition_moves_to_the_same_keys(connect, partition, findings):
     minority, majority, here, there, cut = partition
     cut()

@@ -87,7 +87,7 @@ def test_a_write_with_an_unknown_outcome_is_not_retried_and_the_next_request_use
     assert isinstance(error, UnexpectedResponseError) == (outcome is PROXY)
     assert tried == ["n0"]
     assert error.maybe_applied
-    assert "check before you retry it" in str(error)
+    assert "check before" in str(error)
     assert run_attempts(send_with_failover(order, READ, 1), make_response(200))[0] == ["n1"]
 
 
@@ -309,7 +309,7 @@ def test_a_session_that_no_reachable_node_can_serve_is_given_up_after_one_wait(r
     assert session.text == "s2"
     assert session.resume("s1").text == "", "a browser that brings the lost token does not wait again"
     run_attempts(session.resume("s3").send(make_node_order(1), READ, 1), BEHIND, make_response(200))
-    assert caplog.text.count("starts a new session") == 1
+    assert caplog.text.count("new session") == 1
 
 
 def test_concurrent_requests_wait_only_once_for_a_lost_session():

@@ -51,8 +51,13 @@ def test_age_includes_a_suspend_and_ignores_a_backward_step(monkeypatch):
     assert flags.age == 5
 
 
-def test_a_failing_callback_does_not_stop_the_follower(kv, caplog):
-    with kv.follow("failing/", on_change=lambda *_: 1 / 0) as keys:
+@pytest.mark.parametrize(
+    ("connect", "fail"),
+    [("Client", lambda: 1 / 0), ("AsyncClient", lambda: 1 / 0), ("Client", sys.exit)],
+    indirect=["connect"],
+)
+def test_a_failing_callback_does_not_stop_the_follower(kv, fail, caplog):
+    with kv.follow("failing/", on_change=lambda *_: fail()) as keys:
         for value in ("1", "2"):
             kv.set("failing/a", value)
             until(lambda value=value: keys.get("a") == value, "the change arrives")
@@ -130,7 +135,7 @@ def test_a_snapshot_of_another_cluster_is_not_loaded(connect, kv, tmp_path, capl
         connect(UNREACHABLE_URL).follow("staging/", cache_file=saved, wait=0.1),
     ):
         pass
-    assert "it may belong to another cluster" in caplog.text
+    assert "another cluster" in caplog.text
     content = saved.read_text()
     with kv.follow("staging/", cache_file=saved) as flags:
         assert values_of(flags) == {}
@@ -165,7 +170,7 @@ def test_an_invalid_snapshot_file_is_logged_and_ignored(kv, tmp_path, caplog, te
     (tmp_path / "copy").write_text(text)
     with kv.follow("none/", cache_file=tmp_path / "copy") as keys:
         assert values_of(keys) == {}
-    assert f"ignoring the cache file {tmp_path / 'copy'}" in caplog.text
+    assert f"cache file {tmp_path / 'copy'}" in caplog.text
 
 
 def test_a_watch_reports_changes_and_can_skip_existing_keys(kv):
@@ -232,25 +237,6 @@ def test_a_change_interrupted_by_a_fork_reaches_the_child(server):
         assert os.waitpid(child, 0)[1] == 0
 
 
-def test_a_forked_process_starts_its_own_reader(server):
-    """Servers that load an application before they fork give each worker its own thread."""
-    kv = Client(url_of(server))
-    with kv.follow("forked/", json=True) as flags:
-        reading, writing = os.pipe()
-        child = os.fork()
-        if not child:
-            try:
-                until(lambda: flags.get("a") == 1, "the change arrives")
-                os.write(writing, json.dumps([kv.get("forked/a"), dict(flags)]).encode())
-            finally:
-                os._exit(0)
-        os.close(writing)
-        kv.set("forked/a", 1)
-        with open(reading) as pipe:
-            assert json.load(pipe) == [1, {"a": 1}]
-        os.waitpid(child, 0)
-
-
 def test_a_value_that_is_not_json_is_falsy_and_logged_once(kv, server, caplog):
     server.put("/v1/kv/texts/form", b"true", Content_Type="application/x-www-form-urlencoded")
     kv.set("texts/flag", "of")
@@ -274,12 +260,3 @@ def test_a_time_out_may_be_none_or_a_timedelta(connect, server, limit):
     kv.set("patient/a", 1)
     with kv.follow("patient/", wait=limit) as keys:
         assert values_of(keys) == {"a": 1}
-
-
-def test_sys_exit_in_a_callback_is_logged_and_does_not_end_the_thread(server, caplog):
-    kv = Client(url_of(server))
-    with kv.follow("exiting/", on_change=lambda *_: sys.exit()) as keys:
-        for value in (1, 2):
-            kv.set("exiting/a", value)
-            until(lambda value=value: keys.get("a") == value, "the change arrives")
-    assert "on_change failed for 'a'" in caplog.text

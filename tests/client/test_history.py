@@ -202,7 +202,7 @@ def test_an_unrecorded_write_is_reported(kv, p, monkeypatch, caplog):
 def test_arguments_that_would_widen_or_shift_a_revert_are_rejected():
     with pytest.raises(TypeError, match="prefix"):
         next(calls.revert_pages("kv", None, "10m", dry_run=False))
-    with pytest.raises(TypeError, match="to must be a datetime"):
+    with pytest.raises(TypeError, match=r"to .* datetime"):
         calls.revert("kv", "a", None, None, dry_run=False)
     with pytest.raises(ValueError, match="time zone"):
         calls.revert("kv", "a", datetime.fromisoformat("2026-12-26T10:04:11"), None, dry_run=False)

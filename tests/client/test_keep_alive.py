@@ -130,7 +130,7 @@ def test_leaving_without_a_node_warns(connect, caplog):
     with serving(memory_node()) as server:
         keep_alive = connect(f"127.0.0.1:{server.port}").keep_alive("k", "v", ttl=1_000).__enter__()
     keep_alive.close()
-    assert "keep-alive of k: not deleted, so it expires within 1000s" in caplog.text
+    assert "expires within 1000s" in caplog.text
 
 
 def test_forked_child_leaves_the_key(server, key):

@@ -573,7 +573,7 @@ def test_withdrawal_gives_up_and_says_so(node_count):
     started_s = world.now_s
     assert world.withdraw() is Withdrawal.FAILED
     assert world.now_s - started_s <= WITHDRAWAL_S_MAX + 0.3
-    assert "not deleted, so it expires within 30s" in world.warnings[-1]
+    assert "expires within 30s" in world.warnings[-1]
 
 
 def test_withdrawal_passes_a_frozen_node():

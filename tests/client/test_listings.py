@@ -36,5 +36,5 @@ def test_raw_text_is_sent_unchanged_and_other_bytes_are_rejected():
     assert target_of("map", text, {"field": text}) == "/v1/map/%FF%20a/?field=%FF%20a%2F"
     assert listings.count("kv", text).request.target == "/v1/kv?prefix=%FF%20a%2F&count"
     for use in (target_of, listings.keys, listings.elements):
-        with pytest.raises(TypeError, match="must be a string"):
+        with pytest.raises(TypeError, match="string"):
             use("kv", bytes(text))

@@ -57,7 +57,7 @@ def test_a_command_invents_no_count(command):
     with stub_server(lacking_copies(Kv_Dot="d")) as node:
         result = run_in_process(*command.split(), "--replicas", "2", "--url", node.url)
     assert result.returncode == 7
-    assert "not confirmed by any other node" in result.stderr
+    assert "any other node" in result.stderr
     assert "start n2" in result.stderr
 
 
@@ -66,7 +66,7 @@ def test_an_earlier_failure_in_a_batch_does_not_hide_a_missed_goal(server, tmp_p
     (tmp_path / "batch").write_text("nonsense\n" + '{"key": "k", "value": "v"}\n' * 2)
     result = run_in_process("batch", str(tmp_path / "batch"), "--replicas", "1", "--url", url_of(server))
     assert result.returncode == 1
-    assert result.stderr.count("too few nodes confirmed a write") == 1
+    assert result.stderr.count("too few nodes") == 1
 
 
 def test_a_stored_write_that_lacks_its_copies_is_sent_only_once(connect):

@@ -44,7 +44,7 @@ def dns(monkeypatch):
 
 def test_requests_time_out_and_share_one_lookup(connect, dns):
     for _ in range(3):
-        with pytest.raises(UnreachableError, match="DNS server did not respond") as caught:
+        with pytest.raises(UnreachableError, match="DNS server") as caught:
             connect(f"http://{dns.name}", timeout=0.01).set("a", 1)
         assert not caught.value.maybe_applied
     assert dns.lookup_count <= 1

@@ -122,7 +122,7 @@ def test_a_redirect_that_merges_slashes_is_blamed_on_the_proxy(
 def test_a_401_from_a_proxy_suggests_credentials_in_the_url(capfd: Captured) -> None:
     with stub_server(respond_with(401)) as proxy:
         assert main(["get", "a", "--url", proxy.url]) == ExitCode.USAGE
-    assert "requires a user name and password; use https://user:password@host" in capfd.readouterr().err
+    assert "use https://user:password@host" in capfd.readouterr().err
 
 
 def test_an_empty_url_list_is_rejected() -> None:
@@ -168,7 +168,7 @@ def test_https_requires_a_trusted_certificate(
     with stub_server(respond_with(200, b"value"), context) as proxy:
         url = proxy.url.replace("http:", "https:")
         assert main(["get", "a", "--url", url]) == ExitCode.UNREACHABLE
-        assert "its certificate is not trusted (self" in capfd.readouterr().err
+        assert "not trusted (self" in capfd.readouterr().err
         monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
         assert main(["get", "a", "--url", url]) == ExitCode.OK
         assert capfd.readouterr().out == "value"

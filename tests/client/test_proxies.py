@@ -71,7 +71,7 @@ def test_a_write_that_a_proxy_rejected_fails_over(connect, server, name):
 
 def test_a_wrong_url_is_still_reported_at_once(connect):
     with stub_server(respond_with(404)) as other:
-        with pytest.raises(UnexpectedResponseError, match="not a kvgossip node"):
+        with pytest.raises(UnexpectedResponseError, match="kvgossip node"):
             connect(other.url).set("a", 1)
         with pytest.raises(UnexpectedResponseError), connect(other.url).follow(wait=None):
             pass

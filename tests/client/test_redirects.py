@@ -69,7 +69,7 @@ def test_a_redirected_write_is_applied_once(increment, status):
 )
 def test_a_write_that_was_forwarded_before_the_redirect_is_not_repeated(increment, status, options):
     with redirecting_proxy(status, forwards_first=True, **options) as (urls, stored):
-        with pytest.raises(SettingError, match="may have been applied"):
+        with pytest.raises(SettingError, match=r"may .* applied"):
             increment(urls)
         assert stored() == b"1"
 

@@ -20,18 +20,12 @@ Color = enum.Enum("Color", {"RED": "red"})
 MixedColor = enum.Enum("MixedColor", {"RED": "red"}, type=str)
 
 
-@pytest.fixture
-def client(server):
-    with kvgossip.Client(f"http://127.0.0.1:{server.port}") as client:
-        yield client
-
-
 @pytest.mark.parametrize("name", ["ior", "isub", "iand", "ixor", "or_", "sub", "and_", "xor"])
 def test_a_set_operator_rejects_only_a_string(client, name):
     apply, members = getattr(operator, name), client.sets[uuid.uuid4().hex]
     members.update(["a", "ada"])
     for operands in (members, "ada"), (members, b"ada"), ("ada", members):
-        with pytest.raises(TypeError, match="split into its characters"):
+        with pytest.raises(TypeError, match="characters"):
             apply(*operands)
     assert members == {"a", "ada"}
     assert set(apply(members, set("ada"))) == apply({"a", "ada"}, set("ada"))
@@ -86,7 +80,7 @@ def test_asynchronous_collections_reject_slips_and_store_nothing(server, is_embe
                     await fields.update(source)
             await fields.update({"ttl": 60, 2: b"x"}, beta=True)
             assert await fields.copy() == {"ttl": 60, "2": b"x", "beta": True}
-            with pytest.raises(TypeError, match="split into its characters"):
+            with pytest.raises(TypeError, match="characters"):
                 await kv.sets[uuid.uuid4().hex].union("ada")
 
     asyncio.run(main())

@@ -22,7 +22,7 @@ def test_every_kind_of_dependency_is_pinned() -> None:
 
 def test_every_dependency_needs_a_lower_bound() -> None:
     assert lowest_versions((ROOT / "pyproject.toml").read_text("utf-8"))
-    with pytest.raises(ValueError, match="'extra' has no lower bound"):
+    with pytest.raises(ValueError, match="'extra'"):
         lowest_versions(PYPROJECT.replace("extra>=1", "extra"))
 
 

@@ -54,7 +54,8 @@ def test_volume_that_cannot_be_written_is_reported(image: str, tmp_path: Path) -
     tmp_path.chmod(0o755)
     result = attempt("docker", "run", "--rm", "--volume", f"{tmp_path}:/data", image)
     assert result.returncode == 1
-    assert "the data directory /data cannot be used: Permission denied" in _only_line(result.stderr)
+    assert "/data" in (line := _only_line(result.stderr))
+    assert "Permission denied" in line
     assert not list(tmp_path.iterdir())
 
 

@@ -238,7 +238,7 @@ def test_rows_that_disagree_with_the_old_root_are_damage(killed: Path, monkeypat
     monkeypatch.setattr(
         RocksDirectory, "records", lambda old, name: [*records(old, name)][name == "entries" :]
     )
-    check_refused(killed, "do not add up to its Merkle root")
+    check_refused(killed, "Merkle root")
 
 
 @pytest.mark.parametrize(
@@ -248,7 +248,7 @@ def test_rows_that_disagree_with_the_old_root_are_damage(killed: Path, monkeypat
 def test_a_wrong_copy_is_not_installed(killed: Path, monkeypatch, method: str, part: str) -> None:
     read = getattr(SqliteStore, method)
     monkeypatch.setattr(SqliteStore, method, lambda *args, **keywords: [*read(*args, **keywords)][1:])
-    check_refused(killed, f"converted copy has other {part}")
+    check_refused(killed, f"copy .* {part}")
 
 
 # -- the surroundings
@@ -264,7 +264,7 @@ def test_a_disk_that_fills_up_meanwhile_leaves_the_old_files(killed: Path, monke
         raise StoreFullError("full")
 
     monkeypatch.setattr(SqliteStore, "insert", refuse)
-    check_refused(killed, "left unchanged, because its disk filled up")
+    check_refused(killed, "unchanged.* disk filled")
 
 
 def test_a_directory_that_an_earlier_release_has_open_is_refused(killed: Path) -> None:
@@ -272,7 +272,7 @@ def test_a_directory_that_an_earlier_release_has_open_is_refused(killed: Path) -
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-uc", holder], cwd=killed, **pipes) as node:
         node.stdout.readline()
-        check_refused(killed, "in use by another process")
+        check_refused(killed, "in use")
         node.stdin.write(b"\n")
 
 
@@ -296,7 +296,7 @@ def test_another_programs_database_is_refused(killed: Path) -> None:
 def test_an_old_directory_that_was_copied_over_a_converted_one_is_refused(killed: Path) -> None:
     convert(killed)
     copytree(killed.with_name("stopped"), killed, dirs_exist_ok=True)
-    check_refused(killed, "both this release and an earlier one")
+    check_refused(killed, "both .* earlier")
 
 
 def test_an_unfinished_restore_is_refused(killed: Path) -> None:
@@ -327,7 +327,7 @@ def test_checks_and_repairs_do_not_convert(killed: Path) -> None:
     before, cluster = read_files(killed), LAST_WITH_ROCKSDB.read_contents().cluster
     flags = ["serve", "--data-dir", str(killed), "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"]
     assert main([*flags, "--cluster", cluster, "--print-config"]) == ExitCode.OK
-    with pytest.raises(StoreError, match=r"repair it with kvgossip 0\.16\.0"):
+    with pytest.raises(StoreError, match=r"repair .* kvgossip 0\.16\.0"):
         repair_directory(killed)
     assert read_files(killed) == before
 

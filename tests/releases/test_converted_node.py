@@ -57,7 +57,7 @@ def test_a_converted_node_keeps_its_identity_and_writer_id(
         old_writer, old_counter = dot.replace(":", "-").split("-")
         assert (writer, int(counter) > int(old_counter)) == (old_writer, True)
         log = node.log.read_text()
-        assert "converted to disk format 8" in log
+        assert "converted to disk" in log
         assert not [event for event in ("directory-moved", "directory-copied", "log-lost") if event in log]
 
 

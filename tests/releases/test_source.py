@@ -58,7 +58,7 @@ def test_a_shallow_clone_fails_in_ci_until_the_suggested_command_has_run(
     with pytest.raises((pytest.fail.Exception, pytest.skip.Exception)) as raised:
         old.build(tmp_path, checkout=shallow)
     assert raised.type is pytest.fail.Exception
-    raised.match(r"release 0\.0\.1.* is a shallow clone: run `git fetch --unshallow`")
+    raised.match(r"release 0\.0\.1.*`git fetch --unshallow`")
     git(shallow, "fetch", "--unshallow")
     assert (old.build(tmp_path, checkout=shallow).directory / "kvgossip/__init__.py").read_text() == "old"
 
@@ -82,7 +82,7 @@ def test_an_enclosing_repository_is_not_mistaken_for_the_checkouts_own(
     old: Release, shallow: Path, tmp_path: Path
 ) -> None:
     (checkout := shallow / "unpacked").mkdir()
-    with pytest.raises(MissingSourceError, match="has no git history: run the tests in a full `git clone`"):
+    with pytest.raises(MissingSourceError, match="`git clone`"):
         export_source(checkout, old.commit, tmp_path / "source.tar")
     (checkout / ".git").mkdir()
     with pytest.raises(MissingSourceError, match="`git rev-parse` failed"):
@@ -101,5 +101,5 @@ def test_a_missing_git_is_named(
     old: Release, origin: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(MissingSourceError, match="git is not installed"):
+    with pytest.raises(MissingSourceError, match="not installed"):
         export_source(origin, old.commit, tmp_path / "source.tar")

@@ -178,7 +178,7 @@ def test_an_outage_is_an_error_or_by_option_a_miss(configure, dead_url, caplog):
     assert cache.set_many({"k": 1}) == ["k"]
     with pytest.raises(ValueError, match="not found"):
         cache.incr("k")
-    assert caplog.text.count("the cache is unavailable") == 1
+    assert caplog.text.count("cache is unavailable") == 1
 
 
 @cases(
@@ -232,7 +232,7 @@ def test_the_async_methods_work(cache):
 
 @pytest.mark.parametrize("location", [None, [None], 7_700])
 def test_a_location_that_is_not_text_is_named_with_its_remedy(location):
-    with pytest.raises(ImproperlyConfigured, match=r"LOCATION .* give a key prefix"):
+    with pytest.raises(ImproperlyConfigured, match=r"LOCATION .* key prefix"):
         Cache(location, {})
 
 

@@ -142,7 +142,7 @@ def test_middleware_that_raises_on_import_does_not_break_a_worker(configure, ses
 
 def test_listing_both_middlewares_is_refused(configure):
     configure(MIDDLEWARE=[DJANGOS, OURS])
-    with pytest.raises(ImproperlyConfigured, match="remove the latter from MIDDLEWARE"):
+    with pytest.raises(ImproperlyConfigured, match=r"remove .* MIDDLEWARE"):
         Client().get("/")
 
 

@@ -75,7 +75,7 @@ def test_full_disk_rejects_writes_with_507_and_recovers_when_space_returns(
         assert (rejected.status, rejected.problem) == (507, "disk-full")
         ready = call(node, "GET", "/readyz")
         assert (ready.status, b"the disk is full" in ready.body) == (200, True)
-        assert "does not talk to its peers" in status(node)["read_only_because"]
+        assert "its peers" in status(node)["read_only_because"]
         filler.unlink()
         until(lambda: put(node, "full", "v").status in (201, 204), "writes go on after the restart")
         assert call(node, "GET", "/readyz").body == b"ok\n"

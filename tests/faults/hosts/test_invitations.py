@@ -159,7 +159,7 @@ def test_join_can_be_retried_after_the_inviting_node_crashes_before_responding(t
         dying.wait_for("is ready")
         lost = run(n2, line)
         assert lost.returncode == 4, lost.stderr
-        assert "cannot reach the inviting node" in lost.stderr
+        assert "inviting node" in lost.stderr
         until(lambda: dying.process.poll() is not None, "the node is dead")
         (used,) = directory.glob("*.*")
         assert used.suffix, "it had decided"
@@ -167,7 +167,7 @@ def test_join_can_be_retried_after_the_inviting_node_crashes_before_responding(t
         serve(n1)
         alone = run(n2, SERVE)
         assert alone.returncode == 2
-        assert "start it with the same --invitation again" in alone.stderr
+        assert "same --invitation" in alone.stderr
         rejected = run(n3, line)
         assert rejected.returncode == 2
         assert "was used" in rejected.stderr

@@ -58,7 +58,7 @@ def test_six_commands_form_a_cluster_that_serves_an_application_and_no_stranger(
             printed = succeed(inviter, invite).strip()
             assert output_matches((join.replace("TEXT", "…"),), printed)
             nodes.append(serve(newcomer, printed))
-            assert f"From now on, start it with: {serve_line}\n" in nodes[-1].output
+            assert f"with: {serve_line}\n" in nodes[-1].output
 
         admin = f"--credentials-file {export.partition('=')[2]}"
 

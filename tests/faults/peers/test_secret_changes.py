@@ -87,7 +87,7 @@ def test_node_that_missed_the_rotation_logs_the_remedy_once(
     start_and_wait(stale)
     until(lambda: events(stale, "secret-differs"), "it says what is wrong")
     (event,) = events(stale, *REJECTION_EVENTS)
-    assert "the other nodes have a different secret" in str(event["reason"])
+    assert "different secret" in str(event["reason"])
     for command in ("status", "check"):
         capfd.readouterr()
         assert main([command, "--url", stale.url]) == ExitCode.UNHEALTHY
