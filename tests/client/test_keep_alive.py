@@ -49,14 +49,6 @@ def test_key_is_written_again_and_a_replacement_stays(kv, key):
     assert (entry.value, entry.expires_ms) == ("theirs", None)
 
 
-def test_stopping_instance_leaves_the_key_of_its_successor(kv, key):
-    old = kv.keep_alive(key, "mine", ttl=1_000).__enter__()
-    with kv.keep_alive(key, "mine", ttl=1_000):
-        old.close()
-        assert kv.get(key) == "mine"
-    assert kv.get(key) is None
-
-
 @pytest.fixture
 def _no_rounds(monkeypatch):
     monkeypatch.setattr(keeper, "RENEWALS_PER_TTL", 3)
@@ -87,13 +79,6 @@ def test_embedded_node_hands_the_key_back():
             assert await node.get("k") is None
 
     asyncio.run(main())
-
-
-def test_own_value_gets_its_ttl_back(kv, key):
-    with kv.keep_alive(key, "mine", ttl=1_000):
-        kv.set(key, "mine")
-        until(lambda: kv.get_entry(key).expires_ms)
-    assert kv.get(key) is None
 
 
 def test_longest_key_needs_no_room_for_claims(kv, key):

@@ -42,36 +42,34 @@ def released(shared: Path) -> Code:
 
 @pytest.mark.parametrize("ending", ["stopped", "killed"])
 def test_a_converted_node_keeps_its_identity_and_writer_id(
-    released: Code, tmp_path: Path, ending: str
+    released: Code, cluster: MixedCluster, ending: str
 ) -> None:
-    (tmp_path / "secret").write_text("a secret for this test")
-    with MixedCluster("same", tmp_path, tmp_path / "secret") as cluster:
-        node = cluster.add("node", released)
-        cluster.add("peer", released)
-        cluster.wait_converged()
-        replica, dot = status(node)["replica"], put(node, "before", "1").headers["kv-dot"]
-        cluster.stop(node) if ending == "stopped" else node.kill()
-        cluster.restart_all(CURRENT)
-        assert (status(node)["replica"], get(node, "before").body) == (replica, b"1")
-        writer, counter = put(node, "after", "2").headers["kv-dot"].replace(":", "-").split("-")
-        old_writer, old_counter = dot.replace(":", "-").split("-")
-        assert (writer, int(counter) > int(old_counter)) == (old_writer, True)
-        log = node.log.read_text()
-        assert "converted to disk" in log
-        assert not [event for event in ("directory-moved", "directory-copied", "log-lost") if event in log]
+    node = cluster.add("node", released)
+    cluster.add("peer", released)
+    cluster.wait_converged()
+    replica, dot = status(node)["replica"], put(node, "before", "1").headers["kv-dot"]
+    cluster.stop(node) if ending == "stopped" else node.kill()
+    cluster.restart_all(CURRENT)
+    assert (status(node)["replica"], get(node, "before").body) == (replica, b"1")
+    writer, counter = put(node, "after", "2").headers["kv-dot"].replace(":", "-").split("-")
+    old_writer, old_counter = dot.replace(":", "-").split("-")
+    assert (writer, int(counter) > int(old_counter)) == (old_writer, True)
+    log = node.log.read_text()
+    assert "converted to disk" in log
+    assert not [event for event in ("directory-moved", "directory-copied", "log-lost") if event in log]
 
 
-def test_a_node_does_not_convert_the_directory_of_a_running_release(released: Code, tmp_path: Path) -> None:
-    (tmp_path / "secret").write_text("a secret for this test")
-    with MixedCluster("busy", tmp_path, tmp_path / "secret") as cluster:
-        old = cluster.add("old", released)
-        old.wait_ready(DEADLINE_S)
-        (tmp_path / "new").symlink_to(old.data_dir)
-        new = cluster.add("new", CURRENT)
-        assert new.process.wait(DEADLINE_S) != 0
-        assert "in use" in new.log.read_text()
-        assert not (old.data_dir / CONVERTING).exists()
-        assert put(old, "a", "1").status == 201
+def test_a_node_does_not_convert_the_directory_of_a_running_release(
+    released: Code, cluster: MixedCluster, tmp_path: Path
+) -> None:
+    old = cluster.add("old", released)
+    old.wait_ready(DEADLINE_S)
+    (tmp_path / "new").symlink_to(old.data_dir)
+    new = cluster.add("new", CURRENT)
+    assert new.process.wait(DEADLINE_S) != 0
+    assert "in use" in new.log.read_text()
+    assert not (old.data_dir / CONVERTING).exists()
+    assert put(old, "a", "1").status == 201
 
 
 def test_0_16_0_opens_a_half_converted_directory_whole_or_not_at_all(released: Code, tmp_path: Path) -> None:

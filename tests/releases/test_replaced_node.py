@@ -2,7 +2,6 @@
 
 import re
 import shutil
-from pathlib import Path
 
 import pytest
 
@@ -24,39 +23,37 @@ def names(node: NodeProcess) -> list[str]:
 
 
 def test_old_identities_of_a_wiped_node_are_removed_automatically(
-    released: Code, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+    released: Code, cluster: MixedCluster, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("KVGOSSIP_TUNING_PROBE_INTERVAL_MS", "300")  # a node waits for thirty of them
-    (tmp_path / "secret").write_text("a secret for this test")
-    with MixedCluster("wiped", tmp_path, tmp_path / "secret") as cluster:
-        old, new, web = (
-            cluster.add("old", released),
-            cluster.add("new", CURRENT),
-            cluster.add("web", CURRENT),
+    old, new, web = (
+        cluster.add("old", released),
+        cluster.add("new", CURRENT),
+        cluster.add("web", CURRENT),
+    )
+    cluster.wait_converged()
+    with WriteLoad(old, "old", 1, pause_s=0.01) as one, WriteLoad(new, "new", 1, pause_s=0.01) as two:
+        for _ in range(2):
+            web.kill()
+            shutil.rmtree(web.data_dir)
+            cluster.start(web, CURRENT)
+            web.wait_ready()
+        until(lambda: names(new).count("web") > 1, "the predecessors are still known")
+        until(
+            lambda: all(names(node) == ["new", "old", "web"] for node in cluster.nodes),
+            "only the node that is there is a member",
         )
-        cluster.wait_converged()
-        with WriteLoad(old, "old", 1, pause_s=0.01) as one, WriteLoad(new, "new", 1, pause_s=0.01) as two:
-            for _ in range(2):
-                web.kill()
-                shutil.rmtree(web.data_dir)
-                cluster.start(web, CURRENT)
-                web.wait_ready()
-            until(lambda: names(new).count("web") > 1, "the predecessors are still known")
-            until(
-                lambda: all(names(node) == ["new", "old", "web"] for node in cluster.nodes),
-                "only the node that is there is a member",
-            )
-        cluster.wait_converged()
-        for node in cluster.nodes:
-            check_writes_survive(node, one.acknowledged | two.acknowledged)
-        assert main(["check", "--url", new.url]) == ExitCode.OK
+    cluster.wait_converged()
+    for node in cluster.nodes:
+        check_writes_survive(node, one.acknowledged | two.acknowledged)
+    assert main(["check", "--url", new.url]) == ExitCode.OK
 
-        web.kill()
-        capfd.readouterr()
-        until(lambda: "web has been down" in check_summary(new, capfd), "it is given up")
-        assert re.fullmatch(r"not converged: .* web .* --wait", check_summary(new, capfd))
-        assert main(["forget", "web", "--url", new.url]) == ExitCode.OK
-        assert main(["check", "--url", new.url]) == ExitCode.OK
+    web.kill()
+    capfd.readouterr()
+    until(lambda: "web has been down" in check_summary(new, capfd), "it is given up")
+    assert re.fullmatch(r"not converged: .* web .* --wait", check_summary(new, capfd))
+    assert main(["forget", "web", "--url", new.url]) == ExitCode.OK
+    assert main(["check", "--url", new.url]) == ExitCode.OK
 
 
 def check_summary(node: NodeProcess, capfd: pytest.CaptureFixture[str]) -> str:

@@ -16,32 +16,30 @@ pytestmark = pytest.mark.slow
 
 
 def test_a_rolling_restart_loses_nothing_and_a_new_node_catches_up_from_old_ones(
-    shared: Path, tmp_path: Path
+    shared: Path, cluster: MixedCluster
 ) -> None:
     """There is only one new node, so every peer that it can catch up from is old."""
-    (tmp_path / "secret").write_text("a secret for this test")
     old = LAST.build(shared)
     codes = {"old-1": old, "new": CURRENT, "old-2": old}
-    with MixedCluster("restart", tmp_path, tmp_path / "secret") as cluster:
-        for name, code in codes.items():
-            cluster.add(name, code)
-        cluster.wait_converged()
-        with FailoverLoad(cluster.nodes, threads=1) as load:
-            for node in cluster.nodes:
-                load.wait_for_writes(5)
-                cluster.stop(node)
-                missed = write_at_the_others(cluster, node)
-                earlier_count = len(catch_up_events(node))
-                cluster.start(node, codes[node.name])
-                wait_for_readyz(node)
-                if codes[node.name] is CURRENT:
-                    assert get(node, missed).body == b"missed"
-                    assert wait_for_catch_up_events(node, earlier_count) == ["catch-up-ended"]
-            load.wait_for_writes(5)
-        cluster.wait_converged()
-        assert not load.failed
+    for name, code in codes.items():
+        cluster.add(name, code)
+    cluster.wait_converged()
+    with FailoverLoad(cluster.nodes, threads=1) as load:
         for node in cluster.nodes:
-            assert not load.lost_at(node)
+            load.wait_for_writes(5)
+            cluster.stop(node)
+            missed = write_at_the_others(cluster, node)
+            earlier_count = len(catch_up_events(node))
+            cluster.start(node, codes[node.name])
+            wait_for_readyz(node)
+            if codes[node.name] is CURRENT:
+                assert get(node, missed).body == b"missed"
+                assert wait_for_catch_up_events(node, earlier_count) == ["catch-up-ended"]
+        load.wait_for_writes(5)
+    cluster.wait_converged()
+    assert not load.failed
+    for node in cluster.nodes:
+        assert not load.lost_at(node)
 
 
 def write_at_the_others(cluster: MixedCluster, stopped: NodeProcess) -> str:

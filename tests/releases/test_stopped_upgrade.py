@@ -36,36 +36,34 @@ def test_the_stored_directories_of_a_release_converge(release: Release, data: Pa
 
 @pytest.mark.parametrize("old", cases_of(RELEASES, in_ci=(FOURTH, LAST_REFUSED)))
 def test_writes_and_ttls_that_the_old_nodes_never_exchanged_are_merged(
-    old: Release, shared: Path, tmp_path: Path
+    old: Release, shared: Path, cluster: MixedCluster
 ) -> None:
     """The old nodes run in turns, and keep their addresses. The later of two TTL changes wins."""
     released = old.build(shared)
-    (tmp_path / "secret").write_text("a secret for this test")
-    with MixedCluster("diverged", tmp_path, tmp_path / "secret") as cluster:
-        one, two = (cluster.add(name, released) for name in ("one", "two"))
-        cluster.wait_converged()
-        for node in cluster.nodes:
-            assert put(node, f"deleted-by-{node.name}", "value").status == 201
-        if old.has_types:
-            assert call(one, "POST", "/v1/kv/visits?add=1&ttl=3600").status == 200
-        cluster.wait_converged()
-        cluster.stop(two)
-        expiries = write_alone(old, one, ttl_s=7_200)
-        one.kill()
-        cluster.start(two, released)
-        two.wait_ready(DEADLINE_S)
-        assert get(two, "by-one").status == 404
-        expiries |= write_alone(old, two, ttl_s=10_800)
+    one, two = (cluster.add(name, released) for name in ("one", "two"))
+    cluster.wait_converged()
+    for node in cluster.nodes:
+        assert put(node, f"deleted-by-{node.name}", "value").status == 201
+    if old.has_types:
+        assert call(one, "POST", "/v1/kv/visits?add=1&ttl=3600").status == 200
+    cluster.wait_converged()
+    cluster.stop(two)
+    expiries = write_alone(old, one, ttl_s=7_200)
+    one.kill()
+    cluster.start(two, released)
+    two.wait_ready(DEADLINE_S)
+    assert get(two, "by-one").status == 404
+    expiries |= write_alone(old, two, ttl_s=10_800)
 
-        cluster.restart_all(CURRENT)
-        for node in cluster.nodes:
-            assert {path: expiry(node, path) for path in expiries} == expiries
-            for name in ("one", "two"):
-                assert get(node, f"by-{name}").body == name.encode()
-                assert get(node, f"deleted-by-{name}").status == 404
-            if old.has_types:
-                assert get(node, "visits").body == b"3"
-                assert call(node, "GET", "/v1/set/team").json()["members"] == ["one", "two"]
+    cluster.restart_all(CURRENT)
+    for node in cluster.nodes:
+        assert {path: expiry(node, path) for path in expiries} == expiries
+        for name in ("one", "two"):
+            assert get(node, f"by-{name}").body == name.encode()
+            assert get(node, f"deleted-by-{name}").status == 404
+        if old.has_types:
+            assert get(node, "visits").body == b"3"
+            assert call(node, "GET", "/v1/set/team").json()["members"] == ["one", "two"]
 
 
 def write_alone(old: Release, node: NodeProcess, *, ttl_s: int) -> dict[str, str]:

@@ -1,7 +1,6 @@
 """Session tokens, watch tokens and causal contexts work across versions."""
 
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
@@ -13,14 +12,12 @@ from tests.releases.visible_state import read_watch
 pytestmark = pytest.mark.slow
 
 
-def test_client_continues_on_a_node_of_another_version(released: Code, tmp_path: Path) -> None:
-    (tmp_path / "secret").write_text("a secret for this test")
-    with MixedCluster("tokens", tmp_path, tmp_path / "secret") as cluster:
-        old, new = cluster.add("old", released), cluster.add("new", CURRENT)
-        for first, second in ((old, new), (new, old)):
-            cluster.wait_converged()
-            with closing(Client(first)) as issuer, closing(Client(second)) as other:
-                check_tokens(cluster, issuer, other, f"from-{first.name}")
+def test_client_continues_on_a_node_of_another_version(released: Code, cluster: MixedCluster) -> None:
+    old, new = cluster.add("old", released), cluster.add("new", CURRENT)
+    for first, second in ((old, new), (new, old)):
+        cluster.wait_converged()
+        with closing(Client(first)) as issuer, closing(Client(second)) as other:
+            check_tokens(cluster, issuer, other, f"from-{first.name}")
 
 
 def check_tokens(cluster: MixedCluster, issuer: Client, other: Client, prefix: str) -> None:

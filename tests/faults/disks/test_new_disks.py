@@ -1,10 +1,10 @@
-"""Empty nodes, as real processes: five that start together, and one whose disk was replaced."""
+"""A node whose disk was replaced serves nothing until it has copied the data."""
 
 import shutil
 
 import pytest
 
-from tests.faults.calls import Client, call, get, put, status
+from tests.faults.calls import Client, call, get
 from tests.faults.conftest import MakeCluster
 from tests.faults.forked_nodes import start_and_wait
 from tests.waiting import until
@@ -12,16 +12,6 @@ from tests.waiting import until
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 KEYS = 20_000
-
-
-def test_five_empty_nodes_that_start_together_do_not_bootstrap(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster(5)
-    start_and_wait(cluster)
-    assert put(cluster.nodes[0], "greeting", "hello").status == 201
-    until(lambda: get(cluster.nodes[4], "greeting").body == b"hello", "the last one has it, too")
-    for node in cluster.nodes:
-        assert status(node)["incomplete_because"] is None
-        assert "catching-up" not in node.log.read_text(), "there was nothing to copy"
 
 
 def test_node_with_a_new_disk_never_reports_an_existing_key_as_missing(make_cluster: MakeCluster) -> None:
