@@ -1,5 +1,6 @@
 """``python -m bench heal`` times values rather than counts, and reports timeouts as such."""
 
+import re
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random
@@ -16,7 +17,6 @@ from bench.healing.stores import Etcd, Garage, Redis
 from bench.healing.trials import Plan, Series, Trial, partition_lengths
 from bench.reporting.heal import draw_heal
 from bench.reporting.report import render_full_report, render_page
-import re
 
 VALUES = {f"k{number:05}": f"v{number}" for number in range(3_000)}
 SAMPLE = choose_sample(list(VALUES), Random(1))
