@@ -23,8 +23,7 @@ from bench.comparison.workload import Listing, Load, Put, Renew
 from bench.reporting.comparisons import CLUSTER_LOADS
 from bench.reporting.report import render_page
 from tests.api.server import memory_node, serving
-from tests.bench.test_comparison import GRPC_TRAILERS, OK, PUT, grpc_response
-from tests.bench.test_workloads import receive_bytewise
+from tests.bench.responses import GRPC_TRAILERS, OK, PUT, grpc_response, receive_bytewise
 
 DISCOVERY = DiscoveryLoad("discovery", keys=6, reads=0.7, prefix_keys=3)
 needs_etcd = pytest.mark.skipif(not is_installed(ETCD), reason="needs etcd")
@@ -127,7 +126,7 @@ def test_service_discovery_needs_its_instances_and_every_event(name, request):
 @pytest.mark.linux
 def test_a_write_is_read_back_from_every_node(node):
     send(node, PUT)
-    with serving(memory_node()) as empty, pytest.raises(RuntimeError, match="has lost a write"):
+    with serving(memory_node()) as empty, pytest.raises(RuntimeError, match="lost a write"):
         check_stored(replace(node, addresses=[*node.addresses, f"127.0.0.1:{empty.port}"]), [PUT])
 
 

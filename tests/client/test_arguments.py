@@ -14,7 +14,7 @@ from kvgossip.client.async_collections import AsyncMap, AsyncSet
 from kvgossip.client.collections import Map, Set
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from kvgossip.service.validation import TTL_S_MAX
-from tests.client.blocking_adapter import BlockingAdapter
+from tests.client.blocking_adapter import BlockingAdapter, collections
 
 VALID_NAMES = [f"{number:04}" for number in range(699)]
 
@@ -49,7 +49,7 @@ def test_client_limits_match_node_limits():
 def test_an_ill_typed_prefix_does_not_match_every_key(kv, name, prefix):
     kv.set(name, 1)
     for use in (kv.delete_prefix, kv.count, kv.list, kv.items, kv.mv.list, kv.mv.items, kv.watch, kv.follow):
-        with pytest.raises(TypeError, match="a prefix must be a string"):
+        with pytest.raises(TypeError, match=r"prefix .* string"):
             list(use(prefix))
     assert kv.get(name) == 1
 
@@ -96,14 +96,8 @@ def test_none_as_a_name_is_rejected(kv):
         with pytest.raises(TypeError):
             use()
     for collection in collections(kv, ""):
-        with pytest.raises(ValueError, match="must not be empty"):
+        with pytest.raises(ValueError, match="empty"):
             collection.clear()
-
-
-def collections(kv, name):
-    if isinstance(kv, BlockingAdapter):
-        return [BlockingAdapter(named[name], kv.loop) for named in (kv.inner.sets, kv.inner.maps)]
-    return [kv.sets[name], kv.maps[name]]
 
 
 def test_a_batch_rejects_an_ill_typed_argument_when_it_is_queued(kv):

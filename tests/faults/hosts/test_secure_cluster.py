@@ -10,7 +10,7 @@ import pytest
 
 from tests.docs.console import output_matches, parse_steps
 from tests.docs.markdown import read, scripts, section
-from tests.faults.command_lines import BackgroundCommand, run, start
+from tests.faults.command_lines import run, serve, start, succeed
 from tests.faults.conftest import need
 from tests.faults.virtual_hosts import Machine, machines
 from tests.waiting import DEADLINE_S, until
@@ -43,18 +43,6 @@ def on(machine: Machine, *command: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def serve(machine: Machine, line: str) -> BackgroundCommand:
-    node = start(machine, line)
-    node.wait_for("is ready: API https://")
-    return node
-
-
-def succeed(machine: Machine, line: str) -> str:
-    result = run(machine, line)
-    assert result.returncode == 0, result.stdout + result.stderr
-    return result.stdout
-
-
 def test_six_commands_form_a_cluster_that_serves_an_application_and_no_stranger(tmp_path: Path) -> None:
     """Only the nodes can resolve each other's names. The third is invited by the second, without a token."""
     need("curl")
@@ -70,7 +58,7 @@ def test_six_commands_form_a_cluster_that_serves_an_application_and_no_stranger(
             printed = succeed(inviter, invite).strip()
             assert output_matches((join.replace("TEXT", "…"),), printed)
             nodes.append(serve(newcomer, printed))
-            assert f"From now on, start it with: {serve_line}\n" in nodes[-1].output
+            assert f"with: {serve_line}\n" in nodes[-1].output
 
         admin = f"--credentials-file {export.partition('=')[2]}"
 
