@@ -22,7 +22,7 @@ from kvgossip.wire import codec, messages
 from tests.faults.raw_peer import UNUSED_ADDRESS, RawPeer, cluster_secret
 from tests.model.strategies import ENTRIES, mutated
 from tests.wire import strategies
-from tests.wire.test_golden import GOLDEN
+from tests.wire.golden import GOLDEN
 
 VERSION = bytes([WIRE_VERSION])
 

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 from random import Random
+from typing import Any
 
 from kvgossip.config import FEATURES, Tuning
 from kvgossip.model.cluster_identity import ClusterSecret
@@ -11,6 +12,7 @@ from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Address, Key, Kind, StartNumber, make_key
 from kvgossip.replica.interface.effects import Arrived, Commit, Done, Event, Notify, Now, Replicated, Send
 from kvgossip.replica.interface.results import Result, Ticket, WriteOutcomes, Written
+from kvgossip.replica.membership.swim.member_table import MemberTable
 from kvgossip.replica.replica import NodeProfile, Replica
 from kvgossip.replica.writes.committed_rows import RowError
 from kvgossip.replica.writes.metadata import META_CLOCK, read_clock
@@ -290,3 +292,67 @@ def roots(nodes: list[ManualReplica]) -> Roots:
 
 def with_tuning(**changes: int) -> Tuning:
     return replace(Tuning(), **changes)  # type: ignore[arg-type]
+
+
+def is_ready(node: ManualReplica) -> bool:
+    return not node.replica.bootstrap.is_unready
+
+
+def run_until(condition: Callable[[], bool], nodes: list[ManualReplica], ms_max: int, **faults: Any) -> int:
+    """Run until ``condition`` holds, and return the elapsed milliseconds."""
+    for ms in range(ms_max):
+        if condition():
+            return ms
+        run(nodes, 1, **faults)
+    raise AssertionError(f"not within {ms_max} ms")
+
+
+def is_a(*kinds):
+    return lambda send: isinstance(codec.decode(send.data), kinds)
+
+
+def is_gossip(send: Send) -> bool:
+    return isinstance(codec.decode(send.data), messages.RumorPush)
+
+
+def is_exchange_open(send: Send) -> bool:
+    return isinstance(codec.decode(send.data), messages.ExchangeOpen)
+
+
+def carries_data(send: Send) -> bool:
+    return isinstance(codec.decode(send.data), messages.RumorPush | messages.ExchangeOpen)
+
+
+def counter_values(nodes: list[ManualReplica], name: str) -> list[int]:
+    for node in nodes:
+        node.replica.check_invariants()
+    return [node.replica.status().counters.get(name, 0) for node in nodes]
+
+
+def table_of(node: ManualReplica) -> MemberTable:
+    return node.replica.peers.membership.table
+
+
+def states(node: ManualReplica) -> dict[str, str]:
+    return {status.member.name: status.state for status in node.replica.members(node.now)}
+
+
+QUIET = with_tuning(exchange_interval_ms=3_600_000)
+
+
+def inline_entry(node: ManualReplica, key: bytes) -> messages.InlineEntry:
+    item = node.replica._components.chunk_server.load(Key(key), 100)
+    assert isinstance(item, messages.InlineEntry)
+    return item
+
+
+def write_keys(node: ManualReplica, keys: Iterable[Key], body: bytes | None) -> None:
+    node.replica.write([Write(key, None if body is None else Value(body)) for key in keys], node.now)
+    node.pump()
+    node.commit()
+
+
+def commit_each(node, changes):
+    for change in changes:
+        node.begin(change)
+        node.commit()

@@ -13,7 +13,7 @@ from random import Random
 from kvgossip.config import RumorTargets, Tuning
 from kvgossip.errors import EncodingError, RemoteError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Timestamp
+from kvgossip.model.causality.hlc import Timestamp, timestamp_at
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.entry import Entry, merge_entries
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -33,6 +33,8 @@ from tests.convergence import differing_keys, key_label
 
 SEED = 42
 HashKey = Callable[[Key], int]
+Written = dict[Dot, tuple[Key, bytes]]
+"""Every write ever made: its key, and the entry as its writer first stored it."""
 
 
 def true_hash(key: Key) -> int:
@@ -393,3 +395,36 @@ def with_tuning(**changes: int | RumorTargets) -> Tuning:
 def _offered(source: ExchangePeer, offer: messages.Offer) -> bytes | None:
     data = source.store.get(offer.key)
     return data if data is not None and entry_digest(SEED, offer.key, data) == offer.digest else None
+
+
+def assert_clock_is_sound(side: ExchangePeer, written: Written) -> None:
+    """The clock covers no dot whose effect the store lacks."""
+    for dot, (key, data) in written.items():
+        if side.clock.covers(dot):
+            stored = side.entry(key)
+            assert stored is not None, f"{side.address} covers {dot} and holds nothing at {key!r}"
+            assert stored.merge(decode_entry(key, data)) is stored, (
+                f"{side.address} covers {dot}, which it lacks"
+            )  # type: ignore[arg-type]
+
+
+def decoded(wire: Wire) -> list[messages.Message]:
+    return [codec.decode(frame) for frame in wire.frames]
+
+
+def write_numbered(side: ExchangePeer, numbers: Iterable[int], *, ms: int, body: bytes) -> None:
+    counters = enumerate(numbers, start=side.clock.max_counter(side.replica) + 1)
+    side.commit_entries(
+        {kv(f"k{n}"): LwwRegister(Dot(side.replica, c), timestamp_at(ms), Value(body)) for c, n in counters}
+    )
+
+
+def repair(a: ExchangePeer, b: ExchangePeer) -> Wire:
+    wire = exchange_once(a, b)
+    assert_converged(a, b)
+    assert a.clock == b.clock
+    return wire
+
+
+def compares(wire: Wire) -> list[messages.Compare]:
+    return [message for message in decoded(wire) if isinstance(message, messages.Compare)]

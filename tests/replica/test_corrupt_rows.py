@@ -1,7 +1,5 @@
 """A corrupt row fails only the operations that need it."""
 
-from collections.abc import Sequence
-
 import pytest
 
 from kvgossip.errors import CorruptRowError, ReadFailedError
@@ -11,36 +9,13 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
-from kvgossip.model.ids import Key, ReplicaId
+from kvgossip.model.ids import ReplicaId
 from kvgossip.replica.interface.effects import EffectQueue, Event, Notify
 from kvgossip.replica.interface.results import Written
 from kvgossip.replica.writes.operations import Write
-from kvgossip.store.interface import CommitBatch
-from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import messages
-from tests.replica.manual_replica import SECRET, ManualReplica, kv, mv, run
-
-
-class CorruptingStore(MemoryStore):
-    """A store that corrupts the rows in ``keys_to_corrupt`` as soon as they are published."""
-
-    def __init__(self) -> None:
-        super().__init__(SECRET.digest_seed)
-        self.keys_to_corrupt: set[Key] = set()
-        self.corrupt_keys: set[Key] = set()
-        self.error = CorruptRowError
-
-    def publish(self, batch: CommitBatch) -> None:
-        super().publish(batch)
-        self.corrupt_keys |= self.keys_to_corrupt & {change.key for change in batch.changes}
-
-    def get(self, key: Key) -> bytes | None:
-        if key in self.corrupt_keys:
-            raise self.error(f"the row of {key!r} fails its checksum")
-        return super().get(key)
-
-    def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
-        return [self.get(key) for key in keys]
+from tests.replica.corrupting_store import CorruptingStore
+from tests.replica.manual_replica import ManualReplica, kv, mv, run
 
 
 def logged_corruptions(node: ManualReplica) -> list[str]:

@@ -11,7 +11,7 @@ from kvgossip.store.directory.files import DATABASE
 from kvgossip.store.sqlite.checksums import SUMS
 from kvgossip.store.sqlite.repair import repair_directory
 from tests.runtime.nodes import LoopbackNode, converged, kv, pair_on_disk, start_nodes
-from tests.store.test_repair import flip_bit_in
+from tests.store.damage import flip_bit_in
 from tests.waiting import until_async
 
 ROWS = 400

@@ -1,6 +1,9 @@
 """Builds scripted histories of client operations and disk contents, to test a single checker."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+
+import pytest
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Timestamp
@@ -16,7 +19,7 @@ from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
 from kvgossip.replica.interface.results import Rejected, RejectReason, Written
 from kvgossip.store.interface import CommitBatch, RowChange
-from tests.simulation.world.checker import Checker, NodeState
+from tests.simulation.world.checker import Checker, NodeState, Violation
 from tests.simulation.world.history import ClientWrite, History
 from tests.simulation.world.oracle.disk_oracle import DiskOracle
 from tests.simulation.world.oracle.disk_view import CLOCK_RECORD, GC_HORIZON_RECORD
@@ -155,3 +158,10 @@ class ScriptedHistory:
         """Restart a node. If ``rows`` is given, it finds these instead of what it had."""
         disk = self.oracle.disks[f"n{node}"]
         self.checker.on_restarted(f"n{node}", disk.rows if rows is None else rows, disk.clock)
+
+
+@contextmanager
+def expect_violation(invariant: str) -> Iterator[None]:
+    with pytest.raises(Violation) as caught:
+        yield
+    assert caught.value.invariant == invariant

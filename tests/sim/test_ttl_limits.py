@@ -14,7 +14,7 @@ from kvgossip.model.crdt.expiry import NO_TTL
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, ReplicaId, make_collection_key, make_element_key, make_key
 from kvgossip.replica.writes.operations import Increment, Touch, Write
-from tests.sim.test_ttl_rules import run_counter
+from tests.sim.ttl_cases import run_counter
 from tests.simulation.ttl.cluster import Cluster, Scenario
 from tests.simulation.ttl.node import Node, Rows, merge, read, write
 from tests.simulation.ttl.search import check

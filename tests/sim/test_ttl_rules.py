@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from tests.sim.ttl_cases import EXPIRING_SET, MUTANTS, run_counter
 from tests.simulation.mutants.runner import mutated_package
 from tests.simulation.ttl import rules
 from tests.simulation.ttl.cluster import Cluster, Scenario
@@ -15,7 +16,6 @@ from tests.simulation.ttl.search import SCENARIOS, check, explore, random_walk
 from tests.simulation.world.mutant import Mutant
 from tests.suites import cases
 
-EXPIRING_SET = Scenario("set", "SADD x + EXPIRE short", is_partitioned=True, skews_ms=(0, 0))
 EXPIRING_MAP = Scenario("map", "HINCRBY x + EXPIRE short", is_partitioned=True, skews_ms=(0, 0))
 SKEWED_COUNTER = Scenario("counter", "INCR EX short", is_partitioned=False, skews_ms=(0, 1_500))
 HISTORIES = {
@@ -28,38 +28,6 @@ HISTORIES = {
     rules.EXPIRY_IS_ON_TIME: (SKEWED_COUNTER, ["a: INCR"]),
 }
 """For each rule, a history in which its mutant violates it."""
-MUTANTS = (
-    Mutant(
-        "an-observed-expiry-is-final",
-        "model/crdt/expiry.py",
-        "    if old.has_passed(wall_ms) or old.is_delete:\n",
-        "    if old.has_passed(wall_ms):\n"
-        "        return old.merge(Expiry(dot, stamp, at_ms, permanent_cutoff=emptied_at))\n"
-        "    if old.is_delete:\n",
-        rules.RENEWALS_PROTECT_WRITES,
-    ),
-    Mutant(
-        "a-drop-resets-no-shards",
-        "replica/reads/range_delete.py",
-        "data[0] == COUNTER_FORMAT",
-        "False",
-        rules.DELETES_ARE_FINAL,
-    ),
-    Mutant(
-        "an-expired-total-is-discarded",
-        "model/crdt/counter_shards.py",
-        "own = _with_expired_snapshot(own)",
-        "own = own.after_reset()",
-        rules.REPORTED_TTL_IS_TRUE,
-    ),
-    Mutant(
-        "a-write-outruns-the-expiry",
-        "model/crdt/expiry.py",
-        "    return last_expiring\n",
-        "    return stamp\n",
-        rules.EXPIRY_IS_ON_TIME,
-    ),
-)
 COUNTER_HISTORIES = (
     (None, (0, 0), "a: SET EX short; b: INCR; wait and sweep"),
     (None, (0, 0), "a: SET EX short; b: INCR; wait; a: SET"),
@@ -124,11 +92,6 @@ def test_rules_hold_in_random_histories_on_three_nodes() -> None:
     for seed in range(1_000):
         for cluster in random_walk(Random(seed), length=10):
             check(cluster)
-
-
-def run_counter(start: str | None, skews_ms: tuple[int, ...], history: str) -> Cluster:
-    scenario = Scenario("counter", start, is_partitioned=True, skews_ms=skews_ms)
-    return reduce(Cluster.after, history.split("; "), Cluster.start(scenario))
 
 
 @pytest.mark.parametrize(("start", "skews_ms", "history"), COUNTER_HISTORIES)

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.sim.test_ttl_rules import EXPIRING_SET, MUTANTS
+from tests.sim.ttl_cases import EXPIRING_SET, MUTANTS
 from tests.simulation.__main__ import main
 from tests.simulation.mutants.runner import mutated_package
 from tests.simulation.ttl.cluster import START_MS, STEP_MS, WAIT, WAIT_MS, Cluster

@@ -9,7 +9,6 @@ from shutil import copytree
 import pytest
 
 from kvgossip.errors import StoreError, StoreFullError
-from kvgossip.model.digest import key_hash
 from kvgossip.model.ids import Key
 from kvgossip.store.directory.files import DAMAGED, DATABASE, REPAIRED
 from kvgossip.store.interface import CommitBatch
@@ -17,30 +16,10 @@ from kvgossip.store.sqlite.opening import open_directory
 from kvgossip.store.sqlite.repair import repair_directory
 from kvgossip.store.sqlite.store import SqliteStore
 from tests.store.crashes import crash_images, read_files
+from tests.store.damage import KEYS, ROWS, fill, flip_bit_in
 from tests.store.rows import SEED, change, commit, key, put, removal, value
 
-KEYS = [Key(b"\1k%04d" % number) for number in range(1_000)]
 PAGE_BYTES = 4_096
-
-
-def data_of(key: Key) -> bytes:
-    return value(key_hash(SEED, key).to_bytes(8, "big") * 12)
-
-
-ROWS = {key: data_of(key) for key in KEYS}
-
-
-def fill(path: Path) -> None:
-    with closing(open_directory(path, SEED)) as store:
-        commit(store, CommitBatch(meta={"clock": b"the clock"}))
-        store.insert([*ROWS.items()])
-
-
-def flip_bit_in(file: Path, content: bytes) -> None:
-    """Flip a bit in each copy of ``content``. Page splits leave unused ones."""
-    data = file.read_bytes()
-    assert content in data
-    file.write_bytes(data.replace(content, content[:-1] + bytes([content[-1] ^ 1])))
 
 
 def erase_page(path: Path, number: int) -> bytes:

@@ -13,8 +13,8 @@ from kvgossip.store.backup_format import BackupReader
 from kvgossip.store.sqlite.opening import open_directory
 from kvgossip.store.sqlite.repair import repair_directory
 from kvgossip.store.sqlite.restore import restore_directory
+from tests.store.backups import ENTRIES, META, make_backup
 from tests.store.crashes import crash_images, read_files
-from tests.store.test_backup_format import ENTRIES, META, make_backup
 
 
 def restore(path: Path, data: bytes) -> None:

@@ -15,8 +15,8 @@ from kvgossip.store.directory.files import DATABASE
 from kvgossip.store.sqlite.opening import open_directory
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import disk_node, memory_node, serving, url_of
+from tests.store.damage import KEYS, ROWS, fill, flip_bit_in
 from tests.store.rows import SEED
-from tests.store.test_repair import KEYS, ROWS, fill, flip_bit_in
 from tests.waiting import until
 
 

@@ -8,7 +8,7 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.terminal.stdout import StdoutError
-from tests.store.test_repair import fill
+from tests.store.damage import fill
 
 
 @pytest.mark.parametrize("cause", [KeyboardInterrupt(), StdoutError(BrokenPipeError())])

@@ -1,41 +1,31 @@
 """A restored node never serves deleted data, and an empty node never reports existing keys as absent."""
 
-from collections.abc import Callable
 from itertools import permutations
-from random import Random
-from typing import Any
 
 import pytest
 
-from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
 from kvgossip.model.member import DATA_INCOMPLETE
 from kvgossip.replica.bootstrap.bootstrap_peers import DISCOVERY_MS, SOURCE_TIMEOUT_MS
-from kvgossip.replica.bootstrap.phases import META_BOOTSTRAP, META_RESTORED
+from kvgossip.replica.bootstrap.phases import META_BOOTSTRAP
 from kvgossip.replica.interface.effects import Send
-from kvgossip.replica.membership.local_cluster import META_CLUSTER
-from kvgossip.runtime.backup import EXCLUDED_META_KEYS
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import SECRET, WALL_MS, ManualReplica, kv, mv, roots, run, with_tuning
+from tests.replica.bootstrap.scenarios import KEYS, SLOW, copy_partially, node_with_data, restore_backup
+from tests.replica.manual_replica import (
+    SECRET,
+    WALL_MS,
+    ManualReplica,
+    is_ready,
+    kv,
+    mv,
+    roots,
+    run,
+    run_until,
+    with_tuning,
+)
 from tests.suites import cases
 
 OTHER_SEED = 4_711
-SLOW = with_tuning(batch_rows_max=4, exchange_requests_max=1)
-"""Slows a bootstrap down, so that a test can interrupt it."""
-
-
-def restore_backup(backup: MemoryStore, *, lists_members: bool = True) -> MemoryStore:
-    """Return the store that ``kvgossip restore --into`` creates from ``backup``."""
-    record = backup.get_meta(META_CLUSTER)
-    assert record is not None
-    identity = ClusterIdentity.restored(ClusterRecord.decode(record).identity.id, Random(1))
-    store = backup.reopen(identity.digest_seed)
-    for name in list(store._meta):
-        if name in EXCLUDED_META_KEYS or (name.startswith("member/") and not lists_members):
-            del store._meta[name]
-    store._meta[META_CLUSTER] = ClusterRecord("test", identity).encode()
-    store._meta[META_RESTORED] = b"\x01"
-    return store
 
 
 def events(node: ManualReplica) -> list[str]:
@@ -115,40 +105,8 @@ def test_backup_without_members_waits_for_its_seeds() -> None:
     assert not n3.replica.bootstrap.is_unready
 
 
-KEYS = 600
-
-
-def is_ready(node: ManualReplica) -> bool:
-    return not node.replica.bootstrap.is_unready
-
-
 def is_complete(node: ManualReplica) -> bool:
     return node.replica.why_incomplete is None
-
-
-def node_with_data() -> ManualReplica:
-    """Return a long-established single-node cluster with ``KEYS`` keys."""
-    n1 = ManualReplica("n1", tuning=SLOW, wall_ms=WALL_MS - 1_000_000)
-    for i in range(KEYS):
-        n1.put(kv(f"k{i}"), b"%d" % i)
-    n1.commit()
-    return n1.crash_and_restart(start=2)
-
-
-def run_until(condition: Callable[[], bool], nodes: list[ManualReplica], ms_max: int, **faults: Any) -> int:
-    """Run until ``condition`` holds, and return the elapsed milliseconds."""
-    for ms in range(ms_max):
-        if condition():
-            return ms
-        run(nodes, 1, **faults)
-    raise AssertionError(f"not within {ms_max} ms")
-
-
-def copy_partially(n1: ManualReplica, n2: ManualReplica) -> None:
-    """Run until ``n2`` has part of the data."""
-    run_until(lambda: n2.store.tree.root.row_count > 0, [n1, n2], 5_000)
-    assert n2.store.tree.root.row_count < KEYS
-    assert not is_ready(n2)
 
 
 @pytest.mark.slow

@@ -6,22 +6,10 @@ from msgspec import structs
 from kvgossip.model.health import ClockStep, HealthProblem
 from kvgossip.replica.bootstrap.catch_up import CONTACT_MS, SILENCE_MS
 from kvgossip.replica.health.reporter import Vitals
-from kvgossip.replica.interface.effects import Send
 from kvgossip.replica.membership.handshake import MEMBER_MESSAGES
 from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import ManualReplica, kv, run, with_tuning
-
-WAIT_MS_MAX = 20_000
-
-
-def cluster(size: int, catch_up_ms_max: int = WAIT_MS_MAX) -> list[ManualReplica]:
-    tuning = with_tuning(catch_up_ms_max=catch_up_ms_max)
-    nodes = [
-        ManualReplica(f"n{n}", seeds=["n1"] if n > 1 else [], tuning=tuning, start=n)
-        for n in range(1, size + 1)
-    ]
-    run(nodes, 3_000)
-    return nodes
+from tests.replica.bootstrap.scenarios import WAIT_MS_MAX, catch_up_cluster, is_catching_up
+from tests.replica.manual_replica import ManualReplica, carries_data, kv, run
 
 
 def restart(node: ManualReplica) -> ManualReplica:
@@ -30,20 +18,12 @@ def restart(node: ManualReplica) -> ManualReplica:
     return restarted
 
 
-def is_catching_up(node: ManualReplica) -> bool:
-    return node.replica.catch_up.cause is not None
-
-
 def outcomes(node: ManualReplica) -> list[str]:
     return [event.name for event in node.events if event.name.startswith("catch-up-")]
 
 
-def carries_data(send: Send) -> bool:
-    return isinstance(codec.decode(send.data), messages.RumorPush | messages.ExchangeOpen)
-
-
 def test_a_restarted_node_catches_up_until_it_has_the_writes_that_it_missed() -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = catch_up_cluster(2)
     n1.write(kv("login"), b"valid")
     run([n1, n2], 1_000)
     n1.write(kv("login"), None)
@@ -58,7 +38,7 @@ def test_a_restarted_node_catches_up_until_it_has_the_writes_that_it_missed() ->
 
 
 def test_writes_after_the_first_contact_do_not_prolong_the_wait() -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = catch_up_cluster(2)
     n2.replica.begin_catch_up(HealthProblem.PAUSED, n2.now)
     for number in range(100):
         n1.write(kv(f"k{number}"), b"v")
@@ -69,11 +49,11 @@ def test_writes_after_the_first_contact_do_not_prolong_the_wait() -> None:
 
 @pytest.mark.parametrize(("size", "wait_ms_max"), [(1, WAIT_MS_MAX), (2, 0)])
 def test_a_single_node_never_waits_and_nor_does_one_with_a_limit_of_zero(size: int, wait_ms_max: int) -> None:
-    assert not is_catching_up(restart(cluster(size, wait_ms_max)[0]))
+    assert not is_catching_up(restart(catch_up_cluster(size, wait_ms_max)[0]))
 
 
 def test_a_node_that_reaches_nobody_waits_only_for_the_first_contact() -> None:
-    node = restart(cluster(2)[0])
+    node = restart(catch_up_cluster(2)[0])
     run([node], CONTACT_MS - 1)
     assert is_catching_up(node)
     run([node], 1)
@@ -81,7 +61,7 @@ def test_a_node_that_reaches_nobody_waits_only_for_the_first_contact() -> None:
 
 
 def test_the_wait_has_a_limit_if_the_writes_never_arrive() -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = catch_up_cluster(2)
     n1.write(kv("missed"), b"v")
     n2 = restart(n2)
     run([n1, n2], WAIT_MS_MAX - 1, drops=carries_data)
@@ -91,7 +71,7 @@ def test_the_wait_has_a_limit_if_the_writes_never_arrive() -> None:
 
 
 def test_after_a_restart_of_all_nodes_the_one_with_the_newest_data_is_ready_first() -> None:
-    nodes = cluster(3)
+    nodes = catch_up_cluster(3)
     nodes[2].write(kv("last"), b"v")
     nodes = [restart(node) for node in nodes]
     run(nodes, CONTACT_MS - 1, drops=carries_data)
@@ -103,7 +83,7 @@ def test_after_a_restart_of_all_nodes_the_one_with_the_newest_data_is_ready_firs
 
 
 def test_nodes_that_all_lack_writes_do_not_wait_for_each_other() -> None:
-    nodes = cluster(3)
+    nodes = catch_up_cluster(3)
     for node in nodes:
         node.write(kv(node.address), b"v")
     nodes = [restart(node) for node in nodes]
@@ -113,7 +93,7 @@ def test_nodes_that_all_lack_writes_do_not_wait_for_each_other() -> None:
 
 @pytest.mark.parametrize("ending", ["the data arrives", "the source crashes"])
 def test_a_catch_up_that_has_timed_out_is_overdue_while_its_data_can_still_arrive(ending: str) -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = catch_up_cluster(2)
     n1.write(kv("missed"), b"v")
     n2 = restart(n2)
     run([n1, n2], WAIT_MS_MAX + 1_000, drops=carries_data)
@@ -124,7 +104,7 @@ def test_a_catch_up_that_has_timed_out_is_overdue_while_its_data_can_still_arriv
 
 @pytest.mark.parametrize("failure", ["crash", "disk"])
 def test_a_node_stops_waiting_for_a_source_that_has_failed(failure: str) -> None:
-    n1, n2 = cluster(2, catch_up_ms_max=600_000)
+    n1, n2 = catch_up_cluster(2, catch_up_ms_max=600_000)
     n1.write(kv("missed"), b"v")
     n2 = restart(n2)
     run([n1, n2], 2 * CONTACT_MS, drops=carries_data)
@@ -137,7 +117,7 @@ def test_a_node_stops_waiting_for_a_source_that_has_failed(failure: str) -> None
 
 @pytest.mark.parametrize(("poll", "is_accepted"), [("earlier", False), ("latest", True)])
 def test_a_response_from_before_a_pause_does_not_count(poll: str, is_accepted: bool) -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = catch_up_cluster(2)
     n1.receive(n2, messages.HandoverAsk(1))
     (response,) = [message for message in n1.take_messages() if isinstance(message, messages.HandoverTold)]
     numbers = {}
@@ -151,7 +131,7 @@ def test_a_response_from_before_a_pause_does_not_count(poll: str, is_accepted: b
 
 @pytest.mark.parametrize("departure", ["left", "crashed"])
 def test_nodes_that_were_paused_together_skip_a_member_that_both_regard_as_gone(departure: str) -> None:
-    n1, n2, n3 = nodes = cluster(3)
+    n1, n2, n3 = nodes = catch_up_cluster(3)
     if departure == "left":
         n3.replica.leave(n3.now)
         run(nodes, 100)
@@ -163,7 +143,7 @@ def test_nodes_that_were_paused_together_skip_a_member_that_both_regard_as_gone(
 
 
 def test_a_member_that_has_left_is_awaited_if_the_peer_has_seen_it_return() -> None:
-    n1, n2, n3 = nodes = cluster(3)
+    n1, n2, n3 = nodes = catch_up_cluster(3)
     n3.replica.leave(n3.now)
     run(nodes, 100)
     run([n2, n3.crash_and_restart(start=103)], 2_000)
@@ -180,7 +160,7 @@ def step_clock(*nodes: ManualReplica) -> None:
 
 @pytest.mark.parametrize(("stepped_count", "running_count"), [(1, 3), (3, 3), (2, 2)])
 def test_a_clock_step_is_harmless_if_a_peer_responds(stepped_count: int, running_count: int) -> None:
-    nodes = cluster(3)[:running_count]
+    nodes = catch_up_cluster(3)[:running_count]
     stepped = nodes[:stepped_count]
     step_clock(*stepped, *stepped)
     assert {node.replica.catch_up.clock_step for node in stepped} == {ClockStep.UNANSWERED}
@@ -191,7 +171,7 @@ def test_a_clock_step_is_harmless_if_a_peer_responds(stepped_count: int, running
 
 @pytest.mark.parametrize(("size", "wait_ms_max"), [(1, WAIT_MS_MAX), (2, WAIT_MS_MAX), (2, 0)])
 def test_a_clock_step_is_harmless_if_there_is_nobody_to_ask(size: int, wait_ms_max: int) -> None:
-    node = cluster(size, wait_ms_max)[0]
+    node = catch_up_cluster(size, wait_ms_max)[0]
     run([node], 60_000 if wait_ms_max else 0)
     step_clock(node)
     assert node.replica.catch_up.clock_step is ClockStep.HARMLESS
@@ -200,7 +180,7 @@ def test_a_clock_step_is_harmless_if_there_is_nobody_to_ask(size: int, wait_ms_m
 
 
 def test_a_clock_step_was_a_pause_if_the_peers_stay_silent() -> None:
-    node = cluster(2)[0]
+    node = catch_up_cluster(2)[0]
     step_clock(node)
     run([node], SILENCE_MS - 1)
     assert node.replica.catch_up.clock_step is ClockStep.UNANSWERED
@@ -209,7 +189,7 @@ def test_a_clock_step_was_a_pause_if_the_peers_stay_silent() -> None:
 
 
 def test_a_clock_step_was_a_pause_if_the_peers_have_given_the_node_up() -> None:
-    guest, *peers = cluster(3)
+    guest, *peers = catch_up_cluster(3)
     run(peers, 60_000)
     step_clock(guest)
     run([guest, *peers], 10)
@@ -217,7 +197,7 @@ def test_a_clock_step_was_a_pause_if_the_peers_have_given_the_node_up() -> None:
 
 
 def test_a_clock_step_was_a_pause_if_the_node_stays_behind() -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = catch_up_cluster(2)
     n1.write(kv("missed"), b"v")
     step_clock(n2)
     run([n1, n2], 2 * CONTACT_MS, drops=carries_data)
@@ -225,6 +205,6 @@ def test_a_clock_step_was_a_pause_if_the_node_stays_behind() -> None:
 
 
 def test_a_clock_step_does_not_hide_a_restart() -> None:
-    node = restart(cluster(2)[0])
+    node = restart(catch_up_cluster(2)[0])
     step_clock(node)
     assert node.replica.catch_up.clock_step is ClockStep.PAUSE

@@ -9,15 +9,8 @@ from kvgossip.replica.interface.results import NoChange
 from kvgossip.replica.watches.cursor import CATCH_UP_MS_MAX
 from kvgossip.replica.watches.resume import RESET_TOKEN_UNKNOWN
 from kvgossip.replica.watches.target import WatchTarget
-from tests.replica.bootstrap.test_bootstrap import (
-    KEYS,
-    SLOW,
-    copy_partially,
-    is_ready,
-    node_with_data,
-    run_until,
-)
-from tests.replica.manual_replica import ManualReplica, kv, roots, run
+from tests.replica.bootstrap.scenarios import KEYS, SLOW, copy_partially, node_with_data
+from tests.replica.manual_replica import ManualReplica, is_ready, kv, roots, run, run_until
 from tests.suites import cases
 
 

@@ -4,10 +4,8 @@ import pytest
 
 from kvgossip.replica.bootstrap.bootstrap_peers import DISCOVERY_MS, SOURCE_TIMEOUT_MS
 from kvgossip.replica.bootstrap.phases import Bootstrap
-from tests.replica.bootstrap.test_bootstrap import restore_backup
+from tests.replica.bootstrap.scenarios import logged_remedies, restore_backup
 from tests.replica.manual_replica import ManualReplica, kv, run
-
-COMMAND = "`kvgossip declare-complete`"
 
 
 @pytest.fixture
@@ -23,10 +21,6 @@ def restored(source):
     return ManualReplica(
         "n3", store=restore_backup(source.store, lists_members=False), seeds=("n1",), start=3
     )
-
-
-def logged_remedies(node):
-    return [reason for event in node.events if COMMAND in (reason := event.fields.get("reason", ""))]
 
 
 def test_silent_seeds_are_awaited_until_an_operator_decides(restored):

@@ -9,9 +9,8 @@ from kvgossip.replica.bootstrap.bootstrap_peers import DISCOVERY_MS, SOURCE_TIME
 from kvgossip.replica.interface.results import NoChange
 from kvgossip.wire import codec
 from kvgossip.wire.messages import ALIASES_MAX, ExchangeMessage, Hello
-from tests.replica.bootstrap.test_bootstrap import restore_backup, run_until
-from tests.replica.bootstrap.test_restore_wait import COMMAND, logged_remedies
-from tests.replica.manual_replica import ManualReplica, kv, run
+from tests.replica.bootstrap.scenarios import COMMAND, logged_remedies, restore_backup
+from tests.replica.manual_replica import ManualReplica, kv, run, run_until
 from tests.simulation.world.disk import copy_without
 
 LONG_MS = 2 * SOURCE_TIMEOUT_MS

@@ -5,8 +5,8 @@ from collections.abc import Iterable
 import pytest
 
 from kvgossip.replica.bootstrap.bootstrap_peers import DISCOVERY_MS
-from tests.replica.bootstrap.test_bootstrap import KEYS, is_ready, node_with_data, run_until
-from tests.replica.manual_replica import ManualReplica, kv, run
+from tests.replica.bootstrap.scenarios import KEYS, node_with_data
+from tests.replica.manual_replica import ManualReplica, is_ready, kv, run, run_until
 
 WAIT_MS = 45_000
 

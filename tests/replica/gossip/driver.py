@@ -13,6 +13,7 @@ from tests.replica.stores import with_tuning as with_any_tuning
 
 A, B, C, D, E = (Address(f"{name}:1") for name in "abcde")
 WAS_NEW, WAS_KNOWN = b"\x01", b"\x00"
+PEERS = [Address(f"n{number}:1") for number in range(40)]
 
 
 def with_tuning(**changes: int | RumorTargets) -> Tuning:

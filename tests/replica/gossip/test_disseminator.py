@@ -1,7 +1,6 @@
 """The route of a write between replicas: a batch, a single-key rumor, or anti-entropy."""
 
 from collections.abc import Callable
-from dataclasses import replace
 
 import pytest
 from msgspec import structs
@@ -14,29 +13,11 @@ from kvgossip.replica.interface.results import LeaveResult
 from kvgossip.replica.writes.operations import Write
 from kvgossip.wire import codec, messages
 from kvgossip.wire.push_kinds import PushKind, push_kind
-from tests.replica.manual_replica import ManualReplica, kv, mv, roots, run, with_tuning
+from tests.replica.gossip.clusters import idle_cluster
+from tests.replica.manual_replica import ManualReplica, counter_values, kv, mv, roots, run
 from tests.suites import cases
 
 Drops = Callable[[Send], bool]
-
-
-def idle_cluster(count: int = 3, *, last_zone: str = "", **changes: int) -> list[ManualReplica]:
-    """Return a converged cluster in which periodic anti-entropy is effectively disabled."""
-    tuning = with_tuning(exchange_interval_ms=600_000, **changes)
-    nodes = [
-        ManualReplica(f"n{n}", seeds=("n1",) * (n > 1), tuning=tuning, start=n) for n in range(1, count + 1)
-    ]
-    if last_zone:
-        table = nodes[-1].replica.peers.membership.table
-        table.set_local_member(replace(table.local_member, zone=last_zone))
-    run(nodes, 3_000)
-    return nodes
-
-
-def counter_values(nodes: list[ManualReplica], name: str) -> list[int]:
-    for node in nodes:
-        node.replica.check_invariants()
-    return [node.replica.status().counters.get(name, 0) for node in nodes]
 
 
 def is_push_to(node: ManualReplica) -> Drops:

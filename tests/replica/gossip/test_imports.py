@@ -5,8 +5,7 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.replica.writes.operations import Write
-from tests.replica.gossip.test_disseminator import idle_cluster
-from tests.replica.gossip.test_medium_entries import NO_ANTI_ENTROPY, linked
+from tests.replica.gossip.clusters import NO_ANTI_ENTROPY, idle_cluster, linked
 from tests.replica.manual_replica import kv, roots, run
 from tests.suites import cases
 

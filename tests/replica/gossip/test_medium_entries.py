@@ -2,28 +2,14 @@
 
 import pytest
 
-from kvgossip.config import Tuning
 from kvgossip.model.ids import Key
 from kvgossip.replica.writes.metadata import read_clock
-from tests.replica.gossip.test_disseminator import counter_values, idle_cluster
-from tests.replica.manual_replica import ManualReplica, kv, roots, run
+from tests.replica.gossip.clusters import NO_ANTI_ENTROPY, idle_cluster, linked
+from tests.replica.manual_replica import ManualReplica, counter_values, kv, roots, run
 from tests.replica.slow_links import SlowLinks
 from tests.suites import cases
 
 SIZE = 60_000
-NO_ANTI_ENTROPY = Tuning(exchange_interval_ms=3_600_000)
-
-
-def linked(
-    count: int, *, mbit: float, round_trip_ms: int = 0, tuning: Tuning | None = None
-) -> tuple[list[ManualReplica], SlowLinks]:
-    nodes = [
-        ManualReplica(f"n{number}", seeds=["n1"] if number > 1 else [], start=number, tuning=tuning)
-        for number in range(1, count + 1)
-    ]
-    links = SlowLinks(nodes, mbit=mbit, round_trip_ms=round_trip_ms)
-    links.run(4_000)
-    return nodes, links
 
 
 def write_and_wait(nodes: list[ManualReplica], links: SlowLinks, key: Key, size: int, ms_max: int) -> None:

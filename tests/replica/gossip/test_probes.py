@@ -6,20 +6,14 @@ import pytest
 
 from kvgossip.model.health import HealthProblem
 from kvgossip.replica.quorums.write_acks import PUSH_WAIT_MS, REACHED_MS, RETRY_MS, AckGoal, Quorum
-from tests.replica.manual_replica import ManualReplica, kv, run
-from tests.replica.quorums.test_read_quorum import (
-    GOSSIP_AND_EXCHANGES,
-    MAJORITY,
-    begin,
-    cluster,
-    run_until_done,
-)
+from tests.replica.manual_replica import ManualReplica, carries_data, kv, run
+from tests.replica.quorums.requests import MAJORITY, begin_read, quiet_cluster, run_until_done
 
 ALL = AckGoal(Quorum.ALL)
 
 
 def probe(nodes: list[ManualReplica], goal: AckGoal, **options):
-    return run_until_done(nodes, nodes[0], begin(nodes[0], replace(goal, is_probe=True)), **options)
+    return run_until_done(nodes, nodes[0], begin_read(nodes[0], replace(goal, is_probe=True)), **options)
 
 
 def write(nodes: list[ManualReplica], goal: AckGoal, *, wait_ms: int = 1_000):
@@ -39,33 +33,33 @@ def is_known_reachable(node: ManualReplica, goal: AckGoal) -> bool:
 
 
 def test_a_probe_takes_one_round_trip_at_a_node_that_is_behind() -> None:
-    nodes = cluster()
+    nodes = quiet_cluster()
     nodes[1].write(kv("k"), b"new")
     began = nodes[0].now.monotonic_ms
-    assert probe(nodes, ALL, drops=GOSSIP_AND_EXCHANGES).is_goal_reached
+    assert probe(nodes, ALL, drops=carries_data).is_goal_reached
     assert nodes[0].now.monotonic_ms == began + 2
     assert not nodes[0].replica.is_current_with_majority(began + 1)
     assert nodes[0].replica.read_quorum.majority_synced_ms is None
 
 
 def test_a_probe_fails_only_if_it_needs_the_silent_member() -> None:
-    nodes = cluster()[:2]
+    nodes = quiet_cluster()[:2]
     assert probe(nodes, MAJORITY).is_goal_reached
     report = probe(nodes, ALL)
     assert (report.is_goal_reached, report.silent) == (False, ("n3",))
 
 
 def test_a_probe_that_is_lost_is_repeated() -> None:
-    nodes = cluster()
-    ticket = begin(nodes[0], replace(ALL, is_probe=True))
+    nodes = quiet_cluster()
+    ticket = begin_read(nodes[0], replace(ALL, is_probe=True))
     run(nodes, 5, drops=lambda send: True)
     assert run_until_done(nodes, nodes[0], ticket).is_goal_reached
 
 
 @pytest.mark.parametrize("goal", [AckGoal(4), AckGoal(1, "nowhere")])
 def test_a_probe_for_members_that_do_not_exist_fails_at_once(goal: AckGoal) -> None:
-    node = cluster()[0]
-    assert not node.results[begin(node, replace(goal, is_probe=True))].is_goal_reached
+    node = quiet_cluster()[0]
+    assert not node.results[begin_read(node, replace(goal, is_probe=True))].is_goal_reached
 
 
 @pytest.mark.parametrize(
@@ -80,7 +74,7 @@ def test_a_probe_for_members_that_do_not_exist_fails_at_once(goal: AckGoal) -> N
     ],
 )
 def test_a_member_counts_only_if_it_can_store(trouble: HealthProblem, counts: bool) -> None:
-    nodes = cluster()
+    nodes = quiet_cluster()
     announce(nodes[2], trouble)
     run(nodes, 2_000)
     assert probe(nodes, ALL).is_goal_reached == counts
@@ -88,7 +82,7 @@ def test_a_member_counts_only_if_it_can_store(trouble: HealthProblem, counts: bo
 
 
 def test_an_acknowledged_write_spares_the_probe_for_a_moment() -> None:
-    nodes = cluster()
+    nodes = quiet_cluster()
     assert not is_known_reachable(nodes[0], MAJORITY)
     assert write(nodes, MAJORITY).is_goal_reached
     assert is_known_reachable(nodes[0], MAJORITY)
@@ -98,7 +92,7 @@ def test_an_acknowledged_write_spares_the_probe_for_a_moment() -> None:
 
 
 def test_so_does_one_that_is_acknowledged_just_before_its_retry() -> None:
-    node, *_ = nodes = cluster()
+    node, *_ = nodes = quiet_cluster()
     ticket = node.replica.find_copies(node.write(kv("k"), b"v").dot, node.now, goal=MAJORITY, wait_ms=1_000)
     node.pump()
     for each in nodes:
@@ -109,21 +103,21 @@ def test_so_does_one_that_is_acknowledged_just_before_its_retry() -> None:
 
 
 def test_a_write_that_misses_its_goal_ends_that_moment() -> None:
-    nodes = cluster()
+    nodes = quiet_cluster()
     assert write(nodes, MAJORITY).is_goal_reached
     assert not write(nodes[:1], MAJORITY, wait_ms=5).is_goal_reached
     assert not is_known_reachable(nodes[0], MAJORITY)
 
 
 def test_a_change_of_a_member_ends_that_moment() -> None:
-    nodes = cluster()
+    nodes = quiet_cluster()
     assert write(nodes, MAJORITY).is_goal_reached
     announce(nodes[0], HealthProblem.DISK_SLOW)
     assert not is_known_reachable(nodes[0], MAJORITY)
 
 
 def test_a_node_that_suffices_alone_needs_no_probe() -> None:
-    node = cluster()[0]
+    node = quiet_cluster()[0]
     assert is_known_reachable(node, AckGoal(1))
     assert not is_known_reachable(node, AckGoal(1, "far"))
     assert not is_known_reachable(ManualReplica("new", seeds=("silent",)), MAJORITY)

@@ -4,8 +4,7 @@ import pytest
 
 from kvgossip.config import RumorDirection, RumorTargets
 from kvgossip.wire.messages import RumorPull, RumorPush
-from tests.replica.gossip.driver import WAS_KNOWN, WAS_NEW, A, B, C, GossipDriver, with_tuning
-from tests.replica.gossip.test_successors import PEERS
+from tests.replica.gossip.driver import PEERS, WAS_KNOWN, WAS_NEW, A, B, C, GossipDriver, with_tuning
 from tests.replica.stores import kv
 
 

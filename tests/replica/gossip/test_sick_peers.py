@@ -9,9 +9,8 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.health import HealthProblem
 from kvgossip.replica.interface.status import WriteAckReport
 from kvgossip.replica.quorums.write_acks import AckGoal
-from tests.replica.gossip.test_disseminator import counter_values
 from tests.replica.gossip.zones.sites import Sites
-from tests.replica.manual_replica import kv
+from tests.replica.manual_replica import counter_values, kv
 from tests.suites import cases
 
 HUNG_MS = 3_600_000

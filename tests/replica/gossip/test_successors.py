@@ -1,10 +1,9 @@
 """A rumor lasts until the node's successors have it, whatever its random contacts say."""
 
 from kvgossip.model.ids import Address
-from tests.replica.gossip.driver import GossipDriver, with_tuning
+from tests.replica.gossip.driver import PEERS, GossipDriver, with_tuning
 from tests.replica.stores import kv
 
-PEERS = [Address(f"n{number}:1") for number in range(40)]
 WAS_KNOWN = b"\0"
 
 

@@ -7,17 +7,11 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import ReplicaId
-from kvgossip.replica.interface.effects import Send
 from kvgossip.replica.interface.results import WriteOutcomes
 from kvgossip.replica.writes.operations import Write
-from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import ManualReplica, kv, mv, run
-from tests.replica.merging.test_merger import inline_entry
+from kvgossip.wire import messages
+from tests.replica.manual_replica import ManualReplica, inline_entry, is_exchange_open, kv, mv, run
 from tests.suites import cases
-
-
-def is_exchange(send: Send) -> bool:
-    return isinstance(codec.decode(send.data), messages.ExchangeOpen)
 
 
 def three_node_cluster() -> list[ManualReplica]:
@@ -39,8 +33,8 @@ def test_gossip_alone_adds_superseded_dots_to_every_node_clock(key: bytes, pause
         result = writer.write(key, b"%d" % number, context=context)  # type: ignore[arg-type]
         written.append(result.dot)
         context = result.context
-        run(nodes, pause_ms, drops=is_exchange)
-    run(nodes, 50, drops=is_exchange)
+        run(nodes, pause_ms, drops=is_exchange_open)
+    run(nodes, 50, drops=is_exchange_open)
     assert [node.replica.group_commit.committed_clock.covers_all(written) for node in peers] == [True, True]
 
 
@@ -51,7 +45,7 @@ def test_writes_superseded_within_one_batch_reach_every_node_clock() -> None:
     n1.commit()
     outcomes = n1.results[ticket]
     assert isinstance(outcomes, WriteOutcomes)
-    run(nodes, 50, drops=is_exchange)
+    run(nodes, 50, drops=is_exchange_open)
     dots = [outcome.dot for outcome in outcomes.per_change]  # type: ignore[union-attr]
     assert n2.replica.group_commit.committed_clock.covers_all(dots)
     assert n3.replica.group_commit.committed_clock.covers_all(dots)

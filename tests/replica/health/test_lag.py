@@ -1,128 +1,37 @@
 """The lag estimate, compared with the true number of missing entries while a node catches up."""
 
-from collections import deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from random import Random
 
 import pytest
 
 from kvgossip.config import Tuning
-from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.replica.bootstrap.phases import META_RESTORED
-from kvgossip.replica.health.lag.meter import OVERDUE_MS, PEAK_MS, SAMPLE_INTERVAL_MS, RowDeficit
+from kvgossip.replica.health.lag.meter import OVERDUE_MS, PEAK_MS, RowDeficit
 from kvgossip.replica.health.lag.sources import SAMPLE_COUNT_MAX, HashCoverage
-from kvgossip.replica.health.reporter import Vitals
-from kvgossip.replica.interface.effects import Send
 from kvgossip.replica.interface.status import Lag, LagReason
-from kvgossip.replica.writes.operations import Write
 from kvgossip.store.interface import HASH_MAX
-from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, roots, with_tuning
+from tests.replica.health.sampled_pair import STEP_MS, Reading, SampledPair, lag_of, write
+from tests.replica.manual_replica import WALL_MS, ManualReplica, roots, with_tuning
 from tests.suites import cases, slow
 
-STEP_MS = 20
 SMALL_BATCHES = {"batch_rows_max": 64}
 LONG_QUEUE = with_tuning(**SMALL_BATCHES)
 SHORT_QUEUE = with_tuning(**SMALL_BATCHES, rumors_hot_max=10)
 
 
-@dataclass(frozen=True)
-class Reading:
-    at_ms: int
-    true_count: int
-    lag: Lag | None
-
-
-class Pair:
-    """Two nodes that are sampled like real ones, on a link where small frames overtake bulk data."""
-
-    def __init__(
-        self, n1: ManualReplica, n2: ManualReplica, *, samples: bool = True, step_ms: int = STEP_MS
-    ) -> None:
-        self.nodes = [n1, n2]
-        self.step_ms = step_ms
-        self.bytes_per_ms = 1_000_000
-        self.is_partitioned = False
-        self.drops: Callable[[Send], bool] = lambda send: False
-        self.frames: list[bytes] = []
-        self._samples = samples
-        self._queues: list[deque[Send]] = [deque(), deque()]
-        self._credits = [0, 0]
-
-    def step(self) -> None:
-        for node in self.nodes:
-            if node.ms % Tuning().vitals_interval_ms == 0:
-                node.replica.handle_vitals(Vitals(0, 0, 0), node.now)
-                node.pump()
-            if self._samples and node.ms % SAMPLE_INTERVAL_MS == 0:
-                node.replica.lag.sample(node.now)
-            node.advance(self.step_ms)
-            node.commit()
-        for index, sender in enumerate(self.nodes):
-            queue, sends, sender.sends = self._queues[index], sender.sends, []
-            self.frames += [send.data for send in sends]
-            if self.is_partitioned:
-                queue.clear()
-                continue
-            queue.extend(send for send in sends if send.is_bulk and not self.drops(send))
-            arrived = [send for send in sends if not send.is_bulk]
-            self._credits[index] = self._credits[index] + self.bytes_per_ms * self.step_ms if queue else 0
-            while queue and len(queue[0].data) <= self._credits[index]:
-                self._credits[index] -= len(queue[0].data)
-                arrived.append(queue.popleft())
-            for send in arrived:
-                self.nodes[1 - index].receive_bytes(sender, send.data)
-                self.nodes[1 - index].commit()
-
-    def run(self, ms: int) -> None:
-        for _ in range(ms // self.step_ms):
-            self.step()
-
-    def heal(self, *, bytes_per_ms: int) -> None:
-        self.is_partitioned, self.bytes_per_ms = False, bytes_per_ms
-        for node, other in (self.nodes, self.nodes[::-1]):
-            node.replica.handle_connected(other.address, node.now)
-            node.pump()
-
-    def record_catch_up(self, behind: ManualReplica, keys: Iterable[Key]) -> list[Reading]:
-        """Read the lag once a second until the nodes converge, and check that it is gone soon after."""
-        [ahead] = [node for node in self.nodes if node is not behind]
-        missing, readings = set(keys), []
-        while len(roots(self.nodes)) > 1:
-            assert len(readings) < 200, "the nodes do not converge"
-            missing = {key for key in missing if behind.store.get(key) != ahead.store.get(key)}
-            readings.append(Reading(behind.ms, len(missing), lag_of(behind)))
-            self.run(1_000)
-        self.run(3_000)
-        assert [lag_of(node) for node in self.nodes] == [None, None]
-        return readings
-
-
-def lag_of(node: ManualReplica) -> Lag | None:
-    return node.replica.lag.read(node.now.monotonic_ms)
-
-
-def write(node: ManualReplica, numbers: Iterable[int], body: bytes = b"x" * 100) -> list[Key]:
-    keys = [kv(f"{number:06}") for number in numbers]
-    for at in range(0, len(keys), 10):
-        node.replica.write([Write(key, Value(body)) for key in keys[at : at + 10]], node.now)
-        node.pump()
-        node.commit()
-    return keys
-
-
-def converged(count: int, tuning: Tuning, *, wall_ms: int = WALL_MS, samples: bool = True) -> Pair:
+def converged(count: int, tuning: Tuning, *, wall_ms: int = WALL_MS, samples: bool = True) -> SampledPair:
     n1 = ManualReplica("n1", tuning=tuning)
     n2 = ManualReplica("n2", seeds=["n1"], tuning=tuning, wall_ms=wall_ms)
-    pair = Pair(n1, n2, samples=samples)
+    pair = SampledPair(n1, n2, samples=samples)
     write(n1, range(count))
     pair.run(6_000)
     assert len(roots(pair.nodes)) == 1
     return pair
 
 
-def partitioned(count: int, tuning: Tuning) -> Pair:
+def partitioned(count: int, tuning: Tuning) -> SampledPair:
     pair = converged(count, tuning)
     pair.is_partitioned = True
     pair.run(15_000)
@@ -148,7 +57,7 @@ def check_time_remaining(readings: list[Reading]) -> None:
 @pytest.mark.slow
 def test_a_bootstrap_reports_the_exact_number_and_the_rate_of_the_link() -> None:
     n1, n2 = ManualReplica("n1", tuning=LONG_QUEUE), ManualReplica("n2", seeds=["n1"], tuning=LONG_QUEUE)
-    pair = Pair(n1, n2)
+    pair = SampledPair(n1, n2)
     pair.bytes_per_ms = 30
     n1.advance(STEP_MS)  # so that its member record says for five seconds that it is empty
     readings = pair.record_catch_up(n2, write(n1, range(3_000)))
@@ -207,7 +116,7 @@ def test_estimate_tracks_a_restored_node() -> None:
     lag = lag_of(restored)
     assert lag is not None
     assert (lag.reason, lag.missing_entries, lag.remaining_ms) == (LagReason.RESTORE, None, None)
-    pair = Pair(n1, restored)
+    pair = SampledPair(n1, restored)
     pair.heal(bytes_per_ms=30)
     check_estimates(pair.record_catch_up(restored, keys), error=0.2)
 
@@ -259,7 +168,7 @@ def test_an_interrupted_repair_is_stalled_and_then_resumes() -> None:
     assert readings[4].lag.stalled_ms == 0
 
 
-def keep_writing(pair: Pair, ms: int, after_step: Callable[[], None] = lambda: None) -> None:
+def keep_writing(pair: SampledPair, ms: int, after_step: Callable[[], None] = lambda: None) -> None:
     rng = Random(2)
     for _ in range(ms // STEP_MS):
         for node in pair.nodes:

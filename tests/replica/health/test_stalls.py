@@ -21,7 +21,7 @@ from kvgossip.replica.membership.swim.member_rows import TrackedMember
 from kvgossip.replica.repair.convergence_check import STALL_MS
 from kvgossip.wire import codec
 from kvgossip.wire.messages import Chunk
-from tests.replica.health.test_lag import Pair, write
+from tests.replica.health.sampled_pair import SampledPair, write
 from tests.replica.manual_replica import ManualReplica, kv, roots, with_tuning
 
 HOT = kv("hot")
@@ -30,16 +30,16 @@ LONG_S = SILENT_MS // 1_000 + 30
 # -- two replicas
 
 
-def two_zones(tuning: Tuning | None = None) -> Pair:
+def two_zones(tuning: Tuning | None = None) -> SampledPair:
     n1, n2 = ManualReplica("n1", zone="a"), ManualReplica("n2", seeds=["n1"], zone="b", tuning=tuning)
-    pair = Pair(n1, n2, step_ms=100)
+    pair = SampledPair(n1, n2, step_ms=100)
     write(n1, range(10))
     pair.run(10_000)
     assert len(roots(pair.nodes)) == 1
     return pair
 
 
-def run_s(pair: Pair, seconds: int, each_second: Callable[[], object] = lambda: None) -> None:
+def run_s(pair: SampledPair, seconds: int, each_second: Callable[[], object] = lambda: None) -> None:
     for _ in range(seconds):
         each_second()
         pair.run(1_000)
@@ -56,7 +56,7 @@ def logged(node: ManualReplica) -> list[tuple[str, dict[str, str | int]]]:
     ]
 
 
-def with_overwritten_value() -> tuple[Pair, Callable[[], None]]:
+def with_overwritten_value() -> tuple[SampledPair, Callable[[], None]]:
     """Stall n2 as a distant sender of release 0.5.0 does: each version is gone when it is requested."""
     pair, rng = two_zones(), Random(1)
     n1, n2 = pair.nodes
@@ -127,7 +127,7 @@ def test_a_link_that_carries_only_probes_is_a_stall(keeps_writing: bool) -> None
 
 @pytest.mark.slow
 def test_a_link_that_drops_large_frames_is_a_stall_although_small_writes_arrive() -> None:
-    pair = Pair(ManualReplica("n1"), ManualReplica("n2", seeds=["n1"]), step_ms=100)
+    pair = SampledPair(ManualReplica("n1"), ManualReplica("n2", seeds=["n1"]), step_ms=100)
     n1, n2 = pair.nodes
     n1.write(HOT, b"small")
     pair.run(10_000)
@@ -171,7 +171,7 @@ def test_a_slow_first_copy_is_no_stall(sizes: list[int], bytes_per_ms: int, limi
     for number, size in enumerate(sizes):
         write(n1, [number], Random(number).randbytes(size))
     n2 = ManualReplica("n2", seeds=["n1"], zone="b", tuning=with_tuning(repair_bytes_per_s=limit))
-    pair = Pair(n1, n2, step_ms=100)
+    pair = SampledPair(n1, n2, step_ms=100)
     pair.bytes_per_ms = bytes_per_ms
     # This link has no backpressure, so retransmissions of what is still queued would fill it.
     pair.drops = lambda send: any(send.data == queued.data for queued in pair._queues[0])

@@ -8,9 +8,8 @@ from kvgossip.model.member import EPHEMERAL_TAG, MemberState
 from kvgossip.replica.health.reporter import Vitals
 from kvgossip.replica.membership.swim.member_rows import NO_REPLICA
 from kvgossip.wire.messages import Claim, MemberNews
-from tests.replica.manual_replica import WALL_MS, ManualReplica, run, with_tuning
-from tests.replica.membership.test_members import cluster, states, table_of
-from tests.replica.membership.test_stopped_members import counted, depart
+from tests.replica.manual_replica import WALL_MS, ManualReplica, run, states, table_of, with_tuning
+from tests.replica.membership.clusters import counted, depart, settled_cluster
 
 FORGET_MS = 60_000
 TUNING = with_tuning(forget_after_ms=FORGET_MS)
@@ -34,7 +33,7 @@ def tell(node: ManualReplica, sender: ManualReplica, about: ManualReplica, step:
 
 
 def pair_after_outage() -> tuple[ManualReplica, ManualReplica]:
-    n1, n2 = cluster(2)
+    n1, n2 = settled_cluster(2)
     run([n1, n2], 30_000, partitioned=[n1, n2])
     assert states(n1)["n2"] == "down"
     return n1, n2
@@ -52,13 +51,13 @@ def test_a_member_that_has_returned_is_stored_as_alive(is_forgotten: bool) -> No
 
 @pytest.mark.parametrize("state", [MemberState.ALIVE, MemberState.SUSPECT])
 def test_a_refutation_is_stored_even_if_the_member_never_seemed_absent(state: MemberState) -> None:
-    n1, n2, n3 = cluster(3)
+    n1, n2, n3 = settled_cluster(3)
     tell(n1, n2, n3, 1, state)
     assert claims(n1.crash_and_restart(start=9))["n3"] == (1, MemberState.ALIVE)
 
 
 def test_a_suspicion_costs_no_commit() -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = settled_cluster(2)
     table_of(n1).suspect(n2.replica.status().replica, n1.ms)
     n1.replica.flush(n1.now)
     n1.pump()
@@ -67,7 +66,7 @@ def test_a_suspicion_costs_no_commit() -> None:
 
 def test_restarts_do_not_postpone_forgetting() -> None:
     """The retired node's last record has a health problem, which is not stored, so peers send it again."""
-    *nodes, retired = cluster(4, TUNING)
+    *nodes, retired = settled_cluster(4, TUNING)
     retired.replica.handle_vitals(Vitals(10, 1 << 20, 1 << 34, ("stopping",)), retired.now)
     depart(retired, nodes)
     run(nodes, 15_000)
@@ -80,7 +79,7 @@ def test_restarts_do_not_postpone_forgetting() -> None:
 
 
 def test_the_timer_restarts_if_the_member_has_been_back_meanwhile() -> None:
-    n1, n2, n3 = cluster(3, TUNING)
+    n1, n2, n3 = settled_cluster(3, TUNING)
     run([n1, n2], 40_000)
     assert absent_ms(n1, n3) > 10_000
     tell(n1, n2, n3, 1, MemberState.DOWN)
@@ -90,7 +89,7 @@ def test_the_timer_restarts_if_the_member_has_been_back_meanwhile() -> None:
 @pytest.mark.parametrize(("size", "returning"), [(3, 1), pytest.param(24, 2, marks=pytest.mark.slow)])
 def test_a_minority_that_restarts_after_the_forget_time_forgets_nobody(size: int, returning: int) -> None:
     """The others are present on disk, and in a large cluster it takes long to declare them all down."""
-    *nodes, retired = cluster(size, TUNING)
+    *nodes, retired = settled_cluster(size, TUNING)
     depart(retired, nodes)
     later_ms = nodes[0].now.wall_ms + 2 * FORGET_MS
     nodes = [node.crash_and_restart(start=50, wall_ms=later_ms) for node in nodes[:returning]]
@@ -99,7 +98,7 @@ def test_a_minority_that_restarts_after_the_forget_time_forgets_nobody(size: int
 
 
 def test_a_majority_that_restarts_after_the_forget_time_forgets_the_overdue_member() -> None:
-    n1, n2, n3 = cluster(3, TUNING)
+    n1, n2, n3 = settled_cluster(3, TUNING)
     depart(n3, [n1, n2])
     nodes = [n.crash_and_restart(start=50, wall_ms=n.now.wall_ms + 2 * FORGET_MS) for n in (n1, n2)]
     run(nodes, 25_000)
@@ -109,7 +108,7 @@ def test_a_majority_that_restarts_after_the_forget_time_forgets_the_overdue_memb
 
 
 def test_a_node_that_regains_a_majority_does_not_forget_a_member_that_it_has_yet_to_reach() -> None:
-    n1, n2, n3 = nodes = cluster(3)
+    n1, n2, n3 = nodes = settled_cluster(3)
     n3.replica.set_tags((EPHEMERAL_TAG,), n3.now)
     run(nodes, 2_000)
     for node in nodes:
@@ -139,7 +138,7 @@ def test_ephemeral_nodes_that_each_run_for_less_than_the_wait_still_forget_their
 
 
 def test_a_node_that_is_cut_off_forgets_nobody_while_it_still_lists_a_majority() -> None:
-    *nodes, retired = cluster(7, TUNING)
+    *nodes, retired = settled_cluster(7, TUNING)
     depart(retired, nodes)
     run(nodes, FORGET_MS - 8_000)
     run(nodes[:1], 10_000)
@@ -152,7 +151,7 @@ def forgotten(nodes: list[ManualReplica]) -> list[str]:
 
 
 def test_a_pair_that_is_cut_off_forgets_none_of_the_running_ephemeral_members() -> None:
-    nodes = cluster(12)
+    nodes = settled_cluster(12)
     for node in nodes:
         node.replica.set_tags((EPHEMERAL_TAG,), node.now)
     run(nodes, 25_000)
@@ -161,7 +160,7 @@ def test_a_pair_that_is_cut_off_forgets_none_of_the_running_ephemeral_members() 
 
 
 def test_a_pair_that_is_cut_off_just_before_a_member_is_due_does_not_forget_it() -> None:
-    *nodes, retired = cluster(7, TUNING)
+    *nodes, retired = settled_cluster(7, TUNING)
     depart(retired, nodes)
     run(nodes, FORGET_MS - 4_000)
     run(nodes[:2], 30_000)
@@ -171,7 +170,7 @@ def test_a_pair_that_is_cut_off_just_before_a_member_is_due_does_not_forget_it()
 @pytest.mark.parametrize("length", [5, 11])
 def test_a_chain_of_nodes_forgets_a_crashed_member_and_no_other(length: int) -> None:
     """Each node reaches only its neighbors. In the longer chain, not even helpers reach a majority."""
-    *nodes, crashed = cluster(length + 1)
+    *nodes, crashed = settled_cluster(length + 1)
     crashed.replica.set_tags((EPHEMERAL_TAG,), crashed.now)
     run([*nodes, crashed], 3_000)
     nodes = [node.crash_and_restart(start=50, wall_ms=node.now.wall_ms) for node in nodes]
@@ -182,7 +181,7 @@ def test_a_chain_of_nodes_forgets_a_crashed_member_and_no_other(length: int) -> 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_the_time_for_which_a_node_was_cut_off_does_not_count_against_a_member(restarts: bool) -> None:
     """The member crashes just before the node returns, and so never refutes that it is down."""
-    returning, witness, crashed = cluster(3, TUNING)
+    returning, witness, crashed = settled_cluster(3, TUNING)
     run([returning], 2 * FORGET_MS)
     run([witness, crashed], 10_000)
     if restarts:

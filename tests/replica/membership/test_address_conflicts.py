@@ -6,8 +6,8 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import ReplicaId
 from kvgossip.replica.membership.swim.address_conflicts import EXPIRY_MS, OVERLAP_MS_MAX
 from kvgossip.replica.membership.swim.membership import FORGET_AFTER_PROBES
-from tests.replica.manual_replica import ManualReplica, run
-from tests.replica.membership.test_members import cluster, table_of
+from tests.replica.manual_replica import ManualReplica, run, table_of
+from tests.replica.membership.clusters import settled_cluster
 
 TUNING = Tuning(forget_after_ms=20_000)
 FORGET_MS = FORGET_AFTER_PROBES * TUNING.probe_interval_ms
@@ -16,7 +16,7 @@ SOURCE_IP = "192.0.2.7"
 
 def displace(name: str = "n3", tuning: Tuning | None = None) -> tuple[list[ManualReplica], ManualReplica]:
     """Return n1, n2 and a new node called ``name`` at the address of n3, and the displaced n3."""
-    n1, n2, owner = cluster(3, tuning)
+    n1, n2, owner = settled_cluster(3, tuning)
     newcomer = ManualReplica("n3", display_name=name, seeds=("n1",), start=9, tuning=tuning, ms=n1.ms)
     nodes = [n1, n2, newcomer]
     run(nodes, 1_000)

@@ -9,12 +9,9 @@ from kvgossip.replica.membership.local_cluster import META_CLUSTER
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import messages
 from tests.replica.manual_replica import SECRET, WALL_MS, ManualReplica, kv, roots, run
+from tests.replica.membership.clusters import cluster_ids
 
 OTHER_SEED = 4_711
-
-
-def cluster_ids(nodes: list[ManualReplica]) -> set[str]:
-    return {node.replica.status().cluster_id for node in nodes}
 
 
 @pytest.mark.slow

@@ -5,10 +5,10 @@ import pytest
 from kvgossip.model.ids import Address
 from kvgossip.replica.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.store.interface import CommitBatch
-from tests.replica.bootstrap.test_bootstrap import restore_backup
-from tests.replica.manual_replica import ManualReplica, kv, run, with_tuning
-from tests.replica.membership.test_members import table_of
-from tests.replica.membership.test_stopped_members import MAJORITY, copies, depart
+from tests.replica.bootstrap.scenarios import restore_backup
+from tests.replica.manual_replica import ManualReplica, kv, run, table_of, with_tuning
+from tests.replica.membership.clusters import copies, depart
+from tests.replica.quorums.requests import MAJORITY
 
 TUNING = with_tuning(forget_after_ms=3_000, frontier_interval_ms=2_000)
 N1, N9 = Address("n1:1"), Address("n9:1")

@@ -3,9 +3,8 @@
 import pytest
 
 from kvgossip.model.ids import Address
-from tests.replica.manual_replica import ManualReplica, kv, run
-from tests.replica.membership.test_members import cluster, states, table_of
-from tests.replica.membership.test_stopped_members import depart
+from tests.replica.manual_replica import ManualReplica, kv, run, states, table_of
+from tests.replica.membership.clusters import depart, settled_cluster
 
 ORIGINAL, COPY = 1, 2
 """Inodes."""
@@ -26,7 +25,7 @@ def start(source: ManualReplica, host: str, inode: int, *, seeds: tuple[str, ...
 
 
 def production() -> list[ManualReplica]:
-    nodes = [start(node, f"n{number}", ORIGINAL) for number, node in enumerate(cluster(3), 1)]
+    nodes = [start(node, f"n{number}", ORIGINAL) for number, node in enumerate(settled_cluster(3), 1)]
     run(nodes, 5_000)
     nodes[0].write(kv("user"), b"1")
     run(nodes, 5_000)

@@ -6,9 +6,9 @@ from kvgossip.config import Tuning
 from kvgossip.model.member import EPHEMERAL_TAG, MemberState
 from kvgossip.replica.health.reporter import Vitals
 from kvgossip.replica.interface.effects import Send
-from kvgossip.replica.membership.swim.member_table import MemberTable
 from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import ManualReplica, kv, run, with_tuning
+from tests.replica.manual_replica import ManualReplica, kv, run, states, table_of, with_tuning
+from tests.replica.membership.clusters import settled_cluster
 
 DAY_MS = 24 * 3_600_000
 MEMBERSHIP_MESSAGES = (
@@ -20,33 +20,13 @@ MEMBERSHIP_MESSAGES = (
 )
 
 
-def table_of(node: ManualReplica) -> MemberTable:
-    return node.replica.peers.membership.table
-
-
-def cluster(count: int, tuning: Tuning | None = None) -> list[ManualReplica]:
-    """Return nodes whose member tables have converged."""
-    nodes = [
-        ManualReplica(f"n{i}", seeds=("n1",) if i > 1 else (), start=i, tuning=tuning)
-        for i in range(1, count + 1)
-    ]
-    run(nodes, 6_000)
-    for node in nodes:
-        assert len(list(table_of(node).live())) == count - 1
-    return nodes
-
-
-def states(node: ManualReplica) -> dict[str, str]:
-    return {status.member.name: status.state for status in node.replica.members(node.now)}
-
-
 def frames(node: ManualReplica) -> list[tuple[messages.Message, messages.MemberNews | None, int]]:
     taken, node.sends = node.sends, []
     return [(*codec.decode_frame(send.data), len(send.data)) for send in taken]
 
 
 def test_membership_updates_piggyback_on_data_up_to_one_kibibyte() -> None:
-    node, *others = cluster(3)
+    node, *others = settled_cluster(3)
     frames(node)
     for number in range(8):
         tags = tuple((f"tag{i}", "v" * 60) for i in range(number, 16))
@@ -62,7 +42,7 @@ def test_membership_updates_piggyback_on_data_up_to_one_kibibyte() -> None:
 
 
 def test_nothing_is_piggybacked_on_membership_messages() -> None:
-    nodes = cluster(4)
+    nodes = settled_cluster(4)
     nodes[0].replica.set_tags((("rack", "7"),), nodes[0].now)
     carriers: list[messages.Message] = []
 
@@ -81,7 +61,7 @@ def test_nothing_is_piggybacked_on_membership_messages() -> None:
 
 def test_restarted_node_relearns_the_health_problems_of_its_peers() -> None:
     """Health problems are not persisted, and the peers' records have not changed in the meantime."""
-    n1, n2 = cluster(2)
+    n1, n2 = settled_cluster(2)
     n1.replica.handle_vitals(Vitals(0, 0, 0, ("disk-full",)), n1.now)
     n1.replica.set_tags((("rack", "7"),), n1.now)
     run([n1, n2], 1_000)
@@ -93,7 +73,7 @@ def test_restarted_node_relearns_the_health_problems_of_its_peers() -> None:
 
 
 def test_piggybacked_updates_are_applied() -> None:
-    n1, n2, n3 = cluster(3)
+    n1, n2, n3 = settled_cluster(3)
     suspect = table_of(n3).local_member.replica
     worse = table_of(n1).peers[suspect].claim.with_state(MemberState.SUSPECT)
     claim = messages.Claim(suspect, worse, table_of(n2).local_member.replica)
@@ -114,7 +94,7 @@ def test_clock_offsets_come_from_pings_and_acks() -> None:
 
 
 def test_restarted_node_loads_its_members_and_their_states() -> None:
-    n1, _two, n3 = nodes = cluster(3)
+    n1, _two, n3 = nodes = settled_cluster(3)
     run(nodes[:2], 30_000)
     assert states(n1)["n3"] == "down"
     restarted = n1.crash_and_restart(start=9)
@@ -128,7 +108,7 @@ def test_restarted_node_loads_its_members_and_their_states() -> None:
 
 
 def test_load_is_gossiped_but_not_persisted() -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = settled_cluster(2)
     vitals = Vitals(cpu_permille=900, memory_bytes=1 << 30, disk_free_bytes=1 << 40)
     n1.replica.handle_vitals(vitals, n1.now)
     n1.pump()
@@ -145,7 +125,7 @@ def test_load_is_gossiped_but_not_persisted() -> None:
 
 @pytest.mark.slow
 def test_member_announces_its_entry_count_and_staleness() -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = settled_cluster(2)
     n1.write(kv("a"), b"1")
 
     def announced() -> tuple[int, int]:
@@ -169,7 +149,7 @@ def test_member_announces_its_entry_count_and_staleness() -> None:
 
 @pytest.mark.slow
 def test_unhealthy_member_stays_alive_but_is_not_chosen_for_anti_entropy() -> None:
-    n1, n2, n3 = nodes = cluster(3)
+    n1, n2, n3 = nodes = settled_cluster(3)
     n3.replica.handle_vitals(Vitals(0, 0, 0, ("disk-full",)), n3.now)
     n3.pump()
     run(nodes, 3_000)
@@ -192,7 +172,7 @@ def test_unhealthy_member_stays_alive_but_is_not_chosen_for_anti_entropy() -> No
 
 
 def test_operator_can_forget_a_member_that_is_down() -> None:
-    n1, n2, n3 = nodes = cluster(3)
+    n1, n2, n3 = nodes = settled_cluster(3)
     gone = table_of(n3).local_member.replica
     assert not n1.replica.forget(gone, n1.now), "it is present"
     run(nodes[:2], 30_000)
@@ -212,7 +192,7 @@ def advance_days(nodes: list[ManualReplica], days: int) -> None:
 
 @pytest.mark.slow
 def test_member_that_stays_down_is_forgotten_and_later_dropped() -> None:
-    n1, n2, n3 = nodes = cluster(3, with_tuning(forget_after_ms=2 * DAY_MS))
+    n1, n2, n3 = nodes = settled_cluster(3, with_tuning(forget_after_ms=2 * DAY_MS))
     gone = table_of(n3).local_member.replica
     run(nodes[:2], 30_000)
     advance_days(nodes[:2], 1)
@@ -229,7 +209,7 @@ def test_member_that_stays_down_is_forgotten_and_later_dropped() -> None:
 @pytest.mark.slow
 def test_minority_forgets_members_only_on_operator_request() -> None:
     """The minority may be the side that is partitioned."""
-    n1, n2, *_ = nodes = cluster(5, with_tuning(forget_after_ms=2 * DAY_MS))
+    n1, n2, *_ = nodes = settled_cluster(5, with_tuning(forget_after_ms=2 * DAY_MS))
     run(nodes[:2], 40_000)
     assert sorted(states(n1).values()) == ["alive", "alive", "down", "down", "down"]
     advance_days([n1, n2], 30)
@@ -239,7 +219,7 @@ def test_minority_forgets_members_only_on_operator_request() -> None:
 
 @pytest.mark.slow
 def test_members_that_left_do_not_count_against_the_majority() -> None:
-    n1, n2, *others = nodes = cluster(5, with_tuning(forget_after_ms=2 * DAY_MS))
+    n1, n2, *others = nodes = settled_cluster(5, with_tuning(forget_after_ms=2 * DAY_MS))
     for node in others[:2]:
         node.replica.leave(node.now)
         node.pump()
@@ -253,7 +233,7 @@ def test_members_that_left_do_not_count_against_the_majority() -> None:
 @pytest.mark.slow
 def test_a_new_node_learns_how_long_a_member_has_been_gone() -> None:
     tuning = with_tuning(forget_after_ms=3 * DAY_MS)
-    n1, n2, gone = cluster(3, tuning)
+    n1, n2, gone = settled_cluster(3, tuning)
     run([n1, n2], 30_000)
     advance_days([n1, n2], 2)
     new = ManualReplica("n4", seeds=("n1",), start=4, tuning=tuning, wall_ms=n1.now.wall_ms)
@@ -269,7 +249,7 @@ def test_a_new_node_learns_how_long_a_member_has_been_gone() -> None:
 
 @pytest.mark.slow
 def test_an_ephemeral_member_is_forgotten_half_a_minute_after_it_is_down() -> None:
-    nodes = cluster(5)
+    nodes = settled_cluster(5)
     nodes[4].replica.set_tags((EPHEMERAL_TAG,), nodes[4].now)
     run(nodes, 2_000)
     run(nodes[:3], 25_000)
@@ -281,7 +261,7 @@ def test_an_ephemeral_member_is_forgotten_half_a_minute_after_it_is_down() -> No
 @pytest.mark.slow
 def test_host_reinstalled_under_another_address_replaces_its_earlier_instance() -> None:
     """One advertised its host name, and the other advertises its IP address."""
-    nodes = [*cluster(3)[1:], ManualReplica("10.0.0.1", display_name="n1", seeds=("n2",), start=4)]
+    nodes = [*settled_cluster(3)[1:], ManualReplica("10.0.0.1", display_name="n1", seeds=("n2",), start=4)]
     run(nodes, 25_000)
     for node in nodes:
         statuses = node.replica.members(node.now)
@@ -293,7 +273,7 @@ def test_host_reinstalled_under_another_address_replaces_its_earlier_instance() 
 
 @pytest.mark.slow
 def test_frozen_node_suspects_no_peer_and_is_alive_everywhere_within_5_s() -> None:
-    nodes = cluster(5)
+    nodes = settled_cluster(5)
     frozen, rest = nodes[0], nodes[1:]
     run(rest, 60_000)
     assert {states(node)["n1"] for node in rest} == {"down"}
@@ -308,7 +288,7 @@ def test_frozen_node_suspects_no_peer_and_is_alive_everywhere_within_5_s() -> No
 
 
 def test_false_claim_about_a_member_is_refuted() -> None:
-    n1, n2, n3 = nodes = cluster(3)
+    n1, n2, n3 = nodes = settled_cluster(3)
     victim = table_of(n3)
     for state in (MemberState.DOWN, MemberState.LEFT, MemberState.FORGOTTEN):
         claim_state = victim.claim.with_state(state)

@@ -4,9 +4,8 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.replica.interface.effects import Send
-from tests.replica.manual_replica import ManualReplica, kv, run
-from tests.replica.membership.test_members import cluster, states
-from tests.replica.membership.test_stopped_members import depart
+from tests.replica.manual_replica import ManualReplica, kv, run, states
+from tests.replica.membership.clusters import depart, settled_cluster
 
 
 def names_of_events(node: ManualReplica) -> list[str]:
@@ -26,7 +25,7 @@ def count_frames(nodes: list[ManualReplica], to: ManualReplica, duration_ms: int
 
 
 def test_members_that_remember_each_other_as_stopped_meet_without_their_seed() -> None:
-    seed, n2, n3 = cluster(3)
+    seed, n2, n3 = settled_cluster(3)
     depart(n2, [seed, n3])
     depart(n3, [seed])
     n2 = n2.crash_and_restart(start=12, wall_ms=seed.now.wall_ms)
@@ -38,7 +37,7 @@ def test_members_that_remember_each_other_as_stopped_meet_without_their_seed() -
 
 
 def test_a_majority_finds_a_returning_member_that_knows_only_former_addresses() -> None:
-    n1, n2, n3 = cluster(3)
+    n1, n2, n3 = settled_cluster(3)
     depart(n3, [n1, n2])
     wall_ms = n1.now.wall_ms
     moved = [
@@ -55,14 +54,14 @@ def test_a_majority_finds_a_returning_member_that_knows_only_former_addresses() 
 
 @pytest.mark.parametrize("size", [3, 8])
 def test_a_stopped_member_is_contacted_at_the_same_low_rate_in_any_cluster(size: int) -> None:
-    *nodes, stopped = cluster(size)
+    *nodes, stopped = settled_cluster(size)
     depart(stopped, nodes)
     assert 8 <= count_frames(nodes, stopped, 20 * Tuning().seed_interval_ms) <= 35
 
 
 @pytest.mark.parametrize("ending", ["leave", "forget"])
 def test_a_member_that_no_longer_counts_is_not_contacted(ending: str) -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = settled_cluster(2)
     depart(n2, [n1], will_return=ending == "forget")
     if ending == "forget":
         assert n1.replica.forget(n2.replica.status().replica, n1.now)
@@ -71,7 +70,7 @@ def test_a_member_that_no_longer_counts_is_not_contacted(ending: str) -> None:
 
 def stranger_at_stopped_address() -> tuple[list[ManualReplica], ManualReplica]:
     """Return two of three members, and a new node with data that has the address of the stopped third."""
-    *nodes, stopped = cluster(3)
+    *nodes, stopped = settled_cluster(3)
     nodes[0].write(kv("ours"), b"1")
     depart(stopped, nodes)
     stranger = ManualReplica("n3", display_name="other", start=30, wall_ms=nodes[0].now.wall_ms)
@@ -96,7 +95,7 @@ def test_an_unrelated_node_at_the_address_of_a_stopped_member_is_not_disturbed()
 
 
 def test_only_an_address_that_nothing_else_needs_counts_as_stopped() -> None:
-    n1, n2, n3 = cluster(3)
+    n1, n2, n3 = settled_cluster(3)
     assert not n2.replica.peers.membership.is_stopped_address(n3.address)
     depart(n3, [n1, n2])
     depart(n1, [n2])

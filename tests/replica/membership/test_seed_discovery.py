@@ -8,37 +8,8 @@ from kvgossip.replica.membership.merge_rule import FORMATION_MS
 from kvgossip.replica.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.replica.writes.writer_id import META_WRITER
 from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, roots, run
-from tests.replica.membership.test_cluster_check import cluster_ids
+from tests.replica.membership.clusters import LATER_MS, cluster_ids, has_keys, named_cluster, restart
 from tests.suites import cases
-
-LATER_MS = WALL_MS + 60_000
-
-
-def cluster(
-    *names: str, start: int, wall_ms: int = WALL_MS, seeds: tuple[str, ...] | None = None
-) -> list[ManualReplica]:
-    """Return a converged cluster that stores one key, named after its first node."""
-    seeds = names[:1] if seeds is None else seeds
-    nodes = [
-        ManualReplica(name, seeds=[seed for seed in seeds if seed != name], start=start + i, wall_ms=wall_ms)
-        for i, name in enumerate(names)
-    ]
-    run(nodes, 3_000)
-    nodes[0].write(kv(names[0]), b"1")
-    run(nodes, 1_500)
-    assert len(roots(nodes)) == len(cluster_ids(nodes)) == 1
-    return nodes
-
-
-def has_keys(node: ManualReplica, *names: str) -> list[bool]:
-    return [node.bodies(kv(name)) == [b"1"] for name in names]
-
-
-def restart(node: ManualReplica, *seeds: str, start: int) -> ManualReplica:
-    name = node.address.split(":")[0]
-    return ManualReplica(
-        name, seeds=seeds, store=node.store.reopen(), start=start, wall_ms=node.wall_ms + node.ms
-    )
 
 
 @pytest.mark.slow
@@ -46,7 +17,7 @@ def restart(node: ManualReplica, *seeds: str, start: int) -> ManualReplica:
 @pytest.mark.parametrize("has_written", [False, True])
 def test_a_new_node_whose_seeds_belong_to_two_clusters_joins_one(wall_ms: int, has_written: bool) -> None:
     """This holds whether the node is older or younger than the clusters, and whether it has data."""
-    cluster_a, cluster_b = cluster("a1", "a2", start=1), cluster("b1", start=10, wall_ms=LATER_MS)
+    cluster_a, cluster_b = named_cluster("a1", "a2", start=1), named_cluster("b1", start=10, wall_ms=LATER_MS)
     new = ManualReplica("new", seeds=("a1", "b1"), start=20, wall_ms=wall_ms)
     if has_written:
         new.write(kv("new"), b"1")
@@ -70,7 +41,7 @@ def test_new_nodes_with_the_same_seeds_in_two_clusters_do_not_connect_them() -> 
         new = [ManualReplica(name, seeds=seeds, start=20 + round_) for name in "fg"]
         run(new, 2_500)
         assert len(cluster_ids(new)) == 1
-        cluster_a, cluster_b = cluster("a1", start=1 + round_), cluster("b1", start=40 + round_)
+        cluster_a, cluster_b = named_cluster("a1", start=1 + round_), named_cluster("b1", start=40 + round_)
         all_nodes = [*cluster_a, *cluster_b, *new]
         run(all_nodes, 15_000)
         assert len(cluster_ids(all_nodes)) == 2
@@ -82,7 +53,7 @@ def test_new_nodes_that_know_each_other_do_not_connect_two_clusters_that_they_fi
     new = [ManualReplica(name, seeds=("a1", "b1", "f", "g"), start=20) for name in "fg"]
     run(new, 2_500)
     assert len(cluster_ids(new)) == 1
-    (cluster_a,), (cluster_b,) = cluster("a1", start=1), cluster("b1", start=40)
+    (cluster_a,), (cluster_b,) = named_cluster("a1", start=1), named_cluster("b1", start=40)
     for caller, other in zip(new, (cluster_a, cluster_b), strict=True):
         caller.replica.handle_connected(other.address, caller.now)
         caller.pump()
@@ -94,7 +65,10 @@ def test_new_nodes_that_know_each_other_do_not_connect_two_clusters_that_they_fi
 
 @pytest.mark.slow
 def test_seeds_do_not_merge_two_settled_clusters() -> None:
-    cluster_a, cluster_b = cluster("a1", "a2", start=1), cluster("b1", "b2", start=10, wall_ms=LATER_MS)
+    cluster_a, cluster_b = (
+        named_cluster("a1", "a2", start=1),
+        named_cluster("b1", "b2", start=10, wall_ms=LATER_MS),
+    )
     for node in cluster_a:
         node.replica.handle_seeds([Address("b1:1")], node.now)
     cluster_b[1].replica.handle_seeds([Address("a1:1")], cluster_b[1].now)
@@ -125,7 +99,7 @@ def test_halves_of_a_partitioned_first_start_merge_with_their_data() -> None:
 
 def test_member_with_a_replaced_disk_rejoins_with_its_new_writes() -> None:
     """It was the first node of its cluster, so it has no seeds."""
-    nodes = cluster("n1", "n2", "n3", start=1)
+    nodes = named_cluster("n1", "n2", "n3", start=1)
     new = ManualReplica("n1", start=20, wall_ms=LATER_MS)
     new.write(kv("early"), b"1")
     nodes[0] = new
@@ -136,7 +110,7 @@ def test_member_with_a_replaced_disk_rejoins_with_its_new_writes() -> None:
 
 @pytest.mark.slow
 def test_unrelated_node_at_a_seed_address_stays_separate() -> None:
-    nodes = cluster("n1", "n2", "n3", start=1)
+    nodes = named_cluster("n1", "n2", "n3", start=1)
     other = ManualReplica("n1", start=20, wall_ms=LATER_MS, display_name="shop")
     other.write(kv("theirs"), b"1")
     nodes[0] = other
@@ -156,11 +130,11 @@ def from_backup(node: ManualReplica, name: str, *seeds: str, start: int) -> Manu
 @pytest.mark.slow
 @pytest.mark.parametrize("is_empty", [False, True])
 def test_restored_backup_does_not_merge_with_the_cluster_of_its_seeds(is_empty: bool) -> None:
-    cluster_a = cluster("a1", "a2", start=1)
+    cluster_a = named_cluster("a1", "a2", start=1)
     cluster_b = (
         [ManualReplica("b1", start=10), ManualReplica("b2", seeds=("b1",), start=11)] if is_empty else []
     )
-    cluster_b = cluster_b or cluster("b1", "b2", start=10)
+    cluster_b = cluster_b or named_cluster("b1", "b2", start=10)
     run(cluster_b, 2_000)
     restored = from_backup(cluster_a[1], "x", "b1", start=20)
     all_nodes = [*cluster_a, *cluster_b, restored]
@@ -173,7 +147,7 @@ def test_restored_backup_does_not_merge_with_the_cluster_of_its_seeds(is_empty: 
 @pytest.mark.slow
 def test_empty_nodes_adopt_the_identity_of_a_restored_node() -> None:
     """Two of them have met before. All have the same seeds, as with the same command on each machine."""
-    cluster_a = cluster("a1", "a2", "a3", start=1)
+    cluster_a = named_cluster("a1", "a2", "a3", start=1)
     seeds = ("a1", "a2", "a3")
     new = [
         ManualReplica("a2", seeds=seeds, start=20, wall_ms=LATER_MS),
@@ -188,7 +162,7 @@ def test_empty_nodes_adopt_the_identity_of_a_restored_node() -> None:
 
 def test_no_node_settles_in_the_cluster_that_a_new_node_is_leaving() -> None:
     """The new node has found a cluster with data, but a pending commit delays the switch."""
-    (cluster_a,) = cluster("a1", start=1)
+    (cluster_a,) = named_cluster("a1", start=1)
     new = ManualReplica("m", seeds=("a1",), start=20)
     late = ManualReplica("n", seeds=("m",), start=21, wall_ms=LATER_MS)
     new.put(kv("m"), b"1")

@@ -6,8 +6,7 @@ from kvgossip.model.ids import Address
 from kvgossip.replica.membership.seed_discovery import META_WAITING_SINCE, SILENT_SEED_MS
 from kvgossip.wire.messages import AddressAlias, Hello
 from tests.replica.manual_replica import ManualReplica, kv, run
-from tests.replica.membership.test_cluster_check import cluster_ids
-from tests.replica.membership.test_seed_discovery import LATER_MS, cluster, has_keys, restart
+from tests.replica.membership.clusters import LATER_MS, cluster_ids, has_keys, named_cluster, restart
 
 
 def start(name: str, names: dict[str, list[str]], **options) -> ManualReplica:
@@ -109,11 +108,11 @@ def test_time_before_the_first_seed_responded_does_not_count() -> None:
 
 
 def test_completed_join_does_not_apply_to_a_cluster_that_reuses_the_address() -> None:
-    ours, theirs = cluster("a1", "a2", start=1), cluster("b1", "b2", start=10, wall_ms=LATER_MS)
+    ours, theirs = named_cluster("a1", "a2", start=1), named_cluster("b1", "b2", start=10, wall_ms=LATER_MS)
     ours[0].replica.join(Address("b1:1"), ours[0].now)
     run([*ours, *theirs], 3_000)
     assert len(cluster_ids([*ours, *theirs])) == 1
-    others = cluster("c1", "b1", start=20, wall_ms=LATER_MS)
+    others = named_cluster("c1", "b1", start=20, wall_ms=LATER_MS)
     run([*ours, *others], 20_000)
     assert has_keys(ours[0], "c1") == [False]
     ours[0].replica.join(Address("b1:1"), ours[0].now)

@@ -12,39 +12,16 @@ from kvgossip.model.member import (
     MemberClaim,
     MemberState,
 )
-from kvgossip.replica.interface.results import LeaveResult
 from kvgossip.replica.membership.swim.membership import FORGET_AFTER_PROBES
-from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
-from tests.replica.manual_replica import ManualReplica, kv, run, with_tuning
-from tests.replica.membership.test_members import cluster, states, table_of
-from tests.replica.quorums.test_write_acks import query_acks, report_of
+from kvgossip.replica.quorums.write_acks import AckGoal
+from tests.replica.manual_replica import ManualReplica, kv, run, states, table_of, with_tuning
+from tests.replica.membership.clusters import copies, counted, depart, settled_cluster
+from tests.replica.quorums.requests import ALL, MAJORITY, query_acks, report_of
 from tests.suites import cases
-
-MAJORITY, ALL = AckGoal(Quorum.MAJORITY), AckGoal(Quorum.ALL)
-
-
-def depart(node: ManualReplica, others: list[ManualReplica], *, will_return: bool = True) -> None:
-    ticket = node.replica.leave(node.now, will_return=will_return)
-    node.pump()
-    run([node, *others], 1_500)
-    assert isinstance(node.results[ticket], LeaveResult)
-
-
-def counted(node: ManualReplica) -> list[str]:
-    node.replica.check_invariants()
-    return sorted(peer.member.name for peer in table_of(node).counted_members())
 
 
 def stopped(node: ManualReplica) -> list[str]:
     return [status.member.name for status in node.replica.members(node.now) if status.is_stopped]
-
-
-def copies(nodes: list[ManualReplica], goal: AckGoal) -> tuple[bool, int, int]:
-    """Write at the first node. Return whether the goal is reached, the copies, and the counted members."""
-    ticket = query_acks(nodes[0], nodes[0].write(kv("k"), b"1").dot, goal, wait_ms=200)
-    run(nodes, 201)
-    report = report_of(nodes[0], ticket)
-    return report.is_goal_reached, report.count, len(report.members)
 
 
 @given(
@@ -71,7 +48,7 @@ def test_a_stop_at_the_highest_incarnation_is_still_a_valid_claim() -> None:
 def test_stopped_members_count_and_those_that_left_do_not(
     goal: AckGoal, will_return: bool, expected: tuple[bool, int, int]
 ) -> None:
-    n1, n2, n3 = cluster(3)
+    n1, n2, n3 = settled_cluster(3)
     depart(n3, [n1, n2], will_return=will_return)
     assert copies([n1, n2], MAJORITY)[0]
     depart(n2, [n1], will_return=will_return)
@@ -81,14 +58,14 @@ def test_stopped_members_count_and_those_that_left_do_not(
 
 
 def test_an_ephemeral_member_is_never_marked() -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = settled_cluster(2)
     n2.replica.set_tags((EPHEMERAL_TAG,), n2.now)
     depart(n2, [n1])
     assert (states(n1)["n2"], counted(n1)) == ("left", [])
 
 
 def test_the_mark_reaches_members_that_were_down_or_are_new_and_survives_their_restart() -> None:
-    n1, n2, n3 = cluster(3)
+    n1, n2, n3 = settled_cluster(3)
     depart(n3, [n1])
     n2, n4 = n2.crash_and_restart(start=12), ManualReplica("n4", seeds=["n1"], start=4)
     run([n1, n2, n4], 3_000)
@@ -97,7 +74,7 @@ def test_the_mark_reaches_members_that_were_down_or_are_new_and_survives_their_r
 
 
 def test_any_single_node_of_a_stopped_cluster_lacks_a_majority() -> None:
-    nodes = cluster(3)
+    nodes = settled_cluster(3)
     for index, node in enumerate(nodes):
         depart(node, nodes[index + 1 :])
     for node in nodes:
@@ -107,7 +84,7 @@ def test_any_single_node_of_a_stopped_cluster_lacks_a_majority() -> None:
 
 
 def test_the_mark_ends_with_each_return_and_gives_way_to_a_leave() -> None:
-    n1, n2, n3 = cluster(3)
+    n1, n2, n3 = settled_cluster(3)
     depart(n3, [n1, n2])
     for start, will_return in ((10, True), (11, False)):  # n2 misses all of this
         n3 = n3.crash_and_restart(start=start)
@@ -122,7 +99,7 @@ def test_the_mark_ends_with_each_return_and_gives_way_to_a_leave() -> None:
 
 
 def test_a_stopping_node_keeps_the_mark_when_it_refutes_a_claim() -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = settled_cluster(2)
     depart(n2, [n1])
     table = table_of(n2)
     table.handle_report_about_self(table.claim.with_state(MemberState.FORGOTTEN))
@@ -130,7 +107,7 @@ def test_a_stopping_node_keeps_the_mark_when_it_refutes_a_claim() -> None:
 
 
 def test_a_waiting_write_succeeds_when_the_stopped_member_returns() -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = settled_cluster(2)
     depart(n2, [n1])
     ticket = query_acks(n1, n1.write(kv("k"), b"1").dot, ALL, wait_ms=10_000)
     run([n1, n2.crash_and_restart(start=10)], 3_000)
@@ -152,7 +129,7 @@ def test_a_zone_goal_is_not_met_by_a_stopped_member() -> None:
 def test_a_report_names_only_members_whose_copies_would_have_helped(
     goal: AckGoal, expected: list[str]
 ) -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = settled_cluster(2)
     depart(n2, [n1])
     ticket = query_acks(n1, n1.write(kv("k"), b"1").dot, goal, wait_ms=200)
     run([n1], 201)
@@ -160,7 +137,7 @@ def test_a_report_names_only_members_whose_copies_would_have_helped(
 
 
 def test_a_forgotten_member_no_longer_counts() -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = settled_cluster(2)
     depart(n2, [n1])
     assert n1.replica.forget(n2.replica.status().replica, n1.now)
     assert copies([n1], ALL) == (True, 1, 1)
@@ -170,7 +147,7 @@ def test_a_forgotten_member_no_longer_counts() -> None:
 def test_only_a_majority_forgets_stopped_members_automatically(
     stopped_count: int, expected: list[str]
 ) -> None:
-    nodes = cluster(3, with_tuning(forget_after_ms=10_000))
+    nodes = settled_cluster(3, with_tuning(forget_after_ms=10_000))
     for _ in range(stopped_count):
         depart(nodes.pop(), nodes)
     run(nodes, 12_000)
@@ -180,7 +157,7 @@ def test_only_a_majority_forgets_stopped_members_automatically(
 @pytest.mark.parametrize("host", ["n3", "other"])
 @pytest.mark.parametrize("is_crash", [False, True])
 def test_a_member_replaced_by_a_new_disk_counts_until_it_is_forgotten(host: str, is_crash: bool) -> None:
-    n1, n2, n3 = cluster(3)
+    n1, n2, n3 = settled_cluster(3)
     if not is_crash:
         depart(n3, [n1, n2])
     nodes = [n1, n2, ManualReplica(host, display_name="n3", seeds=["n1"], start=10)]
@@ -195,7 +172,7 @@ FORGET_MS = FORGET_AFTER_PROBES * with_tuning().probe_interval_ms + 20_000
 
 @cases("is_crash", [False, True], quick=1)
 def test_the_evidence_for_a_replacement_survives_restarts(is_crash: bool) -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = settled_cluster(2)
     if not is_crash:
         depart(n2, [n1])
     run([n1], 10)
@@ -212,7 +189,7 @@ def test_the_evidence_for_a_replacement_survives_restarts(is_crash: bool) -> Non
 @pytest.mark.slow
 @pytest.mark.parametrize("is_witnessed", [False, True])
 def test_a_member_that_ran_beside_another_of_its_name_is_not_replaced(is_witnessed: bool) -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = settled_cluster(2)
     other = ManualReplica("other", display_name="n2", seeds=["n1"], start=10)
     run([n1], 10)
     run([n1, other], 1_000)
@@ -228,7 +205,7 @@ def test_a_member_that_ran_beside_another_of_its_name_is_not_replaced(is_witness
 
 
 def test_members_that_are_alive_only_on_disk_make_no_majority() -> None:
-    n1, n2, _ = cluster(3)
+    n1, n2, _ = settled_cluster(3)
     n1 = n1.crash_and_restart(start=10)
     assert not n1.replica.peers.membership.table.has_live_majority
     run([n1, n2], 2_000)

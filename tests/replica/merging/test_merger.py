@@ -14,13 +14,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
 from kvgossip.wire import messages
-from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, mv, roots, run
-
-
-def inline_entry(node: ManualReplica, key: bytes) -> messages.InlineEntry:
-    item = node.replica._components.chunk_server.load(Key(key), 100)
-    assert isinstance(item, messages.InlineEntry)
-    return item
+from tests.replica.manual_replica import WALL_MS, ManualReplica, inline_entry, kv, mv, roots, run
 
 
 def test_stale_update_is_not_forwarded() -> None:

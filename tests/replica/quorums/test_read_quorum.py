@@ -8,45 +8,19 @@ from kvgossip.model.causality.dot import Dot, first_counter
 from kvgossip.model.ids import ReplicaId
 from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from kvgossip.replica.writes.clock_omissions import META_OMISSIONS
-from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, run, with_tuning
+from kvgossip.wire import messages
+from tests.replica.manual_replica import (
+    WALL_MS,
+    ManualReplica,
+    carries_data,
+    is_a,
+    is_gossip,
+    kv,
+    run,
+)
+from tests.replica.quorums.requests import MAJORITY, begin_read, quiet_cluster, run_until_done
 
-MAJORITY = AckGoal(Quorum.MAJORITY)
-QUIET = with_tuning(exchange_interval_ms=3_600_000)
 WRITER = ReplicaId(7)
-
-
-def cluster(count: int = 3, zones: str = "") -> list[ManualReplica]:
-    nodes = [
-        ManualReplica(f"n{i}", seeds=("n1",), start=i, tuning=QUIET, zone=zones[i - 1 : i])
-        for i in range(1, count + 1)
-    ]
-    run(nodes, 2_000)
-    nodes[0].write(kv("first"), b"1")
-    run(nodes, 3_000)
-    return nodes
-
-
-def begin(node: ManualReplica, goal: AckGoal = MAJORITY, wait_ms: int = 1_000):
-    ticket = node.replica.catch_up_with(goal, node.now, wait_ms=wait_ms)
-    node.pump()
-    return ticket
-
-
-def is_a(*kinds):
-    return lambda send: isinstance(codec.decode(send.data), kinds)
-
-
-GOSSIP = is_a(messages.RumorPush)
-GOSSIP_AND_EXCHANGES = is_a(messages.RumorPush, messages.ExchangeOpen)
-
-
-def run_until_done(nodes, reader, ticket, **options):
-    for _ in range(1_100):
-        if ticket in reader.results:
-            return reader.results[ticket]
-        run(nodes, 1, **options)
-    raise AssertionError("the read has outlasted its wait")
 
 
 def stop_vouching(node: ManualReplica) -> None:
@@ -55,8 +29,8 @@ def stop_vouching(node: ManualReplica) -> None:
 
 
 def test_idle_read_takes_one_round_trip() -> None:
-    nodes = cluster()
-    ticket = begin(nodes[0])
+    nodes = quiet_cluster()
+    ticket = begin_read(nodes[0])
     run(nodes, 2)
     assert nodes[0].results[ticket].is_goal_reached
 
@@ -64,26 +38,26 @@ def test_idle_read_takes_one_round_trip() -> None:
 @pytest.mark.parametrize("vouches", [True, False])
 @pytest.mark.parametrize("zones", ["", "abb", "aab"])
 def test_read_fetches_a_write_that_gossip_has_missed(vouches: bool, zones: str) -> None:
-    _, reader, writer = nodes = cluster(zones=zones)
+    _, reader, writer = nodes = quiet_cluster(zones=zones)
     if not vouches:
         stop_vouching(writer)
     writer.write(kv("k"), b"new")
-    ticket = begin(reader, AckGoal(Quorum.ALL))
-    assert run_until_done(nodes, reader, ticket, drops=GOSSIP).is_goal_reached
+    ticket = begin_read(reader, AckGoal(Quorum.ALL))
+    assert run_until_done(nodes, reader, ticket, drops=is_gossip).is_goal_reached
     assert reader.bodies(kv("k")) == [b"new"]
 
 
 def test_report_tells_a_node_that_is_behind_from_one_that_is_cut_off() -> None:
-    n1, n2, _ = cluster()
+    n1, n2, _ = quiet_cluster()
     n2.write(kv("k"), b"new")
-    behind = run_until_done([n1, n2], n1, begin(n1), drops=GOSSIP_AND_EXCHANGES)
+    behind = run_until_done([n1, n2], n1, begin_read(n1), drops=carries_data)
     assert (behind.is_behind, behind.response_count, behind.synced_count, behind.silent) == (
         True,
         2,
         1,
         ("n3",),
     )
-    alone = run_until_done([n1], n1, begin(n1))
+    alone = run_until_done([n1], n1, begin_read(n1))
     assert (alone.is_goal_reached, alone.is_behind, alone.silent) == (False, False, ("n2", "n3"))
     assert not n1.replica._components.clock_polls._polls.keys() - {
         probe.poll.number for probe in n1.replica._components.freshness._probes.values()
@@ -94,25 +68,25 @@ def test_report_tells_a_node_that_is_behind_from_one_that_is_cut_off() -> None:
     ("goal", "is_reached"), [(AckGoal(1), True), (AckGoal(4), False), (AckGoal(1, "x"), False)]
 )
 def test_trivial_and_impossible_goals_finish_at_once(goal: AckGoal, is_reached: bool) -> None:
-    n1 = cluster()[0]
-    ticket = begin(n1, goal)
+    n1 = quiet_cluster()[0]
+    ticket = begin_read(n1, goal)
     assert n1.results[ticket].is_goal_reached == is_reached
 
 
 def test_node_that_has_not_found_its_cluster_is_no_majority() -> None:
     node = ManualReplica("n1", seeds=("n2",))
-    ticket = begin(node)
+    ticket = begin_read(node)
     assert not node.results[ticket].is_goal_reached
 
 
 def test_concurrent_reads_share_a_round_but_not_one_that_has_begun() -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = quiet_cluster(2)
     n1.sends = []
-    early = begin(n1)
+    early = begin_read(n1)
     n2.receive(n1, *n1.take_messages())
     (old_response,) = [m for m in n2.take_messages() if isinstance(m, messages.HandoverTold)]
     n2.write(kv("k"), b"new")
-    late = [begin(n1) for _ in range(20)]
+    late = [begin_read(n1) for _ in range(20)]
     assert n1.sends == []
     n1.receive(n2, old_response)
     assert early in n1.results
@@ -124,12 +98,12 @@ def test_concurrent_reads_share_a_round_but_not_one_that_has_begun() -> None:
 
 
 def test_rounds_do_not_pile_up_in_a_partition_and_short_waits_still_end_on_time() -> None:
-    n1 = cluster()[0]
+    n1 = quiet_cluster()[0]
     for _ in range(2_000):
-        begin(n1, wait_ms=60_000)
+        begin_read(n1, wait_ms=60_000)
         n1.advance(10)
     assert len(n1.replica.read_quorum._queues[MAJORITY].rounds) < 80
-    ticket = begin(n1, wait_ms=100)
+    ticket = begin_read(n1, wait_ms=100)
     n1.advance(100)
     assert ticket in n1.results
 
@@ -140,9 +114,9 @@ def test_rounds_do_not_pile_up_in_a_partition_and_short_waits_still_end_on_time(
 def test_covered_clock_is_no_proof_unless_it_is_vouched_for_and_the_horizon_is_reached(
     change, is_exchange_enough: bool
 ) -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = quiet_cluster(2)
     n1.sends = []
-    ticket = begin(n1)
+    ticket = begin_read(n1)
     n2.receive(n1, *n1.take_messages())
     (response,) = [m for m in n2.take_messages() if isinstance(m, messages.HandoverTold)]
     n1.receive(n2, structs.replace(response, **change))
@@ -151,8 +125,8 @@ def test_covered_clock_is_no_proof_unless_it_is_vouched_for_and_the_horizon_is_r
 
 
 def test_exchange_is_no_proof_without_the_response_that_names_the_horizon() -> None:
-    n1, n2 = cluster(2)
-    ticket = begin(n1)
+    n1, n2 = quiet_cluster(2)
+    ticket = begin_read(n1)
     n1.advance(1)
     n1.replica.request_anti_entropy(n1.now)
     n1.pump()
@@ -162,7 +136,7 @@ def test_exchange_is_no_proof_without_the_response_that_names_the_horizon() -> N
 
 
 def test_exchange_that_began_before_the_read_does_not_count() -> None:
-    n1, n2 = cluster(2)
+    n1, n2 = quiet_cluster(2)
     stop_vouching(n2)
     run([n1, n2], 100)
     n1.replica.request_anti_entropy(n1.now)
@@ -170,7 +144,7 @@ def test_exchange_that_began_before_the_read_does_not_count() -> None:
     run([n1, n2], 1)  # n2 has compared the roots
     n2.write(kv("k"), b"new")
     n1.ms -= 1  # the read begins within the same millisecond as the exchange
-    assert run_until_done([n1, n2], n1, begin(n1), drops=GOSSIP).is_goal_reached
+    assert run_until_done([n1, n2], n1, begin_read(n1), drops=is_gossip).is_goal_reached
     assert n1.bodies(kv("k")) == [b"new"]
 
 

@@ -12,27 +12,20 @@ from kvgossip.replica.writes.operations import Condition, Increment, Touch, Writ
 from kvgossip.wire import codec, messages
 from kvgossip.wire.handling import Lane
 from kvgossip.wire.messages import lane_of
-from tests.replica.manual_replica import kv, run
-from tests.replica.quorums.test_read_quorum import (
-    GOSSIP,
-    GOSSIP_AND_EXCHANGES,
-    MAJORITY,
-    cluster,
-    is_a,
-    run_until_done,
-)
+from tests.replica.manual_replica import carries_data, is_a, is_gossip, kv, run
+from tests.replica.quorums.requests import MAJORITY, quiet_cluster, run_until_done
 
 KEY = kv("k")
 
 
 def behind(body=b"new"):
-    nodes = cluster(2)
+    nodes = quiet_cluster(2)
     nodes[1].write(kv("unrelated"), b"1")
     nodes[1].write(KEY, body)
     return nodes
 
 
-def read(nodes, key=KEY, drops=GOSSIP_AND_EXCHANGES):
+def read(nodes, key=KEY, drops=carries_data):
     """Return the report, and all messages that were sent for it."""
     reader, sent = nodes[0], []
     ticket = reader.replica.catch_up_with(MAJORITY, reader.now, wait_ms=1_000, keys=(key,))
@@ -66,7 +59,7 @@ def test_small_row_overtakes_queued_pushes(size, lane):
 
 
 def test_large_row_overtakes_queued_transfers():
-    nodes = cluster(2)
+    nodes = quiet_cluster(2)
     for key in (*(kv(f"large/{number}") for number in range(6)), KEY):
         nodes[1].write(key, b"x" * 15 * CHUNK_BYTES)
     offers = tuple(nodes[1].replica._components.chunk_server.load(kv(f"large/{n}"), 0) for n in range(6))
@@ -75,13 +68,13 @@ def test_large_row_overtakes_queued_transfers():
     held, nodes[0].sends = nodes[0].sends, []
     ticket = nodes[0].replica.catch_up_with(MAJORITY, nodes[0].now, wait_ms=1_000, keys=(KEY,))
     nodes[0].pump()
-    run(nodes, 30, drops=GOSSIP_AND_EXCHANGES)
+    run(nodes, 30, drops=carries_data)
     nodes[0].sends += held
     asked = []
 
     def record(send):
         asked.extend(ask.key for ask in of_type([codec.decode(send.data)], messages.ChunkAsk))
-        return GOSSIP_AND_EXCHANGES(send)
+        return carries_data(send)
 
     assert run_until_done(nodes, nodes[0], ticket, drops=record).is_goal_reached
     assert kv("large/5") not in asked[: asked.index(KEY)]
@@ -97,7 +90,7 @@ def test_rows_are_polled_with_the_clocks_while_a_backlog_lasts():
 
 
 def test_current_node_polls_no_rows():
-    report, sent = read(cluster(2))
+    report, sent = read(quiet_cluster(2))
     assert report.is_goal_reached
     assert not of_type(sent, messages.RowAsk)
 
@@ -106,7 +99,7 @@ def test_lost_response_is_requested_again():
     losses = iter([True])
     report, sent = read(
         behind(),
-        drops=lambda s: GOSSIP_AND_EXCHANGES(s) or (is_a(messages.RowTold)(s) and next(losses, False)),
+        drops=lambda s: carries_data(s) or (is_a(messages.RowTold)(s) and next(losses, False)),
     )
     assert (report.is_goal_reached, len(of_type(sent, messages.RowAsk))) == (True, 2)
 
@@ -141,7 +134,7 @@ def test_only_the_clock_counts_where_rows_prove_nothing(cause):
     assert nodes[0].now.monotonic_ms - began_ms >= 1_000
     assert (report.is_behind, nodes[0].bodies(KEY)) == (True, [])
     assert bool(of_type(sent, messages.RowAsk)) == (cause == "other horizon")
-    assert any(read(nodes, drops=GOSSIP)[0].is_goal_reached for _ in range(5))
+    assert any(read(nodes, drops=is_gossip)[0].is_goal_reached for _ in range(5))
     assert nodes[0].bodies(kv("unrelated")) == [b"1"]
 
 

@@ -11,31 +11,18 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.replica.gossip.ring import is_in_arc, ring_point
 from kvgossip.replica.interface.effects import Send
-from kvgossip.replica.interface.status import WriteAckReport
 from kvgossip.replica.quorums.write_acks import PUSH_WAIT_MS, SPARE_COUNT, AckGoal, Quorum
 from kvgossip.replica.writes.operations import Write
 from kvgossip.wire import codec, messages
 from kvgossip.wire.messages import RumorPush
-from tests.replica.gossip.test_superseded_dots import is_exchange
-from tests.replica.manual_replica import ManualReplica, kv, run
+from tests.replica.manual_replica import ManualReplica, is_exchange_open, kv, run
+from tests.replica.quorums.requests import query_acks, report_of
 
 
 def cluster(count: int) -> list[ManualReplica]:
     nodes = [ManualReplica(f"n{i}", seeds=["n0"]) for i in range(count)]
     run(nodes, 2_000)
     return nodes
-
-
-def query_acks(node: ManualReplica, dot: Dot, goal: AckGoal | None = None, wait_ms: int = 1_000) -> int:
-    ticket = node.replica.find_copies(dot, node.now, goal=goal, wait_ms=wait_ms)
-    node.pump()
-    return ticket
-
-
-def report_of(node: ManualReplica, ticket: int) -> WriteAckReport:
-    report = node.results[ticket]
-    assert isinstance(report, WriteAckReport)
-    return report
 
 
 @pytest.mark.slow
@@ -315,13 +302,13 @@ def test_parts_of_different_peers_add_up_for_each_write() -> None:
     push = next(message for message in n1.take_messages() if isinstance(message, RumorPush))
     n2.receive(n1, RumorPush(1, push.entries[:2], ()))
     n3.receive(n1, RumorPush(1, push.entries[1:], ()))
-    run(nodes, 300, drops=lambda send: is_push(send) or is_exchange(send))
+    run(nodes, 300, drops=lambda send: is_push(send) or is_exchange_open(send))
     assert [ticket in n1.results for ticket in tickets] == [False, True, False]
     n2.receive(n1, RumorPush(2, push.entries[2:], ()))
     for _ in range(10):
-        run(nodes, 1, drops=lambda send: is_push(send) or is_exchange(send))
+        run(nodes, 1, drops=lambda send: is_push(send) or is_exchange_open(send))
     assert [ticket in n1.results for ticket in tickets] == [False, True, True]
-    run(nodes, 1_000, drops=lambda send: is_push(send) or is_exchange(send))
+    run(nodes, 1_000, drops=lambda send: is_push(send) or is_exchange_open(send))
     assert [report_of(n1, ticket).count for ticket in tickets] == [2, 3, 3]
 
 
@@ -330,7 +317,7 @@ def test_write_is_confirmed_in_time_although_a_peer_lacks_another_of_its_commit(
     tickets = [query_acks(n1, dot, MAJORITY) for dot in write_together(n1, b"1", b"2")]
     [push] = [message for message in n1.take_messages() if isinstance(message, RumorPush)]
     n2.receive(n1, RumorPush(1, push.entries[:1], ()))
-    run(nodes, 1_001, drops=lambda send: is_push(send) or is_exchange(send))
+    run(nodes, 1_001, drops=lambda send: is_push(send) or is_exchange_open(send))
     assert [report_of(n1, ticket).is_goal_reached for ticket in tickets] == [True, False]
 
 
@@ -382,7 +369,7 @@ def test_peer_reports_its_part_even_without_room_and_soon_forgets_the_request(mo
     ticket = query_acks(n1, write_together(n1, b"1", b"2")[0], MAJORITY, wait_ms=60_000)
     [push] = [message for message in n1.take_messages() if isinstance(message, RumorPush)]
     n2.receive(n1, RumorPush(1, push.entries[:1], ()))
-    run(nodes, 2_000, drops=lambda send: is_push(send) or is_exchange(send))
+    run(nodes, 2_000, drops=lambda send: is_push(send) or is_exchange_open(send))
     assert report_of(n1, ticket).is_goal_reached
     assert not n2.replica.write_acks.responder.waiting
 

@@ -1,18 +1,16 @@
 """A node that is far behind is sent what its node clock lacks, and the Merkle comparison does the rest."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import replace
 from random import Random
 
 import pytest
 
 from kvgossip.config import Mechanism, Tuning
-from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.replica.interface.effects import Send
-from kvgossip.replica.writes.operations import Write
 from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import ManualReplica, kv, mv, roots, run
+from tests.replica.manual_replica import ManualReplica, kv, mv, roots, run, write_keys
 
 ROW_COUNT = 2_000
 DOTS_MIN = 64
@@ -26,7 +24,7 @@ class Pair:
 
     def __init__(self, tuning: Tuning = TUNING) -> None:
         self.ahead = ManualReplica("n1", tuning=tuning, delta_dots_min=DOTS_MIN)
-        write(self.ahead, KEYS, b"old")
+        write_keys(self.ahead, KEYS, b"old")
         self.behind = ManualReplica("n2", seeds=("n1",), start=2, tuning=tuning, delta_dots_min=DOTS_MIN)
         self.nodes = [self.ahead, self.behind]
         self.sent: list[messages.Message] = []
@@ -80,12 +78,6 @@ class Pair:
             node.store.check_invariants()
 
 
-def write(node: ManualReplica, keys: Iterable[Key], body: bytes | None) -> None:
-    node.replica.write([Write(key, None if body is None else Value(body)) for key in keys], node.now)
-    node.pump()
-    node.commit()
-
-
 def sample(count: int) -> list[Key]:
     return Random(1).sample(KEYS, count)
 
@@ -93,8 +85,8 @@ def sample(count: int) -> list[Key]:
 @in_both_roles
 def test_direction_that_is_too_small_for_a_scan_is_found_in_the_journals(is_pull: bool) -> None:
     pair, changed = Pair(), sample(300 + DOTS_MIN // 2)
-    write(pair.ahead, changed[:300], b"new")
-    write(pair.behind, changed[300:], b"new")
+    write_keys(pair.ahead, changed[:300], b"new")
+    write_keys(pair.behind, changed[300:], b"new")
     pair.repair(is_pull=is_pull)
     assert sorted(pair.keys_sent(is_delta=False)) == sorted(changed[300:])
     assert sum(isinstance(sent, messages.Compare) and not sent.sums for sent in pair.sent) == 1
@@ -103,8 +95,8 @@ def test_direction_that_is_too_small_for_a_scan_is_found_in_the_journals(is_pull
 @in_both_roles
 def test_missing_writes_arrive_once_in_key_order_and_count_as_anti_entropy(is_pull: bool) -> None:
     pair, changed = Pair(), [*sample(300), kv("new"), mv("new")]
-    write(pair.ahead, changed, b"new")
-    write(pair.ahead, changed[:10], None)
+    write_keys(pair.ahead, changed, b"new")
+    write_keys(pair.ahead, changed[:10], None)
     before = pair.behind.replica.status().counters["entries_by_exchange"]
     pair.repair(is_pull=is_pull)
     assert pair.keys_sent(is_delta=True) == sorted(changed)
@@ -114,17 +106,17 @@ def test_missing_writes_arrive_once_in_key_order_and_count_as_anti_entropy(is_pu
 
 def test_both_nodes_may_be_far_behind() -> None:
     pair, changed = Pair(), sample(400)
-    write(pair.ahead, changed[:200], b"a")
-    write(pair.behind, changed[200:], b"b")
+    write_keys(pair.ahead, changed[:200], b"a")
+    write_keys(pair.behind, changed[200:], b"b")
     pair.repair()
     assert sorted(pair.keys_sent(is_delta=True)) == sorted(changed)
 
 
 def test_pull_of_versions_that_lose_is_given_up() -> None:
     pair = Pair()
-    write(pair.ahead, KEYS, b"earlier")
+    write_keys(pair.ahead, KEYS, b"earlier")
     pair.run(10)
-    write(pair.behind, KEYS, b"later")
+    write_keys(pair.behind, KEYS, b"later")
     pair.repair()
     assert 0 < len(pair.keys_sent(is_delta=True)) < ROW_COUNT // 4
 
@@ -132,14 +124,14 @@ def test_pull_of_versions_that_lose_is_given_up() -> None:
 @pytest.mark.parametrize("rewrite_count", [1, 100])
 def test_few_changed_keys_are_found_by_comparison_however_often_they_were_written(rewrite_count: int) -> None:
     pair = Pair()
-    write(pair.ahead, sample(6) * rewrite_count, b"new")
+    write_keys(pair.ahead, sample(6) * rewrite_count, b"new")
     pair.repair()
     assert pair.keys_sent(is_delta=True) == []
 
 
 def test_small_repair_asks_for_no_delta() -> None:
     pair = Pair()
-    write(pair.ahead, sample(3), b"new")
+    write_keys(pair.ahead, sample(3), b"new")
     pair.repair()
     assert not pair.count(messages.DeltaOpen)
 
@@ -147,15 +139,15 @@ def test_small_repair_asks_for_no_delta() -> None:
 @in_both_roles
 def test_large_entry_is_left_to_the_comparison(is_pull: bool) -> None:
     pair = Pair()
-    write(pair.ahead, sample(300), b"new")
-    write(pair.ahead, [kv("large")], bytes(TUNING.inline_bytes_max))
+    write_keys(pair.ahead, sample(300), b"new")
+    write_keys(pair.ahead, [kv("large")], bytes(TUNING.inline_bytes_max))
     pair.repair(is_pull=is_pull)
     assert len(pair.keys_sent(is_delta=True)) == 300
 
 
 def test_lost_response_is_left_to_the_comparison() -> None:
     pair = Pair()
-    write(pair.ahead, sample(300), b"new")
+    write_keys(pair.ahead, sample(300), b"new")
     pair.open(is_pull=True)
     pair.run(9_000, drops=lambda sent: isinstance(sent, messages.Fetched) and pair.count(type(sent)) == 2)
     pair.assert_converged()
@@ -168,7 +160,7 @@ def test_interrupted_transfer_resumes_after_the_last_committed_key(
     is_pull: bool, resumes_as_pull: bool
 ) -> None:
     pair = Pair()
-    write(pair.ahead, sample(ROW_COUNT), b"new")
+    write_keys(pair.ahead, sample(ROW_COUNT), b"new")
     pair.interrupt(is_pull=is_pull, entry_count=ROW_COUNT // 2)
     assert not pair.behind.replica.group_commit.is_clock_complete
     missing = [key for key in KEYS if pair.behind.bodies(key) == [b"old"]]
@@ -180,7 +172,7 @@ def test_interrupted_transfer_resumes_after_the_last_committed_key(
 
 def test_receiver_that_restarts_midway_is_not_sent_its_rows_again() -> None:
     pair = Pair()
-    write(pair.ahead, sample(ROW_COUNT), b"new")
+    write_keys(pair.ahead, sample(ROW_COUNT), b"new")
     pair.interrupt(is_pull=True, entry_count=ROW_COUNT // 2)
     missing = [key for key in KEYS if pair.behind.bodies(key) == [b"old"]]
     store, ms = pair.behind.store.reopen(), pair.behind.ms
@@ -194,7 +186,7 @@ def test_receiver_that_restarts_midway_is_not_sent_its_rows_again() -> None:
 @in_both_roles
 def test_bandwidth_limit_holds_and_the_lag_shows_what_remains(is_pull: bool) -> None:
     pair, bytes_per_s = Pair(replace(TUNING, repair_bytes_per_s=100_000)), 100_000
-    write(pair.ahead, sample(1_000), bytes(1_000))
+    write_keys(pair.ahead, sample(1_000), bytes(1_000))
     pair.run(4_000)  # the writes become overdue
     pair.open(is_pull=is_pull)
     for _ in range(4):
@@ -212,7 +204,7 @@ def test_bandwidth_limit_holds_and_the_lag_shows_what_remains(is_pull: bool) -> 
 @in_both_roles
 def test_disk_that_fills_up_ends_the_transfer_and_adopts_no_clock(is_pull: bool) -> None:
     pair = Pair()
-    write(pair.ahead, KEYS, b"new")
+    write_keys(pair.ahead, KEYS, b"new")
     clock = pair.behind.replica.group_commit.committed_clock
     pair.behind.store.full_reason = "full"
     pair.open(is_pull=is_pull)
@@ -227,7 +219,7 @@ def test_node_that_has_missed_a_gc_horizon_pulls_a_delta_and_drops_its_deleted_r
     pair.behind.replica.leave(pair.behind.now, will_return=True)
     pair.run(2_000)
     changed = sample(300)
-    write(pair.ahead, changed[20:], b"new")
+    write_keys(pair.ahead, changed[20:], b"new")
     for key in changed[:20]:
         pair.ahead.write(key, None)
     run([pair.ahead], 3 * TUNING.frontier_interval_ms)

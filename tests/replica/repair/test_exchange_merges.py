@@ -5,32 +5,10 @@ import pytest
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.replica.interface.effects import Send
 from kvgossip.replica.repair.exchange_merges import HEAL_MS, ZONE_GOSSIPED_MAX
 from kvgossip.replica.writes.pending_batch import FetchOrigin, MergeJob
-from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import ManualReplica, kv, run, with_tuning
-
-TUNING = with_tuning(exchange_interval_ms=3_600_000)
-
-
-def two_nodes() -> list[ManualReplica]:
-    nodes = [ManualReplica(f"n{i}", seeds=("n1",), tuning=TUNING, start=i) for i in (1, 2)]
-    run(nodes, 2_000)
-    return nodes
-
-
-def exchange(initiator: ManualReplica, responder: ManualReplica) -> None:
-    """Run an exchange, while gossip and the responder's own exchanges are lost."""
-
-    def is_lost(send: Send) -> bool:
-        message = codec.decode(send.data)
-        is_reverse = isinstance(message, messages.ExchangeOpen) and send.to == initiator.address
-        return is_reverse or isinstance(message, messages.RumorPush)
-
-    initiator.replica.request_anti_entropy(initiator.now)
-    initiator.pump()
-    run([initiator, responder], 100, drops=is_lost)
+from tests.replica.manual_replica import QUIET, ManualReplica, kv, with_tuning
+from tests.replica.repair.exchanges import exchange, two_nodes
 
 
 def finish_fetch(node: ManualReplica, update_count: int, now_ms: int = 0) -> bool:
@@ -66,13 +44,13 @@ def test_accepted_push_does_not_mark_a_node_as_dropping_stale_rows() -> None:
 
 
 def test_only_a_small_repair_is_gossiped() -> None:
-    node = ManualReplica(tuning=TUNING)
-    assert finish_fetch(node, TUNING.hot_after_exchange_max)
-    assert not finish_fetch(node, TUNING.hot_after_exchange_max + 1)
+    node = ManualReplica(tuning=QUIET)
+    assert finish_fetch(node, QUIET.hot_after_exchange_max)
+    assert not finish_fetch(node, QUIET.hot_after_exchange_max + 1)
 
 
 def test_a_larger_repair_is_gossiped_if_it_comes_from_another_zone(monkeypatch: pytest.MonkeyPatch) -> None:
-    node = ManualReplica(tuning=TUNING)
+    node = ManualReplica(tuning=QUIET)
     monkeypatch.setattr(node.replica.exchanges.zone_router, "is_in_other_zone", lambda _: True)
     assert finish_fetch(node, ZONE_GOSSIPED_MAX)
     assert not finish_fetch(node, ZONE_GOSSIPED_MAX + 1)

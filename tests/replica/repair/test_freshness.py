@@ -8,10 +8,10 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.health import HealthProblem
 from kvgossip.replica.gc import scanner, tombstone_collector
 from kvgossip.replica.health.reporter import Vitals
-from kvgossip.replica.interface.effects import Now, Send
+from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.writes.operations import Write
 from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import ManualReplica, kv, run, with_tuning
+from tests.replica.manual_replica import ManualReplica, is_gossip, kv, run, with_tuning
 from tests.simulation.scenarios import reads as read_scenarios
 from tests.suites import cases
 
@@ -51,10 +51,6 @@ def deliver(sender: ManualReplica, receiver: ManualReplica) -> None:
     for send in sends:
         if send.to == receiver.address:
             receiver.receive_bytes(sender, send.data)
-
-
-def is_gossip(send: Send) -> bool:
-    return isinstance(codec.decode(send.data), messages.RumorPush)
 
 
 def is_collecting(node: ManualReplica) -> bool:

@@ -27,8 +27,17 @@ from kvgossip.replica.repair.repair_queue import FollowUp
 from kvgossip.wire import codec, messages
 from tests.hypothesis_inputs import examples
 from tests.model.strategies import LAWS
-from tests.replica.repair.test_initiator import Written, assert_clock_is_sound
-from tests.replica.stores import ExchangePeer, Wire, assert_converged, kv, mv, true_hash, with_tuning
+from tests.replica.stores import (
+    ExchangePeer,
+    Wire,
+    Written,
+    assert_clock_is_sound,
+    assert_converged,
+    kv,
+    mv,
+    true_hash,
+    with_tuning,
+)
 from tests.suites import cases
 
 TOP = 0xAB << 56

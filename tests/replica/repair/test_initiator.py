@@ -21,7 +21,10 @@ from kvgossip.wire import codec, messages
 from tests.replica.stores import (
     ExchangePeer,
     Wire,
+    Written,
+    assert_clock_is_sound,
     assert_converged,
+    decoded,
     exchange_once,
     kv,
     mv,
@@ -29,9 +32,6 @@ from tests.replica.stores import (
     with_tuning,
 )
 from tests.suites import cases
-
-Written = dict[Dot, tuple[Key, bytes]]
-"""Every write ever made: its key, and the entry as its writer first stored it."""
 
 
 def diverged(seed: int, *, keys: int = 60, hash_count: int = 0) -> tuple[ExchangePeer, ExchangePeer]:
@@ -62,17 +62,6 @@ def written_by(*sides: ExchangePeer) -> Written:
             for dot in decode_entry(key, data).dots():
                 stored[dot] = (key, data)
     return stored
-
-
-def assert_clock_is_sound(side: ExchangePeer, written: Written) -> None:
-    """The clock covers no dot whose effect the store lacks."""
-    for dot, (key, data) in written.items():
-        if side.clock.covers(dot):
-            stored = side.entry(key)
-            assert stored is not None, f"{side.address} covers {dot} and holds nothing at {key!r}"
-            assert stored.merge(decode_entry(key, data)) is stored, (
-                f"{side.address} covers {dot}, which it lacks"
-            )  # type: ignore[arg-type]
 
 
 # -- cost --------------------------------------------------------------------------------------------------
@@ -604,7 +593,3 @@ def test_repair_queue_stays_bounded_when_everything_differs(monkeypatch: pytest.
 
 def encoded(message: messages.Message) -> bytes:
     return codec.encode(message)
-
-
-def decoded(wire: Wire) -> list[messages.Message]:
-    return [codec.decode(frame) for frame in wire.frames]

@@ -25,9 +25,18 @@ from kvgossip.store.memory import MemoryStore
 from kvgossip.store.merkle_journal import JOURNAL_DEPTH, MerkleJournal
 from kvgossip.wire import messages
 from kvgossip.wire.messages import Compare, RangeChanges, RangeSums
-from tests.replica.repair.test_initiator import decoded
-from tests.replica.repair.test_merkle_diff import compares, repair, write
-from tests.replica.stores import ExchangePeer, Wire, assert_converged, kv, true_hash, with_tuning
+from tests.replica.stores import (
+    ExchangePeer,
+    Wire,
+    assert_converged,
+    compares,
+    decoded,
+    kv,
+    repair,
+    true_hash,
+    with_tuning,
+    write_numbered,
+)
 
 ROW_COUNT = 1_200
 CHILD_COUNT = 12
@@ -47,7 +56,7 @@ def names():
 @cache
 def original():
     side = ExchangePeer(1)
-    write(side, names(), ms=1, body=b"old")
+    write_numbered(side, names(), ms=1, body=b"old")
     return side
 
 
@@ -75,22 +84,22 @@ def depths(wire):
 @pytest.mark.parametrize(("here", "there"), [(40, 40), (0, 900), (900, 0), (500, 500)])
 def test_each_entry_crosses_once_and_only_the_root_is_compared(here, there):
     a, b = equal_pair()
-    write(a, names()[:here], ms=2, body=b"a")
-    write(b, names()[here : here + there], ms=2, body=b"b")
+    write_numbered(a, names()[:here], ms=2, body=b"a")
+    write_numbered(b, names()[here : here + there], ms=2, body=b"b")
     wire = repair(a, b)
     assert (entry_count(wire), descents(wire)) == (here + there, {0: 1})
 
 
 def test_children_whose_responses_arrive_last_get_a_second_attempt_too():
     a, b = equal_pair(batch_bytes_max=280)  # four children per request
-    write(a, names()[:900], ms=2, body=b"a")
+    write_numbered(a, names()[:900], ms=2, body=b"a")
     assert descents(repair(a, b)) == {0: 1}
 
 
 def test_rows_read_follow_the_changes(monkeypatch):
     a, b = equal_pair()
-    write(a, names()[:20], ms=2, body=b"a")
-    write(b, names()[20:40], ms=2, body=b"b")
+    write_numbered(a, names()[:20], ms=2, body=b"a")
+    write_numbered(b, names()[20:40], ms=2, body=b"b")
     rows_read, scan_ranges = [], MemoryStore.scan_ranges
 
     def counted(*args, **kwargs):
@@ -105,10 +114,10 @@ def test_rows_read_follow_the_changes(monkeypatch):
 
 def test_only_the_newer_version_of_a_conflict_travels_and_shared_writes_do_not():
     a, b = equal_pair()
-    write(a, names()[:10], ms=2, body=b"a")
-    write(a, names()[10:20], ms=4, body=b"a")
-    write(b, names()[:20], ms=3, body=b"b")
-    write(a, names()[20:60], ms=5, body=b"gossiped")
+    write_numbered(a, names()[:10], ms=2, body=b"a")
+    write_numbered(a, names()[10:20], ms=4, body=b"a")
+    write_numbered(b, names()[:20], ms=3, body=b"b")
+    write_numbered(a, names()[20:60], ms=5, body=b"gossiped")
     b.commit_entries({kv(f"k{n}"): a.entry(kv(f"k{n}")) for n in names()[20:60]})
     wire = repair(a, b)
     assert (entry_count(wire), descents(wire)) == (20, {SINGLE_HASH_BITS: 20, 0: 1})
@@ -117,9 +126,9 @@ def test_only_the_newer_version_of_a_conflict_travels_and_shared_writes_do_not()
 def test_a_hot_key_displaces_only_the_journal_of_its_own_child():
     a, b = equal_pair()
     hot, *others = names()[:200]
-    write(a, others, ms=2, body=b"a")
+    write_numbered(a, others, ms=2, body=b"a")
     for ms in range(3, JOURNAL_DEPTH + 30):
-        write(b, [hot], ms=ms, body=b"hot")
+        write_numbered(b, [hot], ms=ms, body=b"hot")
     wire = repair(a, b)
     described = {
         each.prefix for m in decoded(wire) if isinstance(m, messages.Compared) for each in m.children
@@ -130,8 +139,8 @@ def test_a_hot_key_displaces_only_the_journal_of_its_own_child():
 
 def test_a_peer_that_lost_its_journal_is_sent_only_a_sample_of_the_older_sums():
     a, b = equal_pair()
-    write(a, names()[:600], ms=2, body=b"a")
-    write(b, names()[600:700], ms=2, body=b"b")
+    write_numbered(a, names()[:600], ms=2, body=b"a")
+    write_numbered(b, names()[600:700], ms=2, body=b"b")
     b = ExchangePeer(2, store=b.store.copy())
     b.clock = a.clock
     wire = Wire(a, b)
@@ -142,8 +151,8 @@ def test_a_peer_that_lost_its_journal_is_sent_only_a_sample_of_the_older_sums():
 
 def test_a_short_journal_gets_no_second_attempt():
     a, b = equal_pair()
-    write(a, names()[:50], ms=2, body=b"a")
-    write(b, names()[50:150], ms=2, body=b"b")
+    write_numbered(a, names()[:50], ms=2, body=b"a")
+    write_numbered(b, names()[50:150], ms=2, body=b"b")
     clock, b = b.clock, ExchangePeer(2, store=b.store.copy())
     b.clock = clock
     assert len(depths(repair(a, b))) == CHILD_COUNT
@@ -151,7 +160,7 @@ def test_a_short_journal_gets_no_second_attempt():
 
 def test_removed_rows_are_left_to_the_descent():
     a, b = equal_pair()
-    write(a, names()[:20], ms=2, body=b"a")
+    write_numbered(a, names()[:20], ms=2, body=b"a")
     a.purge(kv(f"k{names()[30]}"))
     b.purge(kv(f"k{names()[31]}"))
     assert entry_count(repair(a, b)) == 22
@@ -171,7 +180,7 @@ def test_one_exchange_repairs_everything_despite_a_wrong_journal(monkeypatch, fa
     a, b = equal_pair()
     monkeypatch.setattr(MerkleJournal, "record", damaged)
     for side in a, b:
-        write(side, rng.sample(names(), 60), ms=1 + side.replica, body=b"new")
+        write_numbered(side, rng.sample(names(), 60), ms=1 + side.replica, body=b"new")
     wire = repair(a, b)
     assert depths(wire)
     assert any(getattr(message, "children", ()) for message in decoded(wire)[-40:])
@@ -180,12 +189,12 @@ def test_one_exchange_repairs_everything_despite_a_wrong_journal(monkeypatch, fa
 def test_local_writes_may_displace_the_common_sum_during_the_request():
     a, b = equal_pair()
     hot = names()[0]
-    write(b, names()[:100], ms=2, body=b"b")
+    write_numbered(b, names()[:100], ms=2, body=b"b")
 
     def overflow(message):
         if getattr(message, "changes", ()):
             for ms in range(3, JOURNAL_DEPTH + 30):
-                write(a, [hot], ms=ms, body=b"hot")
+                write_numbered(a, [hot], ms=ms, body=b"hot")
 
     assert Wire(a, b, before_delivery=overflow).run(a.open(b)) is ExchangePhase.COMPLETE
     assert_converged(a, b)
@@ -193,7 +202,7 @@ def test_local_writes_may_displace_the_common_sum_during_the_request():
 
 def test_changes_that_do_not_fit_are_requested_again_despite_loss():
     a, b = equal_pair(batch_bytes_max=1_024)
-    write(b, names()[:900], ms=2, body=b"b")
+    write_numbered(b, names()[:900], ms=2, body=b"b")
     rng = Random(1)
     wire = Wire(a, b, drops=lambda _: rng.random() < 0.05, disorder=rng)
     assert wire.run(a.open(b)) is ExchangePhase.COMPLETE
@@ -206,7 +215,7 @@ def test_changes_that_do_not_fit_are_requested_again_despite_loss():
 
 def test_journal_requests_wait_for_the_bandwidth_limit():
     a, b = equal_pair()
-    write(b, names()[:100], ms=2, body=b"b")
+    write_numbered(b, names()[:100], ms=2, body=b"b")
     limit = BandwidthLimit(10_000)
     limit.received.charge(10_000, now_ms=0)
     a.link = replace(a.link, bandwidth=limit)
@@ -265,7 +274,7 @@ def test_a_request_without_a_size_limit_gets_a_response():
 )
 def test_an_invalid_response_fails_the_exchange(fields):
     a, b = equal_pair()
-    write(b, names()[:300], ms=2, body=b"b")
+    write_numbered(b, names()[:300], ms=2, body=b"b")
     wire, exchange = Wire(a, b, drops=lambda message: isinstance(message, Compare)), a.open(b)
     while wire.step():
         pass

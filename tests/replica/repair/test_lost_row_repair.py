@@ -3,7 +3,7 @@
 import pytest
 
 from tests.replica.manual_replica import kv
-from tests.replica.repair.test_exchange_merges import exchange, two_nodes
+from tests.replica.repair.exchanges import exchange, two_nodes
 
 
 @pytest.mark.parametrize("is_pushed", [True, False])

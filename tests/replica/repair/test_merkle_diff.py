@@ -1,15 +1,10 @@
 """A large repair compares at the tree's leaves, if the link allows it."""
 
-from collections.abc import Iterable
 from dataclasses import replace
 from random import Random
 
 import pytest
 
-from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import timestamp_at
-from kvgossip.model.crdt.lww_register import LwwRegister
-from kvgossip.model.crdt.value import Value
 from kvgossip.replica.repair.hash_ranges import (
     HashRange,
     pack_rows,
@@ -17,25 +12,19 @@ from kvgossip.replica.repair.hash_ranges import (
 )
 from kvgossip.replica.repair.initiator import ExchangePhase
 from kvgossip.wire import messages
-from tests.replica.repair.test_initiator import decoded
 from tests.replica.stores import (
     ExchangePeer,
     Wire,
-    assert_converged,
-    exchange_once,
+    compares,
+    decoded,
     kv,
+    repair,
     true_hash,
     with_tuning,
+    write_numbered,
 )
 
 ROWS_LISTED_MAX = 2
-
-
-def write(side: ExchangePeer, numbers: Iterable[int], *, ms: int, body: bytes) -> None:
-    counters = enumerate(numbers, start=side.clock.max_counter(side.replica) + 1)
-    side.commit_entries(
-        {kv(f"k{n}"): LwwRegister(Dot(side.replica, c), timestamp_at(ms), Value(body)) for c, n in counters}
-    )
 
 
 def pair(row_count: int, differing_count: int, *, body: bytes = b"new") -> tuple[ExchangePeer, ExchangePeer]:
@@ -44,24 +33,13 @@ def pair(row_count: int, differing_count: int, *, body: bytes = b"new") -> tuple
     a = ExchangePeer(1, tuning=tuning)
     a.store.tree.expect(1 << 20)
     for start in range(0, row_count, 1_024):
-        write(a, range(start, start + 1_024), ms=1, body=b"old")
+        write_numbered(a, range(start, start + 1_024), ms=1, body=b"old")
     b = ExchangePeer(2, store=a.store.copy(), tuning=tuning)
     b.clock = a.clock
     numbers = Random(1).sample(range(row_count * 9 // 8), differing_count)
-    write(a, numbers[::2], ms=2, body=body)
-    write(b, numbers[1::2], ms=2, body=body)
+    write_numbered(a, numbers[::2], ms=2, body=body)
+    write_numbered(b, numbers[1::2], ms=2, body=body)
     return a, b
-
-
-def repair(a: ExchangePeer, b: ExchangePeer) -> Wire:
-    wire = exchange_once(a, b)
-    assert_converged(a, b)
-    assert a.clock == b.clock
-    return wire
-
-
-def compares(wire: Wire) -> list[messages.Compare]:
-    return [message for message in decoded(wire) if isinstance(message, messages.Compare)]
 
 
 def longest_listing(wire: Wire) -> int:
@@ -101,8 +79,8 @@ def test_small_repair_is_not_compared_at_the_leaves() -> None:
 
 def test_listing_that_repeats_a_row_with_an_earlier_timestamp_does_not_break_the_session() -> None:
     a, b = ExchangePeer(1), ExchangePeer(2)
-    write(a, [0], ms=5, body=b"a")
-    write(b, [0], ms=5, body=b"b")
+    write_numbered(a, [0], ms=5, body=b"a")
+    write_numbered(b, [0], ms=5, body=b"b")
     exchange, wire = a.open(b, salt=7), Wire(a, b)
     wire.step()
     wire.step()

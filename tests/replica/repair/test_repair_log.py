@@ -14,8 +14,7 @@ from kvgossip.replica.repair.repair_log import (
 from kvgossip.replica.repair.responder import ExchangeResponder
 from kvgossip.replica.replica import REFRESH_MS
 from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import ManualReplica, kv, roots, run
-from tests.replica.repair.test_delta_transfer import write
+from tests.replica.manual_replica import ManualReplica, kv, roots, run, write_keys
 from tests.replica.stores import ExchangePeer, exchange_once
 
 TUNING = Tuning(mechanism=Mechanism.ANTI_ENTROPY, exchange_interval_ms=3_600_000)
@@ -52,8 +51,8 @@ def use_up_routine_lines(nodes):
 
 def test_each_node_logs_the_peer_both_directions_and_the_duration(nodes):
     first, second = nodes
-    write(first, [kv(f"a{n}") for n in range(3)], b"v")
-    write(second, [kv(f"b{n}") for n in range(5)], b"v")
+    write_keys(first, [kv(f"a{n}") for n in range(3)], b"v")
+    write_keys(second, [kv(f"b{n}") for n in range(5)], b"v")
     sync(nodes)
     run(nodes, 31_000)  # the responder's session expires
     for node, peer, received, sent in (first, second, 5, 3), (second, first, 3, 5):
@@ -70,7 +69,7 @@ def test_an_exchange_without_entries_is_not_logged(nodes):
 
 def test_routine_repairs_are_limited_but_a_large_one_is_logged(nodes):
     assert use_up_routine_lines(nodes) == [BURST] * 2
-    write(nodes[0], [kv(f"k{n}") for n in range(LARGE_REPAIR_ENTRIES)], b"v")
+    write_keys(nodes[0], [kv(f"k{n}") for n in range(LARGE_REPAIR_ENTRIES)], b"v")
     sync(nodes, ms=100)
     assert [len(take_repairs(node)) for node in nodes] == [1, 1]
 
@@ -102,7 +101,7 @@ def test_a_small_repair_after_a_partition_is_logged_despite_routine_ones(nodes):
 
 
 def test_a_repair_that_breaks_off_is_logged_as_incomplete(nodes):
-    write(nodes[0], [kv("k")], b"v")
+    write_keys(nodes[0], [kv("k")], b"v")
     sync(nodes, drops=lambda message: isinstance(message, messages.Given))
     nodes[0].replica.exchanges.scheduler.abort_current()
     run(nodes, 2_000, drops=lambda send: isinstance(codec.decode(send.data), messages.ExchangeOpen))

@@ -11,10 +11,9 @@ from kvgossip.replica.watches.expiry import EXPIRY_POLL_MS
 from kvgossip.replica.watches.expiry_hold import GRACE_MS
 from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.operations import Increment, Touch, Write
-from tests.replica.bootstrap.test_catch_up import WAIT_MS_MAX, carries_data, cluster, is_catching_up
-from tests.replica.manual_replica import SECRET, kv, mv, run
-from tests.replica.watches.test_renewals import commit_each, take_changes
-from tests.replica.watches.watch_client import ALL, WatchClient
+from tests.replica.bootstrap.scenarios import WAIT_MS_MAX, catch_up_cluster, is_catching_up
+from tests.replica.manual_replica import SECRET, carries_data, commit_each, kv, mv, run
+from tests.replica.watches.watch_client import ALL, WatchClient, take_changes
 
 TTL_MS = 3_000
 HOUR_MS = 3_600_000
@@ -32,7 +31,7 @@ class Fleet:
     """``node`` misses the renewals of the key ``live`` and of a set at ``peer``. Nobody renews ``dead``."""
 
     def __init__(self, kind="value"):
-        self.peer, self.node = cluster(2)
+        self.peer, self.node = catch_up_cluster(2)
         self.expires_ms = self.peer.now.wall_ms + TTL_MS
         self.live, dead = (CREATE[kind](name, self.expires_ms) for name in ("live", "dead"))
         self.target = WatchTarget((Key(dead.key[:1]),))
@@ -268,7 +267,7 @@ def test_a_node_that_is_cut_off_reports_the_expiries():
 
 
 def test_a_node_without_peers_does_not_wait():
-    (node,) = cluster(1)
+    (node,) = catch_up_cluster(1)
     node.replica.begin_catch_up(HealthProblem.PAUSED, node.now)
     client = WatchClient(node)
     client.read()

@@ -12,8 +12,7 @@ from kvgossip.replica.watches.queues import ChangeLog, QueueBudget, WatchQueue
 from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.operations import Write
 from tests.replica.manual_replica import ManualReplica, kv
-from tests.replica.watches.test_shared_reads import caught_up_client
-from tests.replica.watches.watch_client import WatchClient
+from tests.replica.watches.watch_client import WatchClient, caught_up_client
 from tests.suites import cases
 
 

@@ -8,7 +8,7 @@ from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.operations import Increment, Touch, Write
 from tests.replica.manual_replica import ManualReplica, kv, mv, run
 from tests.replica.watches.watch_client import MV, WatchClient
-from tests.replica.writes.test_ttl_conflicts import COUNTER, LONG_MS, SHORT_MS, Pair
+from tests.replica.writes.ttl_pair import COUNTER, LONG_MS, SHORT_MS, TtlPair
 
 
 def test_counters_that_expire_during_a_backlog_of_expired_values_are_delivered(monkeypatch):
@@ -48,7 +48,7 @@ def test_distant_expiries_do_not_crowd_out_that_of_a_second_sibling(monkeypatch)
 @pytest.mark.parametrize("is_renewed_again", [False, True])
 @pytest.mark.parametrize("is_counter", [False, True])
 def test_a_resumed_watch_reports_a_value_that_a_late_touch_has_revived(is_counter, is_renewed_again):
-    pair, key = Pair(), kv("a")
+    pair, key = TtlPair(), kv("a")
     target, expires_ms = WatchTarget((key,), is_key=True), pair.wall_ms(pair.a) + SHORT_MS
     create = Increment(key, 1, expires_ms) if is_counter else Write(key, Value(b"x", "", expires_ms))
     pair.change(pair.a, create)
@@ -64,7 +64,7 @@ def test_a_resumed_watch_reports_a_value_that_a_late_touch_has_revived(is_counte
 
 @pytest.mark.parametrize("is_incremented", [False, True])
 def test_a_resumed_watch_reports_a_value_revived_after_its_ttl_was_shortened(is_incremented):
-    pair, key = Pair(), kv("a")
+    pair, key = TtlPair(), kv("a")
     target, start_ms = WatchTarget((key,), is_key=True), pair.wall_ms(pair.a)
     pair.change(pair.a, Write(key, Value(b"1", "", start_ms + LONG_MS)))
     if is_incremented:
@@ -87,7 +87,7 @@ def test_a_resumed_watch_reports_a_value_revived_after_its_ttl_was_shortened(is_
 
 
 def test_a_resumed_watch_reports_increments_revived_by_a_touch_that_lost_to_a_later_ttl():
-    pair, target = Pair(), WatchTarget((COUNTER,), is_key=True)
+    pair, target = TtlPair(), WatchTarget((COUNTER,), is_key=True)
     pair.add(pair.b, COUNTER, 100, ttl_ms=SHORT_MS)
     pair.cut()
     pair.change(pair.a, Touch(COUNTER, pair.wall_ms(pair.a) + LONG_MS))

@@ -8,10 +8,9 @@ from kvgossip.model.tokens.watch_token import encode_token
 from kvgossip.replica.watches.resume import RESET_EXPIRY_UNDONE
 from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.operations import Increment, Touch, Write
-from tests.replica.manual_replica import SECRET, ManualReplica, kv
-from tests.replica.watches.watch_client import WatchClient
-from tests.replica.writes.test_old_ttl_format import stage_in_old_format
-from tests.replica.writes.test_ttl_conflicts import LONG_MS, SHORT_MS, Pair
+from tests.replica.manual_replica import SECRET, ManualReplica, commit_each, kv
+from tests.replica.watches.watch_client import WatchClient, take_changes
+from tests.replica.writes.ttl_pair import LONG_MS, SHORT_MS, TtlPair, stage_in_old_format
 
 KEY = kv("a")
 CREATE = {
@@ -21,21 +20,10 @@ CREATE = {
 }
 
 
-def commit_each(node, changes):
-    for change in changes:
-        node.begin(change)
-        node.commit()
-
-
 def begin_last_moment_touch(node, key, expires_ms):
     node.ms += expires_ms - node.now.wall_ms - 1
     node.begin(Touch(key, expires_ms + LONG_MS))
     node.ms += 2
-
-
-def take_changes(client):
-    steps = iter(lambda: client.watch.take(client.node.now), None)
-    return [change for step in steps for change in step.changes]
 
 
 @pytest.mark.parametrize("is_polled", [True, False], ids=["told by a poll", "omitted by the scan"])
@@ -99,7 +87,7 @@ def test_a_collection_that_expires_while_its_touch_is_being_committed_comes_back
 
 @pytest.mark.parametrize("kind", CREATE)
 def test_a_renewal_that_arrives_from_a_peer_after_the_expiry_brings_the_key_back(kind):
-    pair = Pair()
+    pair = TtlPair()
     expires_ms = pair.wall_ms(pair.a) + SHORT_MS
     for change in CREATE[kind](expires_ms):
         pair.change(pair.a, change)
@@ -153,7 +141,7 @@ def test_a_new_watch_does_not_inherit_the_renewal_of_a_key_that_it_never_gets():
 
 @pytest.mark.parametrize("kind", CREATE)
 def test_a_client_that_slept_through_a_peers_renewal_learns_of_the_expiry_on_another_node(kind):
-    pair, target = Pair(), WatchTarget((KEY,))
+    pair, target = TtlPair(), WatchTarget((KEY,))
     expires_ms = pair.wall_ms(pair.a) + LONG_MS
     for change in CREATE[kind](0):
         pair.change(pair.a, change)
@@ -174,7 +162,7 @@ def test_a_client_that_slept_through_a_peers_renewal_learns_of_the_expiry_on_ano
 
 @pytest.mark.parametrize("is_local", [False, True])
 def test_the_renewal_of_a_set_wakes_no_watch_of_its_members(is_local):
-    pair, collection = Pair(), make_key(Kind.SET, b"c")
+    pair, collection = TtlPair(), make_key(Kind.SET, b"c")
     expires_ms = pair.wall_ms(pair.a) + LONG_MS
     pair.change(pair.a, Write(make_element_key(collection, b"x"), Value(b"")))
     pair.change(pair.a, Touch(collection, expires_ms))

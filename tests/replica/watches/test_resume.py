@@ -10,7 +10,7 @@ from kvgossip.replica.writes.operations import DropCollection, Increment, Touch
 from tests.replica.gc.fast_gc import fast_gc_node, is_collected, three_node_cluster
 from tests.replica.history.recorded import HOUR_MS, apply
 from tests.replica.manual_replica import kv, mv, run
-from tests.replica.watches.watch_client import ALL, MV, WatchClient
+from tests.replica.watches.watch_client import ALL, MV, resume, take_token
 
 pytestmark = pytest.mark.slow
 
@@ -18,21 +18,6 @@ SET = make_collection_key(Kind.SET, b"s")
 MEMBER = make_element_key(SET, b"a")
 MEMBERS = WatchTarget((Key(element_bounds(SET)[0]),), collection=SET)
 RESET = [RESET_TOMBSTONES_COLLECTED]
-
-
-def take_token(node, target=ALL):
-    client = WatchClient(node, target)
-    client.read()
-    node.replica.end_watch(client.watch)
-    return client.token
-
-
-def resume(node, token, target=ALL):
-    """Return the reasons for resets, and the names of the delivered keys."""
-    client = WatchClient(node, target, token)
-    delivered = client.read()
-    assert client.is_caught_up
-    return client.resets, delivered
 
 
 def delete(node, key):

@@ -5,13 +5,7 @@ from kvgossip.replica.watches import shared_reads
 from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.operations import Touch, Write
 from tests.replica.manual_replica import ManualReplica, kv, run
-from tests.replica.watches.watch_client import ALL, WatchClient
-
-
-def caught_up_client(node, target=ALL):
-    client = WatchClient(node, target)
-    client.read()
-    return client
+from tests.replica.watches.watch_client import caught_up_client
 
 
 def retained_count(node):

@@ -10,8 +10,8 @@ from kvgossip.replica.writes.datatypes import ttl_writes
 from kvgossip.replica.writes.operations import DropCollection, Touch
 from tests.replica.history.recorded import HOUR_MS, apply
 from tests.replica.manual_replica import run
-from tests.replica.membership.test_members import cluster
-from tests.replica.watches.test_resume import resume, take_token
+from tests.replica.membership.clusters import settled_cluster
+from tests.replica.watches.watch_client import resume, take_token
 
 SET = make_collection_key(Kind.SET, b"s")
 ONE_SET = WatchTarget((Key(element_bounds(SET)[0]),), collection=SET)
@@ -23,7 +23,9 @@ ALL_SETS = WatchTarget((Key(bytes([Kind.SET])),), spans_collections=True)
 def test_a_delete_that_ties_with_a_ttl_is_reported_once(
     target: WatchTarget, does_ttl_win: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    nodes = sorted(cluster(2), key=lambda node: node.replica.group_commit.writer.id, reverse=not does_ttl_win)
+    nodes = sorted(
+        settled_cluster(2), key=lambda node: node.replica.group_commit.writer.id, reverse=not does_ttl_win
+    )
     deleting, watched = nodes
     deleting.write(make_element_key(SET, b"a"), b"")
     apply(deleting, Touch(SET, deleting.now.wall_ms + HOUR_MS))
@@ -46,7 +48,7 @@ def test_a_delete_that_ties_with_a_ttl_is_reported_once(
 @pytest.mark.parametrize("ttl_ms", [0, 2 * HOUR_MS], ids=["removed", "renewed"])
 def test_a_delete_never_ties_with_a_ttl(target: WatchTarget, is_deleter_first: bool, ttl_ms: int) -> None:
     nodes = sorted(
-        cluster(2), key=lambda node: node.replica.group_commit.writer.id, reverse=not is_deleter_first
+        settled_cluster(2), key=lambda node: node.replica.group_commit.writer.id, reverse=not is_deleter_first
     )
     deleting, watched = nodes
     deleting.write(make_element_key(SET, b"a"), b"")

@@ -52,3 +52,29 @@ class WatchClient:
 
 
 MV = WatchTarget((Key(b"\2"),))
+
+
+def caught_up_client(node, target=ALL):
+    client = WatchClient(node, target)
+    client.read()
+    return client
+
+
+def take_token(node, target=ALL):
+    client = WatchClient(node, target)
+    client.read()
+    node.replica.end_watch(client.watch)
+    return client.token
+
+
+def resume(node, token, target=ALL):
+    """Return the reasons for resets, and the names of the delivered keys."""
+    client = WatchClient(node, target, token)
+    delivered = client.read()
+    assert client.is_caught_up
+    return client.resets, delivered
+
+
+def take_changes(client):
+    steps = iter(lambda: client.watch.take(client.node.now), None)
+    return [change for step in steps for change in step.changes]

@@ -9,8 +9,8 @@ from kvgossip.model.ids import Key
 from kvgossip.replica.interface.effects import Commit, Done
 from kvgossip.replica.interface.results import Rejected, RejectReason, Ticket, WriteOutcomes, Written
 from kvgossip.replica.writes.operations import Condition, Write
+from tests.replica.corrupting_store import CorruptingStore
 from tests.replica.manual_replica import ManualReplica, kv, mv
-from tests.replica.test_corrupt_rows import CorruptingStore
 
 
 class UndecodableStore(CorruptingStore):

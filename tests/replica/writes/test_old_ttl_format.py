@@ -1,33 +1,14 @@
 """Stored rows without a TTL history still replicate, merge, expire, renew and are garbage-collected."""
 
-from dataclasses import replace
-
 import pytest
 
 from kvgossip.model.crdt.entry import has_ttl_history
-from kvgossip.model.crdt.expiry import Expiry
-from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.replica.writes.operations import Increment, Touch
-from tests.replica.writes.test_ttl_conflicts import COUNTER, GC_MS, LONG_MS, MAP, Pair, X
+from tests.replica.writes.ttl_pair import COUNTER, GC_MS, LONG_MS, MAP, TtlPair, X, stage_in_old_format
 
 TTL_MS = 8_000
 
 pytestmark = pytest.mark.parametrize(("owner", "key"), [(COUNTER, COUNTER), (MAP, X)], ids=["counter", "map"])
-
-
-def stage_in_old_format(replica, owner):
-    """Replace the row of a counter, set or map with one in which past expiries are permanent deletes."""
-    group_commit = replica.group_commit
-    _, row = group_commit.find_entry(owner, {})
-    ttl = row.expiry
-    old = replace(
-        row, expiry=Expiry(ttl.dot, ttl.timestamp, ttl.at_ms, permanent_cutoff=ttl.previously_emptied_at)
-    )
-    assert not has_ttl_history(old)
-    summary = group_commit.summary_of(owner, row, group_commit.digest_of(owner, encode_entry(row)))
-    group_commit.stage_entry(
-        owner, old, encode_entry(old), replaced=summary, source=None, is_local_write=True
-    )
 
 
 def add_in_old_format(pair, node, increment, owner, ttl_ms):
@@ -39,7 +20,7 @@ def add_in_old_format(pair, node, increment, owner, ttl_ms):
 
 def pair_with_old_row(owner, key):
     """Return a pair in which ``key`` is 5 for ``TTL_MS``. Node B has received the row from node A."""
-    pair = Pair()
+    pair = TtlPair()
     add_in_old_format(pair, pair.a, Increment(key, 5), owner, TTL_MS)
     assert pair.healed(key) == ["5"]
     assert not has_ttl_history(pair.b.replica.rows.get(owner))

@@ -14,8 +14,7 @@ from kvgossip.replica.writes.operations import Condition, Increment, Touch, Writ
 from kvgossip.replica.writes.staging_area import PREFETCH_ROWS
 from kvgossip.wire.messages import InlineEntry, RumorPush
 from tests.replica.manual_replica import WALL_MS, ManualReplica, as_release_0_1_0, kv, run
-from tests.replica.watches.test_renewals import take_changes
-from tests.replica.watches.watch_client import WatchClient
+from tests.replica.watches.watch_client import WatchClient, take_changes
 
 KEY, STAMP, EXPIRES_MS = kv("a"), timestamp_at(WALL_MS), WALL_MS + 60_000
 PUT = LwwRegister(Dot(7, 1), STAMP, Value(b"text"))

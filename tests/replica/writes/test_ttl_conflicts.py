@@ -4,54 +4,22 @@ import pytest
 
 from kvgossip.model.crdt.entry import has_ttl_history
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Kind, element_bounds, make_collection_key, make_element_key
+from kvgossip.model.ids import element_bounds
 from kvgossip.model.tokens.watch_token import decode_token, encode_token
 from kvgossip.replica.watches.resume import RESET_EXPIRY_UNDONE
 from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.operations import Increment, Touch, Write
 from tests.replica.manual_replica import SECRET, kv
+from tests.replica.writes.ttl_pair import COUNTER, GC_MS, LONG_MS, MAP, SHORT_MS, TtlPair, X, Y, Z
 from tests.simulation.datatypes.cluster import DOWN_MS, ThreeNodeCluster
 from tests.suites import cases
 
-COUNTER = kv("counter")
-MAP = make_collection_key(Kind.MAP, b"map")
-X, Y, Z = (make_element_key(MAP, name) for name in (b"x", b"y", b"z"))
 FIELDS, _ = element_bounds(MAP)
-SHORT_MS, LONG_MS = 4_000, 999_000
-GC_MS = 90_000
-
-
-class Pair(ThreeNodeCluster):
-    def __init__(self, skew_ms=0):
-        super().__init__(1, skews_ms=(0, skew_ms))
-        self.a, self.b = self.nodes
-
-    def cut(self):
-        self.heal()
-        self.isolated = frozenset([self.b])
-
-    def add(self, node, key, amount=1, *, ttl_ms=None):
-        """Increment, and then set the TTL of the counter or map. A ``ttl_ms`` of 0 clears it."""
-        self.change(node, Increment(key, amount))
-        if ttl_ms is not None:
-            expires_ms = self.wall_ms(node) + ttl_ms if ttl_ms else 0
-            self.change(node, Touch(COUNTER if key == COUNTER else MAP, expires_ms))
-        self.advance(10)
-
-    def healed(self, *keys):
-        self.heal()
-        return [self.read_text(self.b, key) for key in keys]
-
-    def steps(self, watch):
-        return list(iter(lambda: watch.take(self.now(self.b)), None))
-
-    def watch(self, target, token=None):
-        return self.b.replica.watch(target, lambda: None, token=token, reset_reason="", now=self.now(self.b))
 
 
 def missed_renewal(first=X, second=Y, ttl_ms=LONG_MS):
     """Return a pair in which node A has renewed the TTL, and node B has seen the old one run out."""
-    pair = Pair()
+    pair = TtlPair()
     pair.add(pair.b, first, 100, ttl_ms=SHORT_MS)
     pair.cut()
     pair.add(pair.a, second, 10, ttl_ms=ttl_ms)
@@ -78,7 +46,7 @@ def test_renewal_keeps_the_increments_that_expired_on_another_node(key):
 
 
 def test_expired_total_stays_gone_after_the_expiry_row_is_collected():
-    pair = Pair()
+    pair = TtlPair()
     pair.add(pair.a, X, 100, ttl_ms=SHORT_MS)
     pair.advance(SHORT_MS)
     pair.add(pair.a, X)
@@ -88,7 +56,7 @@ def test_expired_total_stays_gone_after_the_expiry_row_is_collected():
 
 
 def test_ttl_set_after_an_unseen_expiry_revives_nothing_and_watches_are_told():
-    pair = Pair()
+    pair = TtlPair()
     pair.add(pair.a, X)
     pair.cut()
     pair.add(pair.a, Y, ttl_ms=SHORT_MS)
@@ -112,7 +80,7 @@ def test_renewal_does_not_revive_what_was_deleted_after_it_expired():
 
 
 def test_deleting_a_map_with_a_ttl_resets_its_counters():
-    pair = Pair()
+    pair = TtlPair()
     pair.add(pair.a, X, 50, ttl_ms=LONG_MS)
     pair.cut()
     pair.delete_range(pair.b, FIELDS)
@@ -122,7 +90,7 @@ def test_deleting_a_map_with_a_ttl_resets_its_counters():
 
 
 def test_counter_recreated_after_a_delete_does_not_get_the_old_ttl_from_another_node():
-    pair = Pair()
+    pair = TtlPair()
     pair.change(pair.a, Write(COUNTER, Value(b"100", "", pair.wall_ms(pair.a) + 2 * SHORT_MS)))
     pair.cut()
     pair.change(pair.a, Write(COUNTER, None))
@@ -133,7 +101,7 @@ def test_counter_recreated_after_a_delete_does_not_get_the_old_ttl_from_another_
 
 
 def test_ttl_of_a_put_also_ends_concurrent_increments():
-    pair = Pair()
+    pair = TtlPair()
     pair.cut()
     pair.add(pair.a, COUNTER)
     pair.change(pair.b, Write(COUNTER, Value(b"10", "", pair.wall_ms(pair.b) + SHORT_MS)))
@@ -147,7 +115,7 @@ def test_ttl_of_a_put_also_ends_concurrent_increments():
 @pytest.mark.slow
 @pytest.mark.parametrize("key", [COUNTER, X])
 def test_windows_end_on_time_although_another_clock_is_ahead(key):
-    pair, window_count = Pair(skew_ms=250), 0
+    pair, window_count = TtlPair(skew_ms=250), 0
     for _ in range(120):
         pair.change(pair.b, Write(kv("unrelated"), Value(b"x")))
         pair.advance(90)
@@ -171,7 +139,7 @@ def test_watch_resends_elements_whose_expiry_was_undone(resumes):
 
 
 def test_watch_reports_a_counter_that_a_touch_has_revived():
-    pair = Pair()
+    pair = TtlPair()
     pair.add(pair.a, COUNTER, ttl_ms=SHORT_MS)
     pair.cut()
     pair.change(pair.a, Touch(COUNTER, 0))
@@ -185,7 +153,7 @@ def test_watch_reports_a_counter_that_a_touch_has_revived():
 @pytest.mark.slow
 @pytest.mark.parametrize("is_set_on_forgotten_node", [False, True])
 def test_cleared_ttl_of_a_forgotten_node_does_not_open_a_gap_before_a_later_ttl(is_set_on_forgotten_node):
-    pair = Pair()
+    pair = TtlPair()
     pair.add(pair.a, X, ttl_ms=2 * DOWN_MS)
     pair.isolate_and_forget(pair.b)
     pair.add(pair.a, Y, ttl_ms=0)

@@ -1,7 +1,6 @@
 """Each checker accepts valid histories and rejects invalid ones, in short scripted scenarios."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import nullcontext
 
 import pytest
 
@@ -26,7 +25,7 @@ from kvgossip.store.interface import CommitBatch
 from kvgossip.wire.codec import encode
 from kvgossip.wire.messages import RumorId, RumorIds
 from tests.replica.membership.swim.tables import member
-from tests.sim.scripted_history import KV, MV, ScriptedHistory, clock, dot, kv, mv, seen
+from tests.sim.scripted_history import KV, MV, ScriptedHistory, clock, dot, expect_violation, kv, mv, seen
 from tests.simulation.checkers.bootstrap import WholeBeforeServing
 from tests.simulation.checkers.convergence import AvailableAlone, Convergence
 from tests.simulation.checkers.deletes import NoResurrection
@@ -41,19 +40,12 @@ from tests.simulation.checkers.node_clock import NodeClockIsHonest
 from tests.simulation.checkers.sessions import MonotonicReads, ReadYourWrites, WatchersSeeAll
 from tests.simulation.checkers.writes import NoUnseenLoss, PreconditionsHold, WritesSupersede
 from tests.simulation.checkers.wrong_clocks_are_corrected import WrongClocksAreCorrected
-from tests.simulation.world.checker import ClockSample, NodeState, SessionRead, Violation, WatchedEntry
+from tests.simulation.world.checker import ClockSample, NodeState, SessionRead, WatchedEntry
 from tests.simulation.world.frames import FrameContents, read_frame
 from tests.simulation.world.history import ClientWrite
 from tests.simulation.world.oracle.disk_view import CLOCK_RECORD, CORRECTION_RECORD
 
 A1, A2, A3, B1, B2 = dot(1, 1), dot(1, 2), dot(1, 3), dot(2, 1), dot(2, 2)
-
-
-@contextmanager
-def expect_violation(invariant: str) -> Iterator[None]:
-    with pytest.raises(Violation) as caught:
-        yield
-    assert caught.value.invariant == invariant
 
 
 # -- Convergence

@@ -1,7 +1,6 @@
 """Tests which acknowledged writes may be lost when an operator replaces a disk."""
 
-from tests.sim.checkers.test_checkers import expect_violation
-from tests.sim.scripted_history import KV, ScriptedHistory, dot, kv
+from tests.sim.scripted_history import KV, ScriptedHistory, dot, expect_violation, kv
 from tests.simulation.checkers.durability import AckedWritesSurvive
 from tests.simulation.world.history import WriteOutcome
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.sim.faults.test_scenarios import KV, MV, World
+from tests.sim.faults.scripted_world import World
+from tests.sim.scripted_history import KV, MV
 
 pytestmark = pytest.mark.slow
 

@@ -37,7 +37,7 @@ from kvgossip.tools.remote.batches import BatchOperation, send_batch
 from kvgossip.tools.remote.client import Client
 from tests.api.server import RunningServer, disk_node, serving
 from tests.node_fixtures import server_per_test
-from tests.store.test_backup_format import ABOUT, GOLDEN, ONE, make_backup
+from tests.store.backups import ABOUT, GOLDEN, ONE, make_backup
 from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
 

@@ -13,7 +13,7 @@ from kvgossip.replica.interface.status import ReadQuorumReport, WriteAckReport
 from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from kvgossip.replica.replica import Replica
 from kvgossip.wire import codec, messages
-from tests.replica.bootstrap.snapshots.test_transfer import Copy, Tamper
+from tests.replica.bootstrap.snapshots.tampered_copy import Copy, Tamper
 from tests.replica.manual_replica import kv
 from tests.simulation.checkers.bootstrap import WholeBeforeServing
 from tests.simulation.checkers.durability import DurableBeforeSeen
