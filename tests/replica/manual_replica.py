@@ -1,22 +1,24 @@
 """A test harness that drives replicas manually: the test controls the disk, network and clock."""
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 from random import Random
 from typing import Any
 
 from kvgossip.config import FEATURES, Tuning
+from kvgossip.errors import StoreError
+from kvgossip.lab.sim.driver import Driver
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Address, Key, Kind, StartNumber, make_key
-from kvgossip.replica.interface.effects import Arrived, Commit, Done, Event, Notify, Now, Replicated, Send
+from kvgossip.replica.interface.effects import Arrived, Done, Event, Notify, Now, Replicated, Send
 from kvgossip.replica.interface.results import Result, Ticket, WriteOutcomes, Written
 from kvgossip.replica.membership.swim.member_table import MemberTable
 from kvgossip.replica.replica import NodeProfile, Replica
 from kvgossip.replica.writes.committed_rows import RowError
 from kvgossip.replica.writes.metadata import META_CLOCK, read_clock
-from kvgossip.replica.writes.operations import Write
+from kvgossip.replica.writes.operations import Change, Write
 from kvgossip.store.interface import CommitBatch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec, messages
@@ -34,7 +36,7 @@ def mv(name: str) -> Key:
     return make_key(Kind.MV, name.encode())
 
 
-class ManualReplica:
+class ManualReplica(Driver):
     """One replica with an in-memory store, and the effects that have not been performed yet."""
 
     def __init__(
@@ -106,24 +108,30 @@ class ManualReplica:
     def now(self) -> Now:
         return Now(self.ms, self.wall_ms + self.ms)
 
-    def pump(self) -> None:
-        """Move the replica's new effects into ``commits``, ``sends``, ``results`` and ``events``."""
-        for effect in self.replica.take_effects():
-            match effect:
-                case Commit(batch):
-                    self.commits.append(batch)
-                case Done(ticket, WriteOutcomes((result,))) if ticket in self._single_write_tickets:
-                    self.results[ticket] = result
-                case Done(ticket, result):
-                    self.results[ticket] = result
-                case Send():
-                    self.sends.append(effect)
-                case Notify(Event() as event):
-                    self.events.append(event)
-                case Notify(Arrived() as arrived):
-                    self.arrivals.append(arrived)
-                case Notify(Replicated(lags_ms)):
-                    self.lags_ms += lags_ms
+    pump = Driver.perform_effects
+    """Move the replica's new effects into ``commits``, ``sends``, ``results`` and ``events``."""
+
+    def send(self, send: Send) -> None:
+        self.sends.append(send)
+
+    def begin_commit(self, batch: CommitBatch) -> None:
+        self.commits.append(batch)
+
+    def finish(self, done: Done) -> None:
+        match done:
+            case Done(ticket, WriteOutcomes((result,))) if ticket in self._single_write_tickets:
+                self.results[ticket] = result
+            case Done(ticket, result):
+                self.results[ticket] = result
+
+    def notify(self, notify: Notify) -> None:
+        match notify:
+            case Notify(Event() as event):
+                self.events.append(event)
+            case Notify(Arrived() as arrived):
+                self.arrivals.append(arrived)
+            case Notify(Replicated(lags_ms)):
+                self.lags_ms += lags_ms
 
     def commit(self) -> None:
         """Perform commits until none is pending."""
@@ -135,24 +143,42 @@ class ManualReplica:
             self.replica.handle_committed(batch, self.now)
             self.pump()
 
+    def fail_commit(self, error: StoreError) -> None:
+        self.replica.handle_commit_failed(self.commits.pop(0), error, self.now)
+        self.pump()
+
     def put(self, key: Key, body: bytes, **kwargs: object) -> Ticket:
         return self.begin(Write(key, Value(body), **kwargs))  # type: ignore[arg-type]
 
     def delete(self, key: Key, **kwargs: object) -> Ticket:
         return self.begin(Write(key, None, **kwargs))  # type: ignore[arg-type]
 
-    def begin(self, write: Write) -> Ticket:
-        """Submit a write without committing it."""
-        ticket = self.replica.write([write], self.now)
+    def begin(self, change: Change) -> Ticket:
+        """Submit a change without committing it."""
+        ticket = self.replica.write([change], self.now)
         self._single_write_tickets.add(ticket)
         self.pump()
         return ticket
 
+    def submit(self, changes: Sequence[Change]) -> Ticket:
+        """Submit the changes as one request, without committing them."""
+        ticket = self.replica.write(changes, self.now)
+        self.pump()
+        return ticket
+
+    def apply(self, change: Change) -> Result | RowError:
+        ticket = self.begin(change)
+        self.commit()
+        return self.results[ticket]
+
+    def apply_all(self, changes: Sequence[Change]) -> tuple[Result | RowError, ...]:
+        ticket = self.submit(changes)
+        self.commit()
+        return self.results[ticket].per_change
+
     def write(self, key: Key, body: bytes | None, **kwargs: object) -> Written:
         """PUT ``body``, or DELETE if it is None, and commit."""
-        ticket = self.delete(key, **kwargs) if body is None else self.put(key, body, **kwargs)
-        self.commit()
-        result = self.results[ticket]
+        result = self.apply(Write(key, None if body is None else Value(body), **kwargs))  # type: ignore[arg-type]
         assert isinstance(result, Written), result
         return result
 
@@ -162,6 +188,30 @@ class ManualReplica:
     def receive_bytes(self, sender: ManualReplica, data: bytes) -> None:
         self.replica.receive(sender.address, data, self.now)
         self.pump()
+
+    def deliver_to(self, receiver: ManualReplica) -> None:
+        """Deliver the pending frames for ``receiver``, and lose the others."""
+        sends, self.sends = self.sends, []
+        for send in sends:
+            if send.to == receiver.address:
+                receiver.receive_bytes(self, send.data)
+
+    def leave(self, **options: bool) -> Ticket:
+        ticket = self.replica.leave(self.now, **options)
+        self.pump()
+        return ticket
+
+    def request_anti_entropy(self) -> None:
+        self.replica.request_anti_entropy(self.now)
+        self.pump()
+
+    def announce(self, **changes: object) -> None:
+        """Change fields of this node's own member record."""
+        table = table_of(self)
+        table.set_local_member(replace(table.local_member, **changes))
+
+    def event_names(self, prefix: str = "") -> list[str]:
+        return [event.name for event in self.events if event.name.startswith(prefix)]
 
     def meet(self, other: ManualReplica) -> None:
         """Complete the Hello handshake in both directions."""
@@ -238,6 +288,21 @@ class ManualReplica:
         )
 
 
+def new_nodes(count: int, **options: Any) -> list[ManualReplica]:
+    """Return n1, n2 and so on. By default, n1 is the seed of the others, and their start numbers differ."""
+    return [
+        ManualReplica(f"n{number}", **{"seeds": ["n1"] * (number > 1), "start": number, **options})
+        for number in range(1, count + 1)
+    ]
+
+
+def start_cluster(count: int, ms: int = 3_000, **options: Any) -> list[ManualReplica]:
+    """Return ``new_nodes`` that have run together for ``ms``."""
+    nodes = new_nodes(count, **options)
+    run(nodes, ms)
+    return nodes
+
+
 def run(
     nodes: list[ManualReplica],
     ms: int,
@@ -290,8 +355,8 @@ def roots(nodes: list[ManualReplica]) -> Roots:
     return Roots((node.address, node.replica) for node in nodes)
 
 
-def with_tuning(**changes: int) -> Tuning:
-    return replace(Tuning(), **changes)  # type: ignore[arg-type]
+def with_tuning(**changes: Any) -> Tuning:
+    return Tuning(**changes)
 
 
 def is_ready(node: ManualReplica) -> bool:
@@ -307,20 +372,14 @@ def run_until(condition: Callable[[], bool], nodes: list[ManualReplica], ms_max:
     raise AssertionError(f"not within {ms_max} ms")
 
 
-def is_a(*kinds):
+def is_a(*kinds: Any) -> Callable[[Send], bool]:
+    """Return a filter for ``run`` that matches these types of message."""
     return lambda send: isinstance(codec.decode(send.data), kinds)
 
 
-def is_gossip(send: Send) -> bool:
-    return isinstance(codec.decode(send.data), messages.RumorPush)
-
-
-def is_exchange_open(send: Send) -> bool:
-    return isinstance(codec.decode(send.data), messages.ExchangeOpen)
-
-
-def carries_data(send: Send) -> bool:
-    return isinstance(codec.decode(send.data), messages.RumorPush | messages.ExchangeOpen)
+is_gossip = is_a(messages.RumorPush)
+is_exchange_open = is_a(messages.ExchangeOpen)
+carries_data = is_a(messages.RumorPush, messages.ExchangeOpen)
 
 
 def counter_values(nodes: list[ManualReplica], name: str) -> list[int]:
@@ -347,12 +406,9 @@ def inline_entry(node: ManualReplica, key: bytes) -> messages.InlineEntry:
 
 
 def write_keys(node: ManualReplica, keys: Iterable[Key], body: bytes | None) -> None:
-    node.replica.write([Write(key, None if body is None else Value(body)) for key in keys], node.now)
-    node.pump()
-    node.commit()
+    node.apply_all([Write(key, None if body is None else Value(body)) for key in keys])
 
 
-def commit_each(node, changes):
+def commit_each(node: ManualReplica, changes: Iterable[Change]) -> None:
     for change in changes:
-        node.begin(change)
-        node.commit()
+        node.apply(change)

@@ -7,10 +7,10 @@ faults, and advances the time when nothing is in transit.
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from random import Random
 
-from kvgossip.config import RumorTargets, Tuning
+from kvgossip.config import Tuning
 from kvgossip.errors import EncodingError, RemoteError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Timestamp, timestamp_at
@@ -20,7 +20,7 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import bytes_digest, entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry, encode_clock, encode_entry
-from kvgossip.model.ids import Address, Key, Kind, ReplicaId, make_key
+from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.replica.flow_control.repair_limits import PeerLink
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.replica.repair.initiator import Exchange, ExchangePhase
@@ -30,6 +30,7 @@ from kvgossip.store.interface import CommitBatch, RowChange
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec, messages
 from tests.convergence import differing_keys, key_label
+from tests.replica.manual_replica import kv
 
 SEED = 42
 HashKey = Callable[[Key], int]
@@ -378,18 +379,6 @@ def assert_converged(a: ExchangePeer, b: ExchangePeer) -> None:
         )
         raise AssertionError(differing_keys(held))
     assert a.store.tree.root == b.store.tree.root
-
-
-def kv(name: str) -> Key:
-    return make_key(Kind.KV, name.encode())
-
-
-def mv(name: str) -> Key:
-    return make_key(Kind.MV, name.encode())
-
-
-def with_tuning(**changes: int | RumorTargets) -> Tuning:
-    return replace(Tuning(), **changes)  # type: ignore[arg-type, unused-ignore]
 
 
 def _offered(source: ExchangePeer, offer: messages.Offer) -> bytes | None:

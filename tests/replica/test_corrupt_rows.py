@@ -36,12 +36,11 @@ def test_transient_read_failure_during_gc_is_not_reported_as_corruption() -> Non
     store = CorruptingStore()
     node = ManualReplica("n1", store=store)
     store.keys_to_corrupt, store.error = {kv("a")}, ReadFailedError
-    node.begin(Write(kv("a"), Value(b"1", "", node.now.wall_ms + 1_000)))
-    node.commit()
+    node.apply(Write(kv("a"), Value(b"1", "", node.now.wall_ms + 1_000)))
     for _ in range(20):
         node.advance(600_000)
         node.commit()
-    assert "read-failed" in [event.name for event in node.events]
+    assert "read-failed" in node.event_names()
     assert logged_corruptions(node) == []
 
 

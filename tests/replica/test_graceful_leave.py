@@ -5,24 +5,17 @@ import pytest
 from kvgossip.replica.graceful_leave import GRACE_MS, LEAVE_TIMEOUT_MS, SILENT_PEER_MS
 from kvgossip.replica.interface.results import LeaveResult
 from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import ManualReplica, kv, run
-
-
-def state_of(name: str, seen_by: ManualReplica) -> str:
-    members = seen_by.replica.members(seen_by.now)
-    return next(status.state for status in members if status.member.name == name)
+from tests.replica.manual_replica import ManualReplica, kv, run, start_cluster, states
 
 
 def pair() -> tuple[ManualReplica, ManualReplica]:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
-    run([n1, n2], 3_000)
-    assert state_of("n2", n1) == state_of("n1", n2) == "alive"
+    n1, n2 = start_cluster(2, start=1)
+    assert states(n1)["n2"] == states(n2)["n1"] == "alive"
     return n1, n2
 
 
 def leave(node: ManualReplica, others: list[ManualReplica], *, within_ms: int) -> LeaveResult:
-    ticket = node.replica.leave(node.now)
-    node.pump()
+    ticket = node.leave()
     for _ in range(within_ms):
         if ticket in node.results:
             break
@@ -41,7 +34,7 @@ def test_leaving_node_hands_over_its_writes_before_announcing() -> None:
     assert result == LeaveResult(notified_count=1, unreplicated_count=0)
     run([n1, n2], 2)
     assert n1.bodies(kv("k49")) == [b"v"]
-    assert state_of("n2", n1) == "left"
+    assert states(n1)["n2"] == "left"
 
 
 def test_single_node_leaves_immediately() -> None:
@@ -60,16 +53,6 @@ def test_node_with_silent_peers_leaves_after_the_timeout() -> None:
     assert n2.results[ticket] == LeaveResult(notified_count=1, unreplicated_count=1)
 
 
-def three_nodes() -> tuple[ManualReplica, ManualReplica, ManualReplica]:
-    nodes = (
-        ManualReplica("n1"),
-        ManualReplica("n2", seeds=["n1"], start=2),
-        ManualReplica("n3", seeds=["n1"], start=3),
-    )
-    run([*nodes], 3_000)
-    return nodes
-
-
 def write_orders(node: ManualReplica) -> None:
     for number in range(20):
         node.write(kv(f"order/{number}"), b"v")
@@ -77,8 +60,7 @@ def write_orders(node: ManualReplica) -> None:
 
 def start_leaving(*nodes: ManualReplica) -> None:
     for node in nodes:
-        node.replica.leave(node.now)
-        node.pump()
+        node.leave()
 
 
 def unreplicated_count(node: ManualReplica) -> int | None:
@@ -87,9 +69,9 @@ def unreplicated_count(node: ManualReplica) -> int | None:
 
 
 def test_leaving_node_waits_until_every_live_peer_has_its_writes() -> None:
-    n1, n2, n3 = three_nodes()
+    n1, n2, n3 = start_cluster(3)
     write_orders(n1)
-    start_leaving(n1)
+    n1.leave()
     run([n1, n2, n3], 300, drops=lambda send: send.to == n3.address)
     assert n2.store.tree.root.row_count == 20
     assert unreplicated_count(n1) is None
@@ -99,13 +81,13 @@ def test_leaving_node_waits_until_every_live_peer_has_its_writes() -> None:
 
 
 def test_silent_third_node_does_not_use_up_the_timeout() -> None:
-    n1, n2, _ = three_nodes()
+    n1, n2, _ = start_cluster(3)
     write_orders(n1)
     assert leave(n1, [n2], within_ms=SILENT_PEER_MS + 300).unreplicated_count == 0
 
 
 def test_two_leaving_nodes_wait_for_a_paused_remaining_node() -> None:
-    n1, n2, n3 = three_nodes()
+    n1, n2, n3 = start_cluster(3)
     write_orders(n2)
     run([n2, n3], 100)
     start_leaving(n2, n3)
@@ -118,7 +100,7 @@ def test_two_leaving_nodes_wait_for_a_paused_remaining_node() -> None:
 
 @pytest.mark.slow
 def test_writes_inherited_from_a_departed_node_are_handed_over_or_counted() -> None:
-    n1, n2, n3 = three_nodes()
+    n1, n2, n3 = start_cluster(3)
     n1.write(kv("old"), b"v")
     run([n1, n2, n3], 60_000)
     write_orders(n2)
@@ -136,7 +118,7 @@ def test_writes_no_longer_gossiped_are_handed_over_by_anti_entropy() -> None:
 
 
 def test_a_whole_cluster_stops_at_once_and_reports_nothing() -> None:
-    nodes = three_nodes()
+    nodes = start_cluster(3)
     write_orders(nodes[1])
     start_leaving(*nodes)
     run([*nodes], 20)
@@ -176,7 +158,7 @@ def test_a_node_that_has_never_reached_its_seed_counts_its_writes(is_rejected: b
     n2 = ManualReplica("n2", seeds=["n1"])
     run([n2], 2_000)
     write_orders(n2)
-    start_leaving(n2)
+    n2.leave()
     if is_rejected:
         n2.replica.handle_send_failed(ManualReplica("n1").address, n2.now)
         n2.pump()
@@ -200,7 +182,7 @@ def test_knowing_only_departed_members_does_not_imply_a_cluster_shutdown() -> No
 
 
 def test_exchange_of_a_departed_node_does_not_block_the_next_handover() -> None:
-    n1, n2, n3 = three_nodes()
+    n1, n2, n3 = start_cluster(3)
     n1.write(kv("old"), b"v")
     run([n1, n2, n3], 1_000)
     n1.receive(n2, messages.ExchangeOpen(7, 7, 1, 5, 1, n1.replica.horizon_state.effective.id))
@@ -215,18 +197,18 @@ def test_exchange_of_a_departed_node_does_not_block_the_next_handover() -> None:
 def test_a_crash_is_not_a_leave() -> None:
     n1, _ = pair()
     run([n1], 10_000)
-    assert state_of("n2", n1) == "down"
+    assert states(n1)["n2"] == "down"
 
 
 def test_a_node_that_comes_back_after_a_leave_is_alive_at_once() -> None:
     n1, n2 = pair()
     leave(n2, [n1], within_ms=100)
     run([n1, n2], 2)
-    assert state_of("n2", n1) == "left"
+    assert states(n1)["n2"] == "left"
     restarted = n2.crash_and_restart(start=2)
     run([n1, restarted], 100)
-    assert state_of("n2", n1) == "alive"
-    assert state_of("n1", restarted) == "alive"
+    assert states(n1)["n2"] == "alive"
+    assert states(restarted)["n1"] == "alive"
 
 
 def test_the_backlog_lasts_until_an_exchange_shows_that_a_peer_holds_the_writes() -> None:

@@ -7,7 +7,15 @@ from kvgossip.replica.bootstrap.phases import META_RESTORED
 from kvgossip.replica.membership.local_cluster import META_CLUSTER
 from kvgossip.runtime.backup import EXCLUDED_META_KEYS
 from kvgossip.store.memory import MemoryStore
-from tests.replica.manual_replica import WALL_MS, ManualReplica, is_ready, kv, run, run_until, with_tuning
+from tests.replica.manual_replica import (
+    WALL_MS,
+    ManualReplica,
+    is_ready,
+    kv,
+    run_until,
+    start_cluster,
+    with_tuning,
+)
 
 SLOW = with_tuning(batch_rows_max=4, exchange_requests_max=1)
 """Slows a bootstrap down, so that a test can interrupt it."""
@@ -51,13 +59,7 @@ def logged_remedies(node):
 
 
 def catch_up_cluster(size: int, catch_up_ms_max: int = WAIT_MS_MAX) -> list[ManualReplica]:
-    tuning = with_tuning(catch_up_ms_max=catch_up_ms_max)
-    nodes = [
-        ManualReplica(f"n{n}", seeds=["n1"] if n > 1 else [], tuning=tuning, start=n)
-        for n in range(1, size + 1)
-    ]
-    run(nodes, 3_000)
-    return nodes
+    return start_cluster(size, tuning=with_tuning(catch_up_ms_max=catch_up_ms_max))
 
 
 def is_catching_up(node: ManualReplica) -> bool:

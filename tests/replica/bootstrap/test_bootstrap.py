@@ -18,9 +18,11 @@ from tests.replica.manual_replica import (
     is_ready,
     kv,
     mv,
+    new_nodes,
     roots,
     run,
     run_until,
+    start_cluster,
     with_tuning,
 )
 from tests.suites import cases
@@ -66,8 +68,7 @@ def test_restored_node_serves_after_syncing_deletes_and_peers_keep_their_digest_
 
 @pytest.mark.slow
 def test_restored_node_keeps_waiting_while_all_other_members_are_down() -> None:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
-    run([n1, n2], 3_000)
+    n1, _n2 = start_cluster(2)
     alone = ManualReplica("n3", store=restore_backup(n1.store), start=3)
     run([alone], 2_000)
     assert alone.replica.bootstrap.is_unready
@@ -80,8 +81,7 @@ def test_restored_node_keeps_waiting_while_all_other_members_are_down() -> None:
 
 def test_restored_node_keeps_waiting_while_peers_reject_it() -> None:
     """It has a different secret, so no frame gets through. The peers may know of later deletes."""
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
-    run([n1, n2], 3_000)
+    n1, _n2 = start_cluster(2)
     alone = ManualReplica("n3", store=restore_backup(n1.store), start=3)
     for _ in range(20):
         alone.replica.bootstrap.handle_rejected(alone.now.monotonic_ms)
@@ -92,8 +92,7 @@ def test_restored_node_keeps_waiting_while_peers_reject_it() -> None:
 
 
 def test_backup_without_members_waits_for_its_seeds() -> None:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
-    run([n1, n2], 3_000)
+    n1, n2 = start_cluster(2)
     store = restore_backup(n1.store, lists_members=False)
     assert not ManualReplica("n3", store=store.copy(), start=3).replica.bootstrap.is_unready, (
         "it has no peers"
@@ -393,8 +392,7 @@ def test_complete_node_is_ready_at_once_after_a_restart() -> None:
 @pytest.mark.parametrize("second_stops", [False, True])
 def test_founding_nodes_do_not_bootstrap_from_a_newcomer(second_stops: bool) -> None:
     """The newcomer announces that its cluster has data, but that data came from the founding nodes."""
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
-    run([n1, n2], 100)
+    n1, n2 = start_cluster(2, 100)
     n1.write(kv("a"), b"1")
     run([n1, n2], 100)
     n3 = ManualReplica("n3", seeds=("n1",), start=3)
@@ -425,9 +423,7 @@ def test_empty_nodes_wait_if_the_source_stalls_after_its_first_hello(
 def test_a_new_cluster_whose_rows_were_all_garbage_collected_serves_after_a_restart() -> None:
     """The two nodes with seeds were stopped before they had persisted that they are complete."""
     tuning = with_tuning(frontier_interval_ms=1_000)
-    nodes = [
-        ManualReplica(f"n{i}", seeds=("n1",) if i > 1 else (), start=i, tuning=tuning) for i in (1, 2, 3)
-    ]
+    nodes = new_nodes(3, tuning=tuning)
     run(nodes, 3_000)
     nodes[0].write(kv("a"), b"1")
     nodes[0].write(kv("a"), None)

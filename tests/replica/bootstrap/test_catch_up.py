@@ -7,19 +7,15 @@ from kvgossip.model.health import ClockStep, HealthProblem
 from kvgossip.replica.bootstrap.catch_up import CONTACT_MS, SILENCE_MS
 from kvgossip.replica.health.reporter import Vitals
 from kvgossip.replica.membership.handshake import MEMBER_MESSAGES
-from kvgossip.wire import codec, messages
+from kvgossip.wire import messages
 from tests.replica.bootstrap.scenarios import WAIT_MS_MAX, catch_up_cluster, is_catching_up
-from tests.replica.manual_replica import ManualReplica, carries_data, kv, run
+from tests.replica.manual_replica import ManualReplica, carries_data, is_a, kv, run
 
 
 def restart(node: ManualReplica) -> ManualReplica:
     restarted = node.crash_and_restart(start=100 + int(node.address[1]))
     restarted.replica.begin_catch_up(HealthProblem.CATCHING_UP, restarted.now)
     return restarted
-
-
-def outcomes(node: ManualReplica) -> list[str]:
-    return [event.name for event in node.events if event.name.startswith("catch-up-")]
 
 
 def test_a_restarted_node_catches_up_until_it_has_the_writes_that_it_missed() -> None:
@@ -34,7 +30,7 @@ def test_a_restarted_node_catches_up_until_it_has_the_writes_that_it_missed() ->
     for _ in range(1_000):
         run([n1, n2], 10)
         assert is_catching_up(n2) == bool(n2.bodies(kv("login")))
-    assert outcomes(n2) == ["catch-up-ended"]
+    assert n2.event_names("catch-up-") == ["catch-up-ended"]
 
 
 def test_writes_after_the_first_contact_do_not_prolong_the_wait() -> None:
@@ -44,7 +40,7 @@ def test_writes_after_the_first_contact_do_not_prolong_the_wait() -> None:
         n1.write(kv(f"k{number}"), b"v")
         run([n1, n2], 1)
     assert not n2.replica.group_commit.committed_clock.includes(n1.replica.group_commit.committed_clock)
-    assert outcomes(n2) == ["catch-up-ended"]
+    assert n2.event_names("catch-up-") == ["catch-up-ended"]
 
 
 @pytest.mark.parametrize(("size", "wait_ms_max"), [(1, WAIT_MS_MAX), (2, 0)])
@@ -57,7 +53,7 @@ def test_a_node_that_reaches_nobody_waits_only_for_the_first_contact() -> None:
     run([node], CONTACT_MS - 1)
     assert is_catching_up(node)
     run([node], 1)
-    assert outcomes(node) == ["catch-up-abandoned"]
+    assert node.event_names("catch-up-") == ["catch-up-abandoned"]
 
 
 def test_the_wait_has_a_limit_if_the_writes_never_arrive() -> None:
@@ -67,7 +63,7 @@ def test_the_wait_has_a_limit_if_the_writes_never_arrive() -> None:
     run([n1, n2], WAIT_MS_MAX - 1, drops=carries_data)
     assert is_catching_up(n2)
     run([n1, n2], 1, drops=carries_data)
-    assert outcomes(n2) == ["catch-up-abandoned"]
+    assert n2.event_names("catch-up-") == ["catch-up-abandoned"]
 
 
 def test_after_a_restart_of_all_nodes_the_one_with_the_newest_data_is_ready_first() -> None:
@@ -79,7 +75,7 @@ def test_after_a_restart_of_all_nodes_the_one_with_the_newest_data_is_ready_firs
     run(nodes, CONTACT_MS, drops=carries_data)
     assert [is_catching_up(node) for node in nodes] == [True, True, False]
     run(nodes, 10_000)
-    assert [outcomes(node) for node in nodes] == [["catch-up-ended"]] * 3
+    assert [node.event_names("catch-up-") for node in nodes] == [["catch-up-ended"]] * 3
 
 
 def test_nodes_that_all_lack_writes_do_not_wait_for_each_other() -> None:
@@ -112,7 +108,7 @@ def test_a_node_stops_waiting_for_a_source_that_has_failed(failure: str) -> None
     if failure == "disk":
         n1.replica.handle_vitals(Vitals(0, 0, 0, (HealthProblem.DISK_FULL,)), n1.now)
     run([n2] if failure == "crash" else [n1, n2], 30_000, drops=carries_data)
-    assert outcomes(n2) == ["catch-up-abandoned"]
+    assert n2.event_names("catch-up-") == ["catch-up-abandoned"]
 
 
 @pytest.mark.parametrize(("poll", "is_accepted"), [("earlier", False), ("latest", True)])
@@ -139,7 +135,7 @@ def test_nodes_that_were_paused_together_skip_a_member_that_both_regard_as_gone(
     for node in (n1, n2):
         node.replica.begin_catch_up(HealthProblem.PAUSED, node.now)
     run([n1, n2], 10)
-    assert outcomes(n1) == outcomes(n2) == ["catch-up-ended"]
+    assert n1.event_names("catch-up-") == n2.event_names("catch-up-") == ["catch-up-ended"]
 
 
 def test_a_member_that_has_left_is_awaited_if_the_peer_has_seen_it_return() -> None:
@@ -149,7 +145,7 @@ def test_a_member_that_has_left_is_awaited_if_the_peer_has_seen_it_return() -> N
     run([n2, n3.crash_and_restart(start=103)], 2_000)
     for node in (n1, n2):
         node.replica.begin_catch_up(HealthProblem.PAUSED, node.now)
-    run([n1, n2], 100, drops=lambda send: isinstance(codec.decode(send.data), MEMBER_MESSAGES))
+    run([n1, n2], 100, drops=is_a(MEMBER_MESSAGES))
     assert is_catching_up(n1)
 
 

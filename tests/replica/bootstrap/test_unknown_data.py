@@ -10,7 +10,7 @@ from kvgossip.replica.interface.results import NoChange
 from kvgossip.wire import codec
 from kvgossip.wire.messages import ALIASES_MAX, ExchangeMessage, Hello
 from tests.replica.bootstrap.scenarios import COMMAND, logged_remedies, restore_backup
-from tests.replica.manual_replica import ManualReplica, kv, run, run_until
+from tests.replica.manual_replica import ManualReplica, is_a, kv, run, run_until
 from tests.simulation.world.disk import copy_without
 
 LONG_MS = 2 * SOURCE_TIMEOUT_MS
@@ -276,7 +276,7 @@ def test_a_damaged_node_does_not_wait_for_the_former_address_of_a_member(pair):
     run(nodes, DISCOVERY_MS // 4)
     for node, host, peer in ((n1, "moved1", n2), (n2, "moved2", n1)):
         move(node, host, [peer])
-        run(nodes, 2 * DISCOVERY_MS, drops=lambda send: isinstance(codec.decode(send.data), ExchangeMessage))
+        run(nodes, 2 * DISCOVERY_MS, drops=is_a(ExchangeMessage))
     assert not any(map(reports_absence, nodes))
     run_until(lambda: all(map(reports_absence, nodes)), nodes, LONG_MS)
     assert [node.bodies(kv(name)) for node in nodes for name in "ab"] == [[b"1"]] * 4
@@ -298,28 +298,23 @@ def test_a_damaged_node_can_be_declared_complete(pair):
 # -- a node that starts on a full disk
 
 
-def fail_commit(node: ManualReplica) -> None:
-    node.replica.handle_commit_failed(node.commits.pop(), StoreFullError("no space"), node.now)
-    node.pump()
-
-
 def test_a_member_that_starts_on_a_full_disk_serves_once_there_is_space(pair):
     node = restart(pair[1], commit_startup=False)
-    fail_commit(node)
+    node.fail_commit(StoreFullError("no space"))
     check_names_the_remedy(node)
     settle(node)
 
 
 def test_a_member_on_a_full_disk_can_be_told_to_serve(pair):
     node = restart(pair[1], commit_startup=False)
-    fail_commit(node)
+    node.fail_commit(StoreFullError("no space"))
     assert node.replica.bootstrap.may_skip_wait
     ticket = node.replica.declare_complete(node.now)
     node.pump()
     assert node.results[ticket] == NoChange()
     while not node.commits:
         node.advance(100)
-    fail_commit(node)
+    node.fail_commit(StoreFullError("no space"))
     assert reports_absence(node)
 
 
@@ -327,11 +322,11 @@ def test_a_node_without_members_serves_from_a_full_disk():
     node = start(1)
     node.write(kv("a"), b"1")
     node = restart(node, commit_startup=False)
-    fail_commit(node)
+    node.fail_commit(StoreFullError("no space"))
     assert reports_absence(node)
 
 
 def test_a_disk_that_fills_later_does_not_stop_reads(pair):
     pair[1].put(kv("c"), b"1")
-    fail_commit(pair[1])
+    pair[1].fail_commit(StoreFullError("no space"))
     assert reports_absence(pair[1])

@@ -15,7 +15,7 @@ from kvgossip.replica.chunks.fetcher import (
 from kvgossip.replica.flow_control.token_bucket import BandwidthLimit
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.wire.messages import Chunk, ChunkAsk, Offer
-from tests.replica.stores import kv, with_tuning
+from tests.replica.manual_replica import kv, with_tuning
 
 A, B = Address("a:1"), Address("b:1")
 SEED = 42

@@ -14,7 +14,7 @@ from kvgossip.replica.chunks.server import IDLE_MS, OFFERED_BYTES_MAX, ChunkServ
 from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.wire.messages import ChunkAsk
-from tests.replica.stores import kv, with_tuning
+from tests.replica.manual_replica import kv, with_tuning
 
 A, B = Address("a:1"), Address("b:1")
 KEY = kv("large")

@@ -22,17 +22,13 @@ TEN_YEARS_MS = 10 * 365 * 86_400_000
 FIVE_MINUTES_MS = 300_000
 
 
-def clock_events(node: ManualReplica) -> list[str]:
-    return [event.name for event in node.events if event.name.startswith("clock-")]
-
-
 def test_clock_ten_years_ahead_of_three_peers_is_corrected_and_logged() -> None:
     skewed = ManualReplica("n0", wall_ms=WALL_MS + TEN_YEARS_MS)
     before = skewed.write(kv("a"), b"from the future")
     others = [ManualReplica(f"n{i}", seeds=["n0"]) for i in (1, 2, 3)]
     run([skewed, *others], 10_000)
     assert abs(skewed.replica.status().clock_correction_ms + TEN_YEARS_MS) < 1_000
-    assert any(event.name == "clock-wrong" for event in skewed.events)
+    assert "clock-wrong" in skewed.event_names()
     assert all(other.replica.status().clock_correction_ms == 0 for other in others)
     after = skewed.write(kv("b"), b"now")
     assert timestamp_ms(after.timestamp) < WALL_MS + 60_000, "the HLC from the future was reset"
@@ -63,7 +59,7 @@ def test_correction_ends_when_the_clock_is_fixed() -> None:
     skewed.wall_ms = WALL_MS  # an operator fixes the clock
     run([skewed, *others], 5_000)
     assert skewed.replica.status().clock_correction_ms == 0
-    assert clock_events(skewed) == ["clock-wrong", "clock-right"]
+    assert skewed.event_names("clock-") == ["clock-wrong", "clock-right"]
 
 
 @pytest.mark.parametrize("skew_ms", [-FIVE_MINUTES_MS, FIVE_MINUTES_MS], ids=["back", "ahead"])
@@ -73,8 +69,7 @@ def test_clock_jump_is_corrected_immediately(skew_ms: int) -> None:
     skewed = nodes[0]
     skewed.write(kv("old"), None)
     skewed.begin(Write(kv("old"), Value(b"session", expires_ms=skewed.now.wall_ms + 60_000)))
-    skewed.begin(Write(kv("short"), Value(b"session", expires_ms=skewed.now.wall_ms + 10)))
-    skewed.commit()
+    skewed.apply(Write(kv("short"), Value(b"session", expires_ms=skewed.now.wall_ms + 10)))
     run(nodes, 100)
     skewed.wall_ms += skew_ms
     for _ in range(100):
@@ -82,11 +77,11 @@ def test_clock_jump_is_corrected_immediately(skew_ms: int) -> None:
         assert read_value(skewed, kv("short")) is None
         assert abs(error_ms(skewed, nodes[1])) < 100
         run(nodes, 50)
-    assert clock_events(skewed) == ["clock-wrong"]
+    assert skewed.event_names("clock-") == ["clock-wrong"]
     skewed.wall_ms -= skew_ms
     assert abs(error_ms(skewed, nodes[1])) < 100
     run(nodes, 5_000)
-    assert clock_events(skewed) == ["clock-wrong", "clock-right"]
+    assert skewed.event_names("clock-") == ["clock-wrong", "clock-right"]
 
 
 def test_clock_is_trusted_immediately_after_host_suspend() -> None:
@@ -150,7 +145,7 @@ def test_expiry_is_unaffected_when_one_of_three_nodes_departs(
         assert read_value(node, kv("long")) == b"session"
         assert not try_create(node, kv("long"))
     assert abs(skewed.replica.status().clock_correction_ms + skew_ms) < 1_000
-    assert clock_events(skewed) == ["clock-wrong"]
+    assert skewed.event_names("clock-") == ["clock-wrong"]
 
 
 # -- a restart
@@ -163,7 +158,7 @@ def cluster_with_fast_clock(count: int = 3) -> list[ManualReplica]:
         for i in range(count)
     ]
     run(nodes, 5_000)
-    assert clock_events(nodes[0]) == ["clock-wrong"]
+    assert nodes[0].event_names("clock-") == ["clock-wrong"]
     return nodes
 
 
@@ -180,7 +175,7 @@ def test_one_agreeing_peer_restores_the_correction_after_a_restart() -> None:
     assert abs(error_ms(skewed, survivor)) < 100
     run([skewed, survivor], 30_000)
     assert abs(error_ms(skewed, survivor)) < 100
-    assert clock_events(skewed) == ["clock-wrong"]
+    assert skewed.event_names("clock-") == ["clock-wrong"]
 
 
 def test_clock_fixed_during_downtime_is_not_corrected() -> None:
@@ -188,7 +183,7 @@ def test_clock_fixed_during_downtime_is_not_corrected() -> None:
     repaired = skewed.crash_and_restart(start=2, wall_ms=survivor.now.wall_ms)
     run([repaired, survivor], 5_000)
     assert error_ms(repaired, survivor) == 0
-    assert clock_events(repaired) == []
+    assert repaired.event_names("clock-") == []
     assert repaired.store.get_meta(META_CORRECTION) is None
 
 
@@ -225,7 +220,7 @@ def test_correction_is_persisted_only_when_it_changes() -> None:
         skewed.wall_ms = WALL_MS + skew_ms
         run(nodes, 5_000)
     assert [round(record, -3) for record in records] == [-2 * FIVE_MINUTES_MS, 0]
-    assert clock_events(skewed) == ["clock-wrong", "clock-wrong", "clock-right"]
+    assert skewed.event_names("clock-") == ["clock-wrong", "clock-wrong", "clock-right"]
 
 
 def test_correction_is_restaged_after_a_failed_commit() -> None:
@@ -296,10 +291,10 @@ def run_with_delay(nodes: list[ManualReplica], ms: int, delay_ms: Callable[[int]
 def test_late_messages_do_not_set_the_time_back(delay_ms: Callable[[int], int], skew_ms: int) -> None:
     nodes = [ManualReplica(f"n{i}", seeds=["n0"], wall_ms=WALL_MS + skew_ms * (i == 0)) for i in range(3)]
     run(nodes, 5_000)
-    events = clock_events(nodes[0])
+    events = nodes[0].event_names("clock-")
     run_with_delay(nodes, 20_000, delay_ms)
     assert abs(error_ms(nodes[0], nodes[1])) < 500
-    assert clock_events(nodes[0]) == events
+    assert nodes[0].event_names("clock-") == events
 
 
 def test_a_fast_clock_is_corrected_although_responses_take_several_probe_intervals() -> None:

@@ -14,8 +14,8 @@ from kvgossip.replica.gossip.batch_peers import LONG_ROUTE_REDRAW_MS, REDRAW_MS,
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.replica.repair.request_window import MESSAGES_PER_WINDOW, WINDOW_BYTES_MIN
 from kvgossip.wire.messages import Fetch, Fetched, InlineEntry
+from tests.replica.manual_replica import kv
 from tests.replica.repair.in_flight_driver import SESSION, Initiator
-from tests.replica.stores import kv
 
 
 def throttled_allowance() -> Allowance:

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.ids import Key
-from tests.replica.manual_replica import ManualReplica, kv, mv, run, with_tuning
+from tests.replica.manual_replica import ManualReplica, kv, mv, start_cluster, with_tuning
 
 FAST_GC = with_tuning(
     frontier_interval_ms=1_200,
@@ -20,9 +20,7 @@ def fast_gc_node(name: str = "n1", *seeds: str, start: int = 1, **options: objec
 
 
 def three_node_cluster() -> list[ManualReplica]:
-    nodes = [fast_gc_node("n1"), fast_gc_node("n2", "n1", start=2), fast_gc_node("n3", "n1", start=3)]
-    run(nodes, 3_000)
-    return nodes
+    return start_cluster(3, tuning=FAST_GC)
 
 
 def is_collected(node: ManualReplica, key: Key) -> bool:

@@ -4,14 +4,19 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key
-from kvgossip.replica.interface.effects import Send
 from kvgossip.replica.writes.operations import Touch, Write
-from kvgossip.wire.codec import decode
-from kvgossip.wire.messages import ExchangeOpen
-from tests.replica.manual_replica import ManualReplica, kv, mv, roots, run, with_tuning
+from tests.replica.manual_replica import (
+    ManualReplica,
+    is_exchange_open,
+    kv,
+    mv,
+    roots,
+    run,
+    start_cluster,
+    with_tuning,
+)
 from tests.suites import cases
 
 GRACE_MS = 30_000
@@ -20,20 +25,10 @@ TUNING = with_tuning(
 )
 
 
-def two_node_cluster(tuning: Tuning = TUNING) -> list[ManualReplica]:
-    nodes = [ManualReplica("n1", tuning=tuning), ManualReplica("n2", seeds=("n1",), tuning=tuning, start=2)]
-    run(nodes, 2_000)
-    return nodes
-
-
 def advance_gc_horizon(nodes: list[ManualReplica]) -> None:
     nodes[0].write(kv("deleted"), None)
     run(nodes, 5_000)
     assert all(node.replica.rows.get(kv("deleted")) is None for node in nodes)
-
-
-def is_exchange_open(send: Send) -> bool:
-    return isinstance(decode(send.data), ExchangeOpen)
 
 
 def next_sweep_ms(node: ManualReplica) -> int:
@@ -45,7 +40,7 @@ def next_sweep_ms(node: ManualReplica) -> int:
 @pytest.mark.parametrize("key", [kv("a"), mv("a")], ids=["kv", "mv"])
 @cases("initiator", [0, 1], ids=["the other node opens", "the restarted node opens"], ci=1)
 def test_node_restarted_during_a_sweep_soon_removes_the_expired_values(key: Key, initiator: int) -> None:
-    nodes = two_node_cluster()
+    nodes = start_cluster(2, 2_000, tuning=TUNING)
     sweep_ms = next_sweep_ms(nodes[0])
     nodes[0].begin(Write(key, Value(b"x", "", sweep_ms - GRACE_MS - 1)))
     nodes[0].begin(Write(kv("later"), Value(b"x", "", sweep_ms + 10 * GRACE_MS)))
@@ -63,7 +58,7 @@ def test_node_restarted_during_a_sweep_soon_removes_the_expired_values(key: Key,
 
 @pytest.mark.slow
 def test_a_node_that_missed_a_sweep_does_not_wait_for_the_periodic_exchange() -> None:
-    nodes = two_node_cluster(replace(TUNING, exchange_interval_ms=600_000))
+    nodes = start_cluster(2, 2_000, tuning=replace(TUNING, exchange_interval_ms=600_000))
     sweep_ms = next_sweep_ms(nodes[0])
     nodes[0].begin(Write(kv("a"), Value(b"x", "", sweep_ms - GRACE_MS - 1)))
     advance_gc_horizon(nodes)
@@ -78,7 +73,7 @@ def test_a_node_that_missed_a_sweep_does_not_wait_for_the_periodic_exchange() ->
 @pytest.mark.slow
 @pytest.mark.parametrize("ttl_ms", [-GRACE_MS // 2, 10 * GRACE_MS], ids=["just expired", "live"])
 def test_lost_value_is_repaired_unless_a_sweep_may_have_removed_it(ttl_ms: int) -> None:
-    n1, other = nodes = two_node_cluster()
+    n1, other = nodes = start_cluster(2, 2_000, tuning=TUNING)
     sweep_ms = next_sweep_ms(n1)
     n1.begin(Write(kv("a"), Value(b"x", "", sweep_ms + ttl_ms)))
     advance_gc_horizon(nodes)
@@ -99,7 +94,7 @@ def test_an_element_that_becomes_a_tombstone_in_a_merge_is_collected_within_seco
     """A slow member still has an element of an expired set, and sends it to its peer."""
     collection = make_collection_key(Kind.SET, b"session")
     element = make_element_key(collection, b"ada")
-    n1, slow = nodes = two_node_cluster()
+    n1, slow = nodes = start_cluster(2, 2_000, tuning=TUNING)
     n1.write(element, b"")
     n1.begin(Touch(collection, n1.now.wall_ms + 500))
     run(nodes, GRACE_MS - 2_000)

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
+from kvgossip.config import Tuning
 from kvgossip.errors import CommitRefusedError, StoreError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import timestamp_at
@@ -16,7 +17,7 @@ from kvgossip.replica.interface.effects import Send
 from kvgossip.replica.repair.scheduler import BUSY_RETRY_MS
 from kvgossip.replica.writes.operations import Touch, Write
 from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, mv, run, with_tuning
+from tests.replica.manual_replica import WALL_MS, ManualReplica, is_a, kv, mv, run, start_cluster, with_tuning
 
 TUNING = with_tuning(exchange_interval_ms=3_600_000, frontier_interval_ms=2_000)
 MISSING = NodeClock().with_dots([Dot(ReplicaId(7), 1)])
@@ -24,10 +25,8 @@ HORIZON_AND_EXCHANGE = messages.GcMessage | messages.ExchangeOpen
 GOSSIP_AND_CLOCKS = messages.RumorPush | messages.ClockShare
 
 
-def cluster(count: int) -> list[ManualReplica]:
-    nodes = [ManualReplica(f"n{i}", seeds=("n1",), tuning=TUNING, start=i) for i in range(1, count + 1)]
-    run(nodes, 2_000)
-    return nodes
+def cluster(count: int, tuning: Tuning = TUNING) -> list[ManualReplica]:
+    return start_cluster(count, 2_000, seeds=["n1"], tuning=tuning)
 
 
 @pytest.mark.parametrize("is_behind", [False, True])
@@ -141,7 +140,7 @@ def holder_of_deleted(key: Key) -> tuple[ManualReplica, ManualReplica]:
     (n1,) = cluster(1)
     rumor = write_and_collect(n1, key)
     n2 = newcomer("n2", n1)
-    run([n1, n2], 1_500, drops=lambda send: isinstance(codec.decode(send.data), HORIZON_AND_EXCHANGE))
+    run([n1, n2], 1_500, drops=is_a(HORIZON_AND_EXCHANGE))
     n2.receive(n1, rumor)
     n2.commit()
     assert n2.bodies(key) == [b"v"]
@@ -205,9 +204,8 @@ def test_a_node_that_is_behind_keeps_a_tombstone_until_it_has_the_deleted_write(
     n1.replica.group_commit.stage_clock(source.replica.group_commit.committed_clock)
     n2.receive(n1, rumor_of(source, kv("k")))
     n2.commit()
-    n2.replica.request_anti_entropy(n2.now)
-    n2.pump()
-    run([n1, n2], 100, drops=lambda send: isinstance(codec.decode(send.data), GOSSIP_AND_CLOCKS))
+    n2.request_anti_entropy()
+    run([n1, n2], 100, drops=is_a(GOSSIP_AND_CLOCKS))
     n2.receive(n1, write)
     n2.commit()
     assert n2.bodies(kv("k")) == []
@@ -227,10 +225,7 @@ def test_a_later_horizon_keeps_the_applied_writes_of_one_that_never_took_effect(
 
 def quiet_pair(**tuning: int) -> list[ManualReplica]:
     """Two nodes that start neither exchanges nor GC rounds by themselves."""
-    quiet = with_tuning(exchange_interval_ms=3_600_000, frontier_interval_ms=3_600_000, **tuning)
-    nodes = [ManualReplica(f"n{i}", seeds=("n1",), tuning=quiet, start=i) for i in (1, 2)]
-    run(nodes, 2_000)
-    return nodes
+    return cluster(2, with_tuning(exchange_interval_ms=3_600_000, frontier_interval_ms=3_600_000, **tuning))
 
 
 def is_gossip(send: Send) -> bool:
@@ -298,8 +293,7 @@ def test_a_clock_is_stored_with_its_horizon_although_the_commit_of_that_has_fail
     horizon = collect_alone(n1, 2)
     run([n1, n2], 1_500, drops=is_replication)
     n2.receive(n1, messages.HorizonShare(horizon.encode()))
-    n2.replica.handle_commit_failed(n2.commits.pop(0), CommitRefusedError("once"), n2.now)
-    n2.pump()
+    n2.fail_commit(CommitRefusedError("once"))
     n2.commit = lambda: None
     run([n1, n2], 300, drops=is_gossip)
     n2.store.write(n2.commits.pop(0))
@@ -312,8 +306,7 @@ def test_a_node_catches_up_with_a_peer_that_lacks_the_horizon_and_can_no_longer_
     n1, n2 = quiet_pair()
     n2.write(kv("k"), b"v")
     n2.put(kv("other"), b"v")
-    n2.replica.handle_commit_failed(n2.commits.pop(0), StoreError("I/O error"), n2.now)
-    n2.pump()
+    n2.fail_commit(StoreError("I/O error"))
     n1.receive(n2, messages.HorizonShare(GcHorizon(5, n2.replica.group_commit.committed_clock).encode()))
     run([n1, n2], 1_000, drops=is_gossip)
     assert n1.bodies(kv("k")) == [b"v"]

@@ -9,7 +9,7 @@ from kvgossip.model.ids import ReplicaId
 from kvgossip.replica.gc import coordinator
 from kvgossip.replica.gc.tombstone_collector import LATE_ROW_DELAY_MS, STRICT_PAUSE_MS
 from kvgossip.wire.messages import ClockAsk
-from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, run, with_tuning
+from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, run, start_cluster, with_tuning
 
 INTERVAL_MS = 1_200
 TUNING = with_tuning(frontier_interval_ms=INTERVAL_MS)
@@ -17,8 +17,7 @@ TUNING = with_tuning(frontier_interval_ms=INTERVAL_MS)
 
 def two_nodes() -> list[ManualReplica]:
     """Return a cluster, with the node that leads GC rounds first."""
-    nodes = [ManualReplica(f"n{i}", seeds=("n1",), tuning=TUNING, start=i) for i in (1, 2)]
-    run(nodes, 2_000)
+    nodes = start_cluster(2, 2_000, seeds=["n1"], tuning=TUNING)
     return sorted(nodes, key=lambda node: node.replica.status().replica)
 
 

@@ -16,7 +16,7 @@ from kvgossip.replica.writes.metadata import META_UNINDEXED
 from kvgossip.replica.writes.operations import Touch, Write
 from kvgossip.store.interface import StoredRow
 from kvgossip.store.memory import MemoryStore
-from kvgossip.wire import codec, messages
+from kvgossip.wire import messages
 from kvgossip.wire.messages import HorizonShare
 from tests.replica.gc.fast_gc import EACH_KIND, FAST_GC, fast_gc_node, is_collected, three_node_cluster
 from tests.replica.manual_replica import (
@@ -24,9 +24,12 @@ from tests.replica.manual_replica import (
     WALL_MS,
     ManualReplica,
     as_release_0_1_0,
+    is_a,
+    is_exchange_open,
     kv,
     roots,
     run,
+    start_cluster,
 )
 from tests.suites import cases, slow
 
@@ -36,8 +39,7 @@ DAY_MS = 86_400_000
 def cluster_with_tombstone(*, frontier_interval_ms: int) -> tuple[list[ManualReplica], ManualReplica]:
     """Return three nodes with a tombstone, and their GC leader."""
     tuning = replace(FAST_GC, frontier_interval_ms=frontier_interval_ms)
-    nodes = [ManualReplica(f"n{i}", seeds=("n1",) * (i > 1), tuning=tuning, start=i) for i in (1, 2, 3)]
-    run(nodes, 3_000)
+    nodes = start_cluster(3, tuning=tuning)
     leader = min(nodes, key=lambda node: node.replica.status().replica)
     leader.write(kv("a"), b"1")
     leader.write(kv("a"), None)
@@ -45,8 +47,7 @@ def cluster_with_tombstone(*, frontier_interval_ms: int) -> tuple[list[ManualRep
 
 
 def write_with_ttl(node: ManualReplica, key: Key, ttl_ms: int) -> None:
-    node.begin(Write(key, Value(b"x" * 100, "", node.now.wall_ms + ttl_ms)))
-    node.commit()
+    node.apply(Write(key, Value(b"x" * 100, "", node.now.wall_ms + ttl_ms)))
 
 
 @EACH_KIND
@@ -80,8 +81,7 @@ def test_expired_value_is_swept_and_then_collected(key: Key) -> None:
 
 def test_expired_value_is_swept_while_a_member_is_down() -> None:
     n1, n2, isolated = three_node_cluster()
-    n1.begin(Write(kv("a"), Value(b"x" * 1_000, "", n1.now.wall_ms + 100)))
-    n1.commit()
+    n1.apply(Write(kv("a"), Value(b"x" * 1_000, "", n1.now.wall_ms + 100)))
     run([n1, n2], 4_000)
     for node in (n1, n2):
         entry = node.replica.rows.get(kv("a"))
@@ -116,7 +116,7 @@ def test_gc_proceeds_when_two_members_cannot_reach_each_other() -> None:
 @pytest.mark.slow
 def test_leader_reports_unresponsive_members() -> None:
     nodes, leader = cluster_with_tombstone(frontier_interval_ms=20_000)
-    run(nodes, 22_000, drops=lambda send: isinstance(codec.decode(send.data), messages.ClockTold))
+    run(nodes, 22_000, drops=is_a(messages.ClockTold))
     names = {peer.member.name for peer in leader.replica.gc_coordinator.status().blocked_by}
     assert names == {"n1", "n2", "n3"} - {leader.address.split(":")[0]}
     run(nodes, 30_000)
@@ -127,7 +127,7 @@ def test_leader_reports_unresponsive_members() -> None:
 @pytest.mark.slow
 def test_leader_restarted_after_failed_rounds_gets_responses() -> None:
     nodes, leader = cluster_with_tombstone(frontier_interval_ms=61_000)
-    run(nodes, 80_000, drops=lambda send: isinstance(codec.decode(send.data), messages.ClockTold))
+    run(nodes, 80_000, drops=is_a(messages.ClockTold))
     assert not is_collected(leader, kv("a"))
     nodes[nodes.index(leader)] = leader.crash_and_restart(start=4)
     run(nodes, 10_000)  # before another member takes over
@@ -393,8 +393,7 @@ def test_member_with_a_failed_disk_is_reported_as_blocking_gc() -> None:
     nodes = three_node_cluster()
     bad = nodes[1]
     bad.begin(Write(kv("a"), Value(b"1")))
-    bad.replica.handle_commit_failed(bad.commits.pop(0), OutcomeUnknownError("io"), bad.now)
-    bad.pump()
+    bad.fail_commit(OutcomeUnknownError("io"))
     bad.replica.handle_vitals(Vitals(0, 0, 0), bad.now)
     nodes[0].write(kv("b"), None)
     run(nodes, 10_000)
@@ -476,8 +475,7 @@ def test_expiry_row_stays_until_all_members_have_removed_the_elements(monkeypatc
     nodes = three_node_cluster()
     leader, other, slow = sorted(nodes, key=lambda node: node.replica.status().replica)
     leader.write(element, b"")
-    leader.begin(Touch(collection, leader.now.wall_ms + 500))
-    leader.commit()
+    leader.apply(Touch(collection, leader.now.wall_ms + 500))
     run(nodes, 400)
     monkeypatch.setattr(
         slow.replica._components.tombstone_collector._scanner, "_step_elements", lambda scan, now: None
@@ -501,7 +499,7 @@ def test_new_horizon_ends_running_exchanges_so_late_entries_are_dropped(key: Key
     assert any(isinstance(message, messages.ExchangeOpened) for message in n1.take_messages())
     while not is_collected(n1, key):
         assert n1.ms < 9_000, "the exchange would time out"
-        run(nodes, 100, drops=lambda send: isinstance(codec.decode(send.data), messages.ExchangeOpen))
+        run(nodes, 100, drops=is_exchange_open)
     n1.receive(n2, late)
     n1.commit()
     assert messages.ExchangeOver(7, is_busy=False) in n1.take_messages()

@@ -8,8 +8,8 @@ from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.replica.gossip.rumor_mongering import RumorMonger
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.wire.messages import InlineEntry, Offer, RumorAnswer, RumorPush
-from tests.replica.stores import kv
-from tests.replica.stores import with_tuning as with_any_tuning
+from tests.replica.manual_replica import kv
+from tests.replica.manual_replica import with_tuning as with_any_tuning
 
 A, B, C, D, E = (Address(f"{name}:1") for name in "abcde")
 WAS_NEW, WAS_KNOWN = b"\x01", b"\x00"

@@ -29,9 +29,7 @@ def is_push_to(node: ManualReplica) -> Drops:
 
 
 def write_many(node: ManualReplica, count: int) -> None:
-    node.replica.write([Write(kv(f"{node.address} {n}"), Value(b"1")) for n in range(count)], node.now)
-    node.pump()
-    node.commit()
+    node.apply_all([Write(kv(f"{node.address} {n}"), Value(b"1")) for n in range(count)])
 
 
 def take_down(nodes: list[ManualReplica]) -> None:
@@ -139,8 +137,7 @@ def test_leaving_node_waits_for_its_peers_to_acknowledge_its_writes(
 ) -> None:
     n1, n2, n3 = idle_cluster()
     n1.write(kv("a"), b"1")
-    ticket = n1.replica.leave(n1.now)
-    n1.pump()
+    ticket = n1.leave()
     assert ticket not in n1.results
     run([n1, n2, n3] if is_reachable else [n1], 20 if is_reachable else LEAVE_TIMEOUT_MS)
     assert n1.results[ticket] == LeaveResult(notified_count=2, unreplicated_count=unreplicated_count)
@@ -191,9 +188,7 @@ def test_a_held_burst_postpones_anti_entropy_for_a_limited_time() -> None:
     is_delivering = n1.replica.disseminator.is_delivering
     n1.write(kv("a"), b"1")
     assert not is_delivering(n2.address, 1, n1.ms), "a single push is no burst"
-    n1.replica.write([Write(kv(f"k{n}"), Value(bytes(2_000))) for n in range(200)], n1.now)
-    n1.pump()
-    n1.commit()
+    n1.apply_all([Write(kv(f"k{n}"), Value(bytes(2_000))) for n in range(200)])
     assert is_delivering(n2.address, 200, n1.ms)
     assert not is_delivering(n2.address, 1_000, n1.ms), "the peer lacks much more than the burst"
     assert is_delivering(n2.address, 200, n1.ms + BURST_MS_MAX - 1)

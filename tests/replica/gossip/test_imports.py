@@ -14,9 +14,7 @@ IMPORT_BYTES = 900_000
 
 
 def commit(node, sizes):
-    node.replica.write([Write(kv(name), Value(bytes(size))) for name, size in sizes.items()], node.now)
-    node.pump()
-    node.commit()
+    node.apply_all([Write(kv(name), Value(bytes(size))) for name, size in sizes.items()])
 
 
 def check_overtaking(nodes, links, size, *, rows_per_commit=500):

@@ -23,11 +23,6 @@ def write(nodes: list[ManualReplica], goal: AckGoal, *, wait_ms: int = 1_000):
     return run_until_done(nodes, node, ticket)
 
 
-def announce(node: ManualReplica, *health_problems: str) -> None:
-    table = node.replica.peers.membership.table
-    table.set_local_member(replace(table.local_member, health_problems=health_problems))
-
-
 def is_known_reachable(node: ManualReplica, goal: AckGoal) -> bool:
     return node.replica.write_acks.is_known_reachable(goal, node.now.monotonic_ms)
 
@@ -75,7 +70,7 @@ def test_a_probe_for_members_that_do_not_exist_fails_at_once(goal: AckGoal) -> N
 )
 def test_a_member_counts_only_if_it_can_store(trouble: HealthProblem, counts: bool) -> None:
     nodes = quiet_cluster()
-    announce(nodes[2], trouble)
+    nodes[2].announce(health_problems=(trouble,))
     run(nodes, 2_000)
     assert probe(nodes, ALL).is_goal_reached == counts
     assert probe(nodes, MAJORITY).is_goal_reached
@@ -112,7 +107,7 @@ def test_a_write_that_misses_its_goal_ends_that_moment() -> None:
 def test_a_change_of_a_member_ends_that_moment() -> None:
     nodes = quiet_cluster()
     assert write(nodes, MAJORITY).is_goal_reached
-    announce(nodes[0], HealthProblem.DISK_SLOW)
+    nodes[0].announce(health_problems=(HealthProblem.DISK_SLOW,))
     assert not is_known_reachable(nodes[0], MAJORITY)
 
 

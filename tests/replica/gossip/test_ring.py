@@ -14,7 +14,7 @@ from kvgossip.replica.gossip.batch_peers import REDRAW_MS
 from kvgossip.replica.gossip.ring import in_ring_order
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import ExchangeMessage, InlineEntry, RumorPush
-from tests.replica.manual_replica import ManualReplica, kv, run
+from tests.replica.manual_replica import is_a, kv, run, start_cluster
 from tests.simulation.experiments.harness import Harness
 from tests.suites import cases
 
@@ -101,8 +101,7 @@ def test_losing_write_is_forwarded_only_if_the_node_clock_has_room_for_it(
     counter: int, is_forwarded: bool
 ) -> None:
     """A dropped dot would be news at every delivery, and its rumor would never end."""
-    nodes = [ManualReplica(f"n{n}", seeds=("n1",), start=n, tuning=RING) for n in (1, 2, 3)]
-    run(nodes, 3_000)
+    nodes = start_cluster(3, seeds=["n1"], tuning=RING)
     node, sender, _ = nodes
 
     def push(counters) -> None:
@@ -114,7 +113,7 @@ def test_losing_write_is_forwarded_only_if_the_node_clock_has_room_for_it(
 
     node.write(kv("k"), b"the winner")
     push([*range(1, 2 * CLOCK_RANGES_MAX, 2), 1_001])
-    run(nodes, 1_000, drops=lambda send: isinstance(decode(send.data), ExchangeMessage))
+    run(nodes, 1_000, drops=is_a(ExchangeMessage))
     push([counter])
     node.advance(300)
     assert any(isinstance(message, RumorPush) for message in node.take_messages()) == is_forwarded

@@ -4,7 +4,7 @@ import pytest
 
 from kvgossip.model.ids import Address
 from tests.replica.gossip.driver import WAS_NEW, A, B, C, D, E, GossipDriver, keys_of, with_tuning
-from tests.replica.stores import kv
+from tests.replica.manual_replica import kv
 
 
 def resent(driver: GossipDriver, now_ms: int) -> list:

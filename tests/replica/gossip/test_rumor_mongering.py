@@ -10,7 +10,7 @@ from kvgossip.replica.gossip.pushes import PUSHES_MAX, TIMEOUTS_MAX
 from kvgossip.replica.gossip.rumor_sender import BULKY_PUSHES_MAX
 from kvgossip.wire.messages import RumorPush
 from tests.replica.gossip.driver import WAS_KNOWN, WAS_NEW, A, B, C, D, E, GossipDriver, keys_of, with_tuning
-from tests.replica.stores import kv
+from tests.replica.manual_replica import kv
 from tests.suites import cases
 
 # -- timing

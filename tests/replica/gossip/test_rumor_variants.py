@@ -5,7 +5,7 @@ import pytest
 from kvgossip.config import RumorDirection, RumorTargets
 from kvgossip.wire.messages import RumorPull, RumorPush
 from tests.replica.gossip.driver import PEERS, WAS_KNOWN, WAS_NEW, A, B, C, GossipDriver, with_tuning
-from tests.replica.stores import kv
+from tests.replica.manual_replica import kv
 
 
 def contacts(feedback: bytes, **changes) -> list:

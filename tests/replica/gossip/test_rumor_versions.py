@@ -8,7 +8,7 @@ from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.version_lineage import VersionLineage
 from tests.replica.gossip.driver import WAS_NEW, A, B, GossipDriver, with_tuning
-from tests.replica.stores import kv
+from tests.replica.manual_replica import kv
 
 KEY = kv("x")
 LOSER = Dot(ReplicaId(2), 1)

@@ -6,7 +6,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.replica.writes.operations import Write
 from kvgossip.wire.messages import RumorPush
-from tests.replica.manual_replica import ManualReplica, kv, roots, run, with_tuning
+from tests.replica.manual_replica import ManualReplica, kv, roots, run, start_cluster, with_tuning
 from tests.replica.slow_links import SlowLinks
 
 DUPLICATION_MAX = 1.15
@@ -14,18 +14,12 @@ BODY = bytes(250)
 
 
 def cluster(count: int = 2, tuning: Tuning | None = None) -> list[ManualReplica]:
-    nodes = [
-        ManualReplica(f"n{n}", seeds=("n1",) * (n > 1), start=n, tuning=tuning) for n in range(1, count + 1)
-    ]
-    run(nodes, 2_000)
-    return nodes
+    return start_cluster(count, 2_000, tuning=tuning)
 
 
 def write(node: ManualReplica, count: int, body: bytes = BODY, prefix: str = "") -> None:
     writes = [Write(kv(f"{prefix}{node.address}/{number}"), Value(body)) for number in range(count)]
-    node.replica.write(writes, node.now)
-    node.pump()
-    node.commit()
+    node.apply_all(writes)
 
 
 def partition(nodes: list[ManualReplica]) -> None:

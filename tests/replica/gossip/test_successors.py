@@ -2,7 +2,7 @@
 
 from kvgossip.model.ids import Address
 from tests.replica.gossip.driver import PEERS, GossipDriver, with_tuning
-from tests.replica.stores import kv
+from tests.replica.manual_replica import kv
 
 WAS_KNOWN = b"\0"
 

@@ -10,24 +10,22 @@ from kvgossip.model.ids import ReplicaId
 from kvgossip.replica.interface.results import WriteOutcomes
 from kvgossip.replica.writes.operations import Write
 from kvgossip.wire import messages
-from tests.replica.manual_replica import ManualReplica, inline_entry, is_exchange_open, kv, mv, run
+from tests.replica.manual_replica import (
+    ManualReplica,
+    inline_entry,
+    is_exchange_open,
+    kv,
+    mv,
+    run,
+    start_cluster,
+)
 from tests.suites import cases
-
-
-def three_node_cluster() -> list[ManualReplica]:
-    nodes = [
-        ManualReplica("n1"),
-        ManualReplica("n2", seeds=("n1",), start=2),
-        ManualReplica("n3", seeds=("n1",), start=3),
-    ]
-    run(nodes, 3_000)
-    return nodes
 
 
 @pytest.mark.parametrize("key", [kv("a"), mv("a")], ids=["kv", "mv"])
 @cases("pause_ms", [0, 1, 3, 50], ci=1)
 def test_gossip_alone_adds_superseded_dots_to_every_node_clock(key: bytes, pause_ms: int) -> None:
-    writer, *peers = nodes = three_node_cluster()
+    writer, *peers = nodes = start_cluster(3)
     written, context = [], None
     for number in range(10):
         result = writer.write(key, b"%d" % number, context=context)  # type: ignore[arg-type]
@@ -39,9 +37,8 @@ def test_gossip_alone_adds_superseded_dots_to_every_node_clock(key: bytes, pause
 
 
 def test_writes_superseded_within_one_batch_reach_every_node_clock() -> None:
-    n1, n2, n3 = nodes = three_node_cluster()
-    ticket = n1.replica.write([Write(kv("a"), Value(b"%d" % number)) for number in range(5)], n1.now)
-    n1.pump()
+    n1, n2, n3 = nodes = start_cluster(3)
+    ticket = n1.submit([Write(kv("a"), Value(b"%d" % number)) for number in range(5)])
     n1.commit()
     outcomes = n1.results[ticket]
     assert isinstance(outcomes, WriteOutcomes)

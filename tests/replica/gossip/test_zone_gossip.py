@@ -1,7 +1,6 @@
 """A write reaches every node once, within and across zones, and later rounds repair what that misses."""
 
 from collections import Counter
-from dataclasses import replace
 
 import pytest
 
@@ -14,32 +13,27 @@ from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from kvgossip.replica.writes.operations import Write
 from kvgossip.wire import codec, messages
 from kvgossip.wire.push_kinds import PushKind, push_kind
-from tests.replica.manual_replica import ManualReplica, kv, roots, run, with_tuning
+from tests.replica.manual_replica import (
+    ManualReplica,
+    counter_values,
+    is_exchange_open,
+    kv,
+    new_nodes,
+    roots,
+    run,
+    with_tuning,
+)
 from tests.suites import cases, slow
 
 
 def cluster(zones: str, fanout: int = 4, **changes: object) -> list[ManualReplica]:
     """Return one converged node for each letter of ``zones``, without periodic anti-entropy."""
     tuning = with_tuning(exchange_interval_ms=600_000, fanout=fanout, **changes)
-    nodes = [
-        ManualReplica(f"n{n}", seeds=("n1",) * (n > 1), tuning=tuning, start=n)
-        for n in range(1, len(zones) + 1)
-    ]
+    nodes = new_nodes(len(zones), tuning=tuning)
     for node, zone in zip(nodes, zones, strict=True):
-        announce(node, zone=zone)
+        node.announce(zone=zone)
     run(nodes, 3_000)
     return nodes
-
-
-def announce(node: ManualReplica, **changes: object) -> None:
-    table = node.replica.peers.membership.table
-    table.set_local_member(replace(table.local_member, **changes))
-
-
-def total(nodes: list[ManualReplica], counter: str) -> int:
-    for node in nodes:
-        node.replica.check_invariants()
-    return sum(node.replica.status().counters.get(counter, 0) for node in nodes)
 
 
 def duplicate_count(nodes: list[ManualReplica]) -> int:
@@ -72,17 +66,20 @@ def have(nodes: list[ManualReplica], name: str) -> list[bool]:
 def test_every_node_receives_each_write_once(zones: str, fanout: int, body_bytes: int) -> None:
     nodes = cluster(zones, fanout)
     for writer in nodes:
-        before = [total([node], "rumors_sent") for node in nodes]
+        before = [sum(counter_values([node], "rumors_sent")) for node in nodes]
         writer.write(kv(writer.address), bytes(body_bytes))
         run(nodes, 10)
         assert all(have(nodes, writer.address))
-        sent = [total([node], "rumors_sent") - count for node, count in zip(nodes, before, strict=True)]
+        sent = [
+            sum(counter_values([node], "rumors_sent")) - count
+            for node, count in zip(nodes, before, strict=True)
+        ]
         assert max(sent) <= fanout + len(set(zones)) - 1
     run(nodes, 1_500)
     inner_count = sum(node.replica.members(node.now)[0].member.is_inner for node in nodes)
     assert duplicate_count(nodes) == inner_count, "an inner node also hands its write to a border node"
-    assert total(nodes, "entries_by_exchange") == 0
-    assert total(nodes, "rumors_sent") == len(nodes) * (len(nodes) - 1) + inner_count
+    assert sum(counter_values(nodes, "entries_by_exchange")) == 0
+    assert sum(counter_values(nodes, "rumors_sent")) == len(nodes) * (len(nodes) - 1) + inner_count
 
 
 @cases(("zones", "fanout"), [("aaaa", 2), ("aabb", 4), ("a" * 9, 4)], quick=1)
@@ -122,13 +119,10 @@ def test_forwarder_passes_on_a_write_that_it_already_had() -> None:
 def test_burst_of_medium_values_waits_for_room_instead_of_spreading_by_key() -> None:
     nodes = cluster("a" * 9, 4)
     for node in nodes:
-        node.replica.write(
-            [Write(kv(f"{node.address} {n}"), Value(bytes(10_000))) for n in range(20)], node.now
-        )
-        node.pump()
+        node.submit([Write(kv(f"{node.address} {n}"), Value(bytes(10_000))) for n in range(20)])
     run(nodes, 1_500)
     assert len(roots(nodes)) == 1
-    assert total(nodes, "transfer_messages_sent") == duplicate_count(nodes) == 0
+    assert sum(counter_values(nodes, "transfer_messages_sent")) == duplicate_count(nodes) == 0
 
 
 @pytest.mark.slow
@@ -155,8 +149,7 @@ def test_all_copies_are_reported_in_a_zone_with_two_hops() -> None:
 def test_leaving_node_hands_its_writes_over_to_every_node() -> None:
     leaving, *others = nodes = cluster("aaaa", 2)
     leaving.write(kv("a"), b"1")
-    ticket = leaving.replica.leave(leaving.now)
-    leaving.pump()
+    ticket = leaving.leave()
     run(nodes, 50)
     assert leaving.results[ticket] == LeaveResult(notified_count=3, unreplicated_count=0)
     assert all(have(others, "a"))
@@ -218,7 +211,7 @@ def test_lost_writes_reach_every_node_clock_past_a_frozen_node(zones: str, fanou
     for frozen in nodes:
         others = [node for node in nodes if node is not frozen]
         dots = [node.write(kv(frozen.address), node.address.encode()).dot for node in others]
-        run(others, 3_000, drops=lambda send: isinstance(codec.decode(send.data), messages.ExchangeOpen))
+        run(others, 3_000, drops=is_exchange_open)
         assert all(
             node.replica.group_commit.committed_clock.covers(dot) for node in others for dot in dots
         ), frozen.address

@@ -96,7 +96,5 @@ def lag_of(node: ManualReplica) -> Lag | None:
 def write(node: ManualReplica, numbers: Iterable[int], body: bytes = b"x" * 100) -> list[Key]:
     keys = [kv(f"{number:06}") for number in numbers]
     for at in range(0, len(keys), 10):
-        node.replica.write([Write(key, Value(body)) for key in keys[at : at + 10]], node.now)
-        node.pump()
-        node.commit()
+        node.apply_all([Write(key, Value(body)) for key in keys[at : at + 10]])
     return keys

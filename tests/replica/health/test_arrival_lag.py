@@ -55,14 +55,12 @@ def lags_after_absence(received: list[Change], missed: list[Change]) -> list[int
     second = ManualReplica("n2", seeds=("n1",), tuning=TUNING, start=2)
     run([first, second], 21_000)  # a node sweeps alone only after it has confirmed the cluster time
     for change in received:
-        first.replica.write([change], first.now)
-        first.pump()
+        first.submit([change])
         run([first, second], 500)
     assert len(roots([first, second])) == 1
     assert bool(second.lags_ms) == bool(received)
     if missed:
-        first.replica.write(missed, first.now)
-        first.pump()
+        first.submit(missed)
     run([first], ABSENCE_MS)
     assert len(roots([first, second])) == 2, "the peer has nothing to send"
     second = second.crash_and_restart(start=3, wall_ms=first.now.wall_ms, seeds=("n1",))

@@ -120,4 +120,4 @@ def test_an_undecodable_row_is_logged_and_ends_the_count() -> None:
     status = node.replica.status()
     assert status.counters["recounts"]
     assert status.entry_counts is None
-    assert "row-corrupt" in {event.name for event in node.events}
+    assert "row-corrupt" in node.event_names()

@@ -1,21 +1,13 @@
 """Every received entry is new, superseded or a duplicate, and counts for the mechanism that delivered it."""
 
-from dataclasses import replace
-
 from kvgossip.config import Mechanism, Tuning
 from kvgossip.replica.interface.status import Received
 from kvgossip.wire import codec
-from tests.replica.manual_replica import ManualReplica, kv, mv, roots, run
+from tests.replica.manual_replica import ManualReplica, kv, mv, roots, run, start_cluster
 
 
 def pair(mechanism: Mechanism = Mechanism.RUMORS) -> list[ManualReplica]:
-    tuning = replace(Tuning(), mechanism=mechanism)
-    nodes = [
-        ManualReplica(f"n{n}", seeds=("n1",) * (n > 1), tuning=tuning, start=n, announces_arrivals=True)
-        for n in (1, 2)
-    ]
-    run(nodes, 3_000)
-    return nodes
+    return start_cluster(2, tuning=Tuning(mechanism=mechanism), announces_arrivals=True)
 
 
 def take_pushes(node: ManualReplica) -> list[bytes]:

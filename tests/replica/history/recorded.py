@@ -7,16 +7,11 @@ from kvgossip.replica.writes.operations import SetPolicy
 from tests.replica.manual_replica import ManualReplica, run
 
 HOUR_MS = 3_600_000
-
-
-def apply(node, operation):
-    ticket = node.begin(operation)
-    node.commit()
-    return node.results[ticket]
+apply = ManualReplica.apply
 
 
 def set_policy(node, prefix=b"\1", keep_ms=HOUR_MS, versions=100):
-    return apply(node, SetPolicy(Key(prefix), keep_ms, versions))
+    return node.apply(SetPolicy(Key(prefix), keep_ms, versions))
 
 
 def cluster(count=2, tuning=None, **policy):

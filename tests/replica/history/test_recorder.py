@@ -12,7 +12,6 @@ from kvgossip.replica.interface.results import RejectReason
 from kvgossip.replica.writes.operations import Increment, Purge, Touch, Write
 from tests.replica.history.recorded import (
     HOUR_MS,
-    apply,
     cluster,
     read_history,
     set_policy,
@@ -66,7 +65,7 @@ def test_the_longest_prefix_wins_and_can_be_switched_off(node):
 def test_the_first_delete_records_the_value_that_was_there_before():
     node = ManualReplica()
     value = Value(b"old", "text/plain", node.now.wall_ms + 5 * HOUR_MS)
-    apply(node, Write(KEY, value))
+    node.apply(Write(KEY, value))
     set_policy(node)
     node.write(KEY, None)
     record = read_history(node, KEY)[1].record
@@ -81,15 +80,15 @@ def test_retention_counts_from_when_a_version_stopped_being_current(node):
     assert [value.expires_ms for value in stored_records(node, KEY)] == [
         timestamp_ms(deleted.timestamp) + HOUR_MS
     ] * 2
-    apply(node, Write(kv("config/ttl"), Value(b"1", "", node.now.wall_ms + 7)))
+    node.apply(Write(kv("config/ttl"), Value(b"1", "", node.now.wall_ms + 7)))
     assert stored_records(node, kv("config/ttl"))[0].expires_ms == node.now.wall_ms + 7 + HOUR_MS
 
 
 def test_increments_and_renewals_are_recorded_only_by_the_write_that_replaces_them(node):
-    apply(node, Write(KEY, Value(b"5", "", node.now.wall_ms + 59_000)))
+    node.apply(Write(KEY, Value(b"5", "", node.now.wall_ms + 59_000)))
     expires_ms = node.now.wall_ms + 60_000
     for operation in (Increment(KEY, 2), Increment(KEY, 3), Touch(KEY, expires_ms)):
-        apply(node, operation)
+        node.apply(operation)
     assert len(stored_records(node, KEY)) == 1
     assert version_states(node, KEY) == [(b"10", "current"), (b"5", "replaced")]
     node.write(KEY, None)
@@ -118,7 +117,7 @@ def test_records_of_a_key_are_separate_from_those_of_longer_keys(node):
 def test_the_record_of_the_longest_key_and_the_largest_value_replicates():
     n1, n2 = nodes = cluster()
     key, body = kv("ü" * (KEY_BYTES_MAX // 2)), bytes(range(256)) * (VALUE_BYTES_MAX // 256)
-    apply(n1, Write(key, Value(body, "a/" + "b" * 253), account="c" * 200))
+    n1.apply(Write(key, Value(body, "a/" + "b" * 253), account="c" * 200))
     n1.write(key, None)
     run(nodes, 3_000)
     assert len(roots(nodes)) == 1
@@ -131,7 +130,7 @@ def test_delete_on_a_full_disk_succeeds_and_is_flagged_as_unrecorded(node):
     assert node.write(KEY, None).is_unrecorded
     assert (node.bodies(KEY), len(stored_records(node, KEY))) == ([], 1)
     assert [event.name for event in node.events if "unrecorded" in event.name] == ["write-unrecorded"]
-    assert apply(node, Purge(KEY)).reason is RejectReason.DISK_FULL
+    assert node.apply(Purge(KEY)).reason is RejectReason.DISK_FULL
     assert set_policy(node, b"\1config/", 0).dot
     assert not node.replica.policy_table.policies.prefixes
 
@@ -170,7 +169,7 @@ def test_concurrent_writes_of_the_same_bytes_lose_nothing(loser, winner, state):
 def test_conflict_state_is_unknown_after_a_purge():
     n1, n2 = nodes = cluster()
     write_during_partition(nodes, (n1, b"1"), (n2, b"1"))
-    apply(n1, Purge(KEY))
+    n1.apply(Purge(KEY))
     assert version_states(n1, KEY) == [(b"", "current"), (b"", "unknown")]
 
 
@@ -216,16 +215,14 @@ def test_a_delete_that_gc_records_in_a_pending_commit_is_the_parent_of_the_next_
         node.replica.handle_timer(node.now)
         node.pump()
     assert staging.find(KEY) is None
-    node.replica.write([operation], node.now)
-    node.pump()
-    node.commit()
+    node.apply_all([operation])
     newest = read_history(node, KEY)[0].record
     assert [parent.id.dot for parent in newest.parents] == [delete.dot]
 
 
 def test_the_retention_of_a_value_that_has_expired_counts_from_its_expiry(node):
     expires_ms = node.now.wall_ms + 10_000
-    apply(node, Write(KEY, Value(b"1", "", expires_ms)))
+    node.apply(Write(KEY, Value(b"1", "", expires_ms)))
     while not node.replica.rows.get(KEY).is_tombstone:
         run([node], 100)
     node.write(KEY, b"2")

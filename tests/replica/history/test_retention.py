@@ -5,7 +5,6 @@ import pytest
 from kvgossip.replica.history import retention
 from kvgossip.replica.writes.operations import Purge, Touch
 from tests.replica.history.recorded import (
-    apply,
     cluster,
     read_history,
     set_policy,
@@ -75,7 +74,7 @@ def test_periodic_scan_finishes_a_purge_interrupted_by_a_restart():
     node = ManualReplica(tuning=with_tuning(history_walk_interval_ms=5_000))
     set_policy(node)
     node.write(KEY, b"secret")
-    apply(node, Purge(KEY))
+    node.apply(Purge(KEY))
     node = node.crash_and_restart(start=2)
     assert has_on_disk(node, b"secret")
     assert version_states(node, KEY) == [(b"", "current")]
@@ -88,7 +87,7 @@ def test_a_purge_blanks_records_that_arrive_later_and_keeps_authors_and_later_ve
     n1.write(KEY, b"secret 1", account="ada")
     n2.write(KEY, b"secret 2", account="bob")
     run(nodes, 10, partitioned=nodes)
-    apply(n1, Purge(KEY))
+    n1.apply(Purge(KEY))
     run(nodes, 20_000)
     assert n1.bodies(KEY) == n2.bodies(KEY) != []
     n1.write(KEY, b"new")
@@ -105,7 +104,7 @@ def test_record_backfilled_after_a_purge_has_no_value():
     node = ManualReplica()
     node.write(KEY, b"secret")
     set_policy(node)
-    apply(node, Purge(KEY))
+    node.apply(Purge(KEY))
     node.write(KEY, b"new")
     assert not has_on_disk(node, b"secret")
     assert version_states(node, KEY) == [(b"new", "current"), (b"", "replaced")]
@@ -115,8 +114,8 @@ def test_a_touch_after_a_purge_does_not_bring_the_value_into_the_history():
     node = ManualReplica()
     set_policy(node)
     node.write(KEY, b"secret")
-    apply(node, Purge(KEY))
-    apply(node, Touch(KEY, node.now.wall_ms + 60_000))
+    node.apply(Purge(KEY))
+    node.apply(Touch(KEY, node.now.wall_ms + 60_000))
     assert {body for body, _ in version_states(node, KEY)} == {b""}
     node.write(KEY, None)
     run([node], 100)

@@ -3,7 +3,7 @@
 from kvgossip.config import Tuning
 from kvgossip.replica.interface.results import LeaveResult
 from kvgossip.replica.quorums.write_acks import AckGoal
-from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, roots, run, table_of
+from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, roots, run, start_cluster, table_of
 from tests.replica.quorums.requests import query_acks, report_of
 
 LATER_MS = WALL_MS + 60_000
@@ -11,11 +11,7 @@ LATER_MS = WALL_MS + 60_000
 
 def settled_cluster(count: int, tuning: Tuning | None = None) -> list[ManualReplica]:
     """Return nodes whose member tables have converged."""
-    nodes = [
-        ManualReplica(f"n{i}", seeds=("n1",) if i > 1 else (), start=i, tuning=tuning)
-        for i in range(1, count + 1)
-    ]
-    run(nodes, 6_000)
+    nodes = start_cluster(count, 6_000, tuning=tuning)
     for node in nodes:
         assert len(list(table_of(node).live())) == count - 1
     return nodes
@@ -53,8 +49,7 @@ def restart(node: ManualReplica, *seeds: str, start: int) -> ManualReplica:
 
 
 def depart(node: ManualReplica, others: list[ManualReplica], *, will_return: bool = True) -> None:
-    ticket = node.replica.leave(node.now, will_return=will_return)
-    node.pump()
+    ticket = node.leave(will_return=will_return)
     run([node, *others], 1_500)
     assert isinstance(node.results[ticket], LeaveResult)
 

@@ -8,7 +8,7 @@ from kvgossip.model.ids import Address
 from kvgossip.replica.membership.local_cluster import META_CLUSTER
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import messages
-from tests.replica.manual_replica import SECRET, WALL_MS, ManualReplica, kv, roots, run
+from tests.replica.manual_replica import SECRET, WALL_MS, ManualReplica, kv, roots, run, start_cluster
 from tests.replica.membership.clusters import cluster_ids
 
 OTHER_SEED = 4_711
@@ -39,13 +39,12 @@ def test_cluster_does_not_merge_with_a_foreign_node_at_a_former_address() -> Non
     run(both, 30_000)
     assert len(roots(both)) == len(cluster_ids(both)) == 1
     assert cluster[0].bodies(kv("theirs")) == [b"2"]
-    assert "clusters-joined" in [event.name for event in foreign.events]
+    assert "clusters-joined" in foreign.event_names()
 
 
 def test_foreign_node_at_a_known_address_is_not_mistaken_for_the_member() -> None:
     """Otherwise data for that member would be sent to the foreign node."""
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
-    run([n1, n2], 3_000)
+    n1, n2 = start_cluster(2)
     assert n1.replica.peers.address_book.is_handshake_complete(n2.address)
     foreign = ManualReplica("n2", start=22, wall_ms=WALL_MS + 60_000)
     local_id = n1.replica.local_member.replica_info()
@@ -154,8 +153,7 @@ def test_new_node_with_a_wrong_clock_does_not_change_the_digest_seed() -> None:
 
 
 def test_directories_of_release_0_1_0_that_know_each_other_are_one_cluster() -> None:
-    nodes = [ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)]
-    run(nodes, 3_000)
+    nodes = start_cluster(2)
     nodes[0].write(kv("k"), b"v")
     run(nodes, 1_000)
     for node in nodes:

@@ -1,12 +1,11 @@
 """A corrupt member record on disk is logged, and gossip restores it."""
 
 from kvgossip.store.interface import CommitBatch
-from tests.replica.manual_replica import ManualReplica, run
+from tests.replica.manual_replica import run, start_cluster
 
 
 def test_corrupt_member_record_is_logged_and_relearned() -> None:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
-    run([n1, n2], 100)
+    n1, n2 = start_cluster(2, 100, start=1)
     [(name, _)] = n1.store.scan_meta("member/")
     batch = CommitBatch(meta={name: b"garbage"})
     n1.store.prepare(batch)

@@ -221,8 +221,7 @@ def test_minority_forgets_members_only_on_operator_request() -> None:
 def test_members_that_left_do_not_count_against_the_majority() -> None:
     n1, n2, *others = nodes = settled_cluster(5, with_tuning(forget_after_ms=2 * DAY_MS))
     for node in others[:2]:
-        node.replica.leave(node.now)
-        node.pump()
+        node.leave()
     run(nodes, 1_000)
     run([n1, n2], 40_000)
     assert sorted(states(n1).values()) == ["alive", "alive", "down", "left", "left"]
@@ -239,8 +238,7 @@ def test_a_new_node_learns_how_long_a_member_has_been_gone() -> None:
     new = ManualReplica("n4", seeds=("n1",), start=4, tuning=tuning, wall_ms=n1.now.wall_ms)
     run([n1, n2, new], 6_000)
     assert states(new)["n3"] == "down"
-    n1.replica.leave(n1.now)
-    n1.pump()
+    n1.leave()
     run([n1, n2, new], 1_000)
     assert new.replica.absent_ms(table_of(gone).local_member.replica, new.now) >= 2 * DAY_MS
     advance_days([n2, new], 1)

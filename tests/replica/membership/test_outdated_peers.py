@@ -9,7 +9,7 @@ from kvgossip.config import FEATURES_MIN
 from kvgossip.replica.bootstrap.bootstrap_peers import SOURCE_TIMEOUT_MS
 from kvgossip.replica.membership.outdated_peers import SILENT_MS_MAX
 from kvgossip.wire.messages import Hello, MemberNews, MemberRecord
-from tests.replica.manual_replica import ManualReplica, kv, run, with_tuning
+from tests.replica.manual_replica import ManualReplica, kv, run, start_cluster, table_of, with_tuning
 
 
 def greet(node, sender, features=FEATURES_MIN - 1):
@@ -25,10 +25,6 @@ def log_count(node):
     return sum(event.name == "release-refused" for event in node.events)
 
 
-def table(node):
-    return node.replica.peers.membership.table
-
-
 @pytest.fixture
 def old():
     node = ManualReplica("old")
@@ -38,9 +34,7 @@ def old():
 
 @pytest.fixture
 def pair():
-    nodes = [ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])]
-    run(nodes, 5_000)
-    return nodes
+    return start_cluster(2, 5_000, start=1)
 
 
 @pytest.mark.parametrize("refuser", ["replica", "transport"])
@@ -120,18 +114,18 @@ def test_downgraded_member_is_ignored_but_counted_until_it_is_forgotten(pair):
     assert not node.replica.peers.membership.table.has_live_majority
     node.advance(3_000)
     assert {type(message) for message in node.take_messages()} == {Hello}
-    assert node.replica.peers.membership.forget(table(peer).local_member.replica)
+    assert node.replica.peers.membership.forget(table_of(peer).local_member.replica)
     run([node], 2_000)
     assert not named(node)
 
 
 def test_member_known_from_gossip_is_expected_but_not_live(old, pair):
     node, peer = pair
-    member = replace(table(old).local_member, features=FEATURES_MIN - 1)
-    node.receive(peer, MemberNews(records=(MemberRecord(member, table(old).claim),), claims=()))
+    member = replace(table_of(old).local_member, features=FEATURES_MIN - 1)
+    node.receive(peer, MemberNews(records=(MemberRecord(member, table_of(old).claim),), claims=()))
     assert (named(node), log_count(node)) == ([old.address], 1)
-    assert [each.address for each in table(node).live()] == [peer.address]
-    assert len(table(node).expected_members()) == len(table(node).counted_members()) == 2
+    assert [each.address for each in table_of(node).live()] == [peer.address]
+    assert len(table_of(node).expected_members()) == len(table_of(node).counted_members()) == 2
     assert [status.state for status in node.replica.members(node.now)] == ["alive", "alive", "down"]
     node.replica.check_invariants()
 
@@ -166,8 +160,8 @@ def test_tombstone_gc_waits_for_an_outdated_member(old):
     tuning = with_tuning(frontier_interval_ms=1_200)
     node, peer = nodes = [ManualReplica(name, seeds=["n1"], tuning=tuning) for name in ("n1", "n2")]
     run(nodes, 5_000)
-    member = replace(table(old).local_member, features=FEATURES_MIN - 1)
-    node.receive(peer, MemberNews(records=(MemberRecord(member, table(old).claim),), claims=()))
+    member = replace(table_of(old).local_member, features=FEATURES_MIN - 1)
+    node.receive(peer, MemberNews(records=(MemberRecord(member, table_of(old).claim),), claims=()))
     node.write(kv("a"), None)
     run(nodes, 30_000)
     assert all(each.replica.rows.get(kv("a")) is not None for each in nodes)

@@ -18,9 +18,7 @@ def join(row_count: int = INLINE_REHASH_ROWS_MAX + 1) -> tuple[ManualReplica, Ma
     old = ManualReplica("old")
     old.write(kv("old"), b"1")
     young = ManualReplica("young", store=MemoryStore(OTHER_SEED), start=2, wall_ms=WALL_MS + 1_000)
-    young.replica.write([Write(kv(f"k{n}"), Value(b"v")) for n in range(row_count)], young.now)
-    young.pump()
-    young.commit()
+    young.apply_all([Write(kv(f"k{n}"), Value(b"v")) for n in range(row_count)])
     young.replica.join(old.address, young.now)
     young.pump()
     for _ in range(10):
@@ -80,9 +78,8 @@ def test_crash_during_a_rehash_loses_nothing(is_written: bool) -> None:
 
 def test_refused_rehash_abandons_the_adoption_and_writes_resume() -> None:
     _, young = join()
-    young.replica.handle_commit_failed(young.commits.pop(), StoreFullError("full"), young.now)
-    young.pump()
-    assert "cluster-not-joined" in [event.name for event in young.events]
+    young.fail_commit(StoreFullError("full"))
+    assert "cluster-not-joined" in young.event_names()
     young.write(kv("k0"), b"later")
     assert young.store.digest_seed == OTHER_SEED
     young.store.check_invariants()

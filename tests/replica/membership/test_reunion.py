@@ -8,10 +8,6 @@ from tests.replica.manual_replica import ManualReplica, kv, run, states
 from tests.replica.membership.clusters import depart, settled_cluster
 
 
-def names_of_events(node: ManualReplica) -> list[str]:
-    return [event.name for event in node.events]
-
-
 def count_frames(nodes: list[ManualReplica], to: ManualReplica, duration_ms: int) -> int:
     lost: list[Send] = []
 
@@ -89,7 +85,7 @@ def test_an_unrelated_node_at_the_address_of_a_stopped_member_is_not_disturbed()
     assert any(stranger.replica.peers.cluster_check.foreign_nodes.is_at(node.address) for node in nodes), (
         "it was contacted"
     )
-    assert not any("cluster-differs" in names_of_events(node) for node in (*nodes, stranger))
+    assert not any("cluster-differs" in node.event_names() for node in (*nodes, stranger))
     assert (stranger.bodies(kv("ours")), nodes[0].bodies(kv("theirs"))) == ([], [])
     assert list(states(stranger)) == ["other"]
 
@@ -113,4 +109,4 @@ def test_a_node_still_reports_its_own_seed_although_that_only_looks_for_a_stoppe
     stranger.replica.handle_seeds([nodes[1].address], stranger.now)
     run([*nodes, stranger, partner], 20_000)
     assert stranger.replica.peers.cluster_check.is_merge_refused(stranger.now.monotonic_ms)
-    assert "cluster-differs" in names_of_events(stranger)
+    assert "cluster-differs" in stranger.event_names()

@@ -7,7 +7,7 @@ import pytest
 from kvgossip.replica.bootstrap.bootstrap_peers import DISCOVERY_MS
 from kvgossip.replica.bootstrap.phases import META_BOOTSTRAP
 from kvgossip.replica.membership.seed_discovery import SILENT_SEED_MS
-from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, roots, run
+from tests.replica.manual_replica import WALL_MS, ManualReplica, is_ready, kv, roots, run
 from tests.suites import cases
 
 COLOR = kv("color")
@@ -40,10 +40,6 @@ def production(*seeds):
 def colors(nodes):
     """A node with a key of the trial counts as "trial", even if its color has lost."""
     return ["trial" if n.bodies(kv("trial")) else b"".join(n.bodies(COLOR)).decode() for n in nodes]
-
-
-def is_ready(node):
-    return not node.replica.bootstrap.is_unready
 
 
 CLUSTERS = {

@@ -14,7 +14,16 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
 from kvgossip.wire import messages
-from tests.replica.manual_replica import WALL_MS, ManualReplica, inline_entry, kv, mv, roots, run
+from tests.replica.manual_replica import (
+    WALL_MS,
+    ManualReplica,
+    inline_entry,
+    kv,
+    mv,
+    roots,
+    run,
+    start_cluster,
+)
 
 
 def test_stale_update_is_not_forwarded() -> None:
@@ -95,8 +104,7 @@ def test_exchange_with_a_rejected_entry_does_not_merge_the_peer_clock() -> None:
 
 
 def test_a_client_that_sends_the_last_context_never_makes_siblings_with_itself() -> None:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
-    run([n1, n2], 50)
+    n1, n2 = start_cluster(2, 50, start=1)
     context = VersionVector()
     for i in range(10):  # the client switches nodes faster than writes replicate
         result = (n1, n2)[i % 2].write(mv("a"), b"%d" % i, context=context)
@@ -116,8 +124,7 @@ def test_a_write_without_a_context_is_concurrent_with_everything() -> None:
 
 
 def test_a_readd_after_a_delete_does_not_resurrect() -> None:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
-    run([n1, n2], 50)
+    n1, n2 = start_cluster(2, 50, start=1)
     n1.write(mv("a"), b"old")
     run([n1, n2], 500)
     old = inline_entry(n2, mv("a"))
@@ -170,8 +177,7 @@ def test_kv_and_mv_keys_have_separate_namespaces() -> None:
 @pytest.mark.parametrize("is_durable", [False, True])
 @pytest.mark.parametrize("key", [kv("k"), mv("k")])
 def test_local_write_merged_with_a_rumor_is_pushed_to_its_sender(key: Key, is_durable: bool) -> None:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
-    run([n1, n2], 3_000)
+    n1, n2 = start_cluster(2, start=1)
     n2.write(key, b"theirs")
     data = n2.store.get(key)
     assert data is not None

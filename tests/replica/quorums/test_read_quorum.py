@@ -128,8 +128,7 @@ def test_exchange_is_no_proof_without_the_response_that_names_the_horizon() -> N
     n1, n2 = quiet_cluster(2)
     ticket = begin_read(n1)
     n1.advance(1)
-    n1.replica.request_anti_entropy(n1.now)
-    n1.pump()
+    n1.request_anti_entropy()
     run([n1, n2], 100, drops=is_a(messages.HandoverTold))
     assert ticket not in n1.results
     assert run_until_done([n1, n2], n1, ticket).is_goal_reached, "the request is repeated"
@@ -139,8 +138,7 @@ def test_exchange_that_began_before_the_read_does_not_count() -> None:
     n1, n2 = quiet_cluster(2)
     stop_vouching(n2)
     run([n1, n2], 100)
-    n1.replica.request_anti_entropy(n1.now)
-    n1.pump()
+    n1.request_anti_entropy()
     run([n1, n2], 1)  # n2 has compared the roots
     n2.write(kv("k"), b"new")
     n1.ms -= 1  # the read begins within the same millisecond as the exchange

@@ -15,7 +15,14 @@ from kvgossip.replica.quorums.write_acks import PUSH_WAIT_MS, SPARE_COUNT, AckGo
 from kvgossip.replica.writes.operations import Write
 from kvgossip.wire import codec, messages
 from kvgossip.wire.messages import RumorPush
-from tests.replica.manual_replica import ManualReplica, is_exchange_open, kv, run
+from tests.replica.manual_replica import (
+    ManualReplica,
+    carries_data,
+    is_a,
+    is_gossip,
+    kv,
+    run,
+)
 from tests.replica.quorums.requests import query_acks, report_of
 
 
@@ -62,18 +69,12 @@ def test_a_member_that_has_received_a_write_and_not_stored_it_does_not_count() -
         for send in sends:
             other.receive_bytes(n1, send.data)
     assert other.commits, "the write is on its way to the disk"
-    run_one_way(other, n1)
+    other.deliver_to(n1)
     assert ticket not in n1.results
     other.commit()
-    run_one_way(other, n1)
+    other.deliver_to(n1)
     assert report_of(n1, ticket).count == 2
     assert len(nodes) == 2
-
-
-def run_one_way(sender: ManualReplica, receiver: ManualReplica) -> None:
-    sends, sender.sends = sender.sends, []
-    for send in sends:
-        receiver.receive_bytes(sender, send.data)
 
 
 def test_query_times_out_without_counting_a_partitioned_member() -> None:
@@ -147,8 +148,7 @@ def test_large_cluster_queries_a_subset_that_is_large_enough_for_the_goal() -> N
     assert report_of(n1, ticket).is_goal_reached
 
 
-def is_request(send: Send) -> bool:
-    return isinstance(codec.decode(send.data), messages.WriteAsk)
+is_request = is_a(messages.WriteAsk)
 
 
 def test_acknowledgments_of_a_batch_count_as_copies_without_a_request() -> None:
@@ -172,7 +172,7 @@ def test_peer_to_which_a_logged_write_was_not_new_is_asked() -> None:
 def test_members_are_asked_if_a_batch_stays_unacknowledged() -> None:
     n1, _, _ = nodes = cluster(3)
     ticket = query_acks(n1, n1.write(kv("a"), b"1").dot, AckGoal(2))
-    run(nodes, PUSH_WAIT_MS + 5, drops=lambda send: isinstance(codec.decode(send.data), messages.RumorAnswer))
+    run(nodes, PUSH_WAIT_MS + 5, drops=is_a(messages.RumorAnswer))
     assert report_of(n1, ticket).is_goal_reached
 
 
@@ -254,10 +254,7 @@ MAJORITY = AckGoal(Quorum.MAJORITY)
 
 def write_together(node: ManualReplica, *bodies: bytes | None) -> list[Dot]:
     writes = [Write(kv(f"k{n}"), None if body is None else Value(body)) for n, body in enumerate(bodies)]
-    ticket = node.replica.write(writes, node.now)
-    node.pump()
-    node.commit()
-    return [outcome.dot for outcome in node.results[ticket].per_change]
+    return [outcome.dot for outcome in node.apply_all(writes)]
 
 
 def requests_in(sends: list[Send]) -> list[messages.Message]:
@@ -265,16 +262,12 @@ def requests_in(sends: list[Send]) -> list[messages.Message]:
     return [message for message in decoded if isinstance(message, messages.WriteAsk | messages.RangeAsk)]
 
 
-def is_push(send: Send) -> bool:
-    return isinstance(codec.decode(send.data), RumorPush)
-
-
 def test_late_acknowledgments_cost_one_request_per_peer_and_commit() -> None:
     nodes = [ManualReplica(f"n{i}", seeds=["n0"]) for i in range(3)]
     run(nodes, 2_000)
     dots, sent = write_together(nodes[0], *[b"1"] * 20), []
     tickets = [query_acks(nodes[0], dot, MAJORITY, wait_ms=10_000) for dot in dots]
-    run(nodes, 300, drops=lambda send: sent.append(send) or is_push(send))
+    run(nodes, 300, drops=lambda send: sent.append(send) or is_gossip(send))
     assert (len(requests_in(sent)), nodes[0].results.keys() & set(tickets)) == (2, set())
     run(nodes, 3_000)
     reports = [report_of(nodes[0], ticket) for ticket in tickets]
@@ -302,13 +295,13 @@ def test_parts_of_different_peers_add_up_for_each_write() -> None:
     push = next(message for message in n1.take_messages() if isinstance(message, RumorPush))
     n2.receive(n1, RumorPush(1, push.entries[:2], ()))
     n3.receive(n1, RumorPush(1, push.entries[1:], ()))
-    run(nodes, 300, drops=lambda send: is_push(send) or is_exchange_open(send))
+    run(nodes, 300, drops=carries_data)
     assert [ticket in n1.results for ticket in tickets] == [False, True, False]
     n2.receive(n1, RumorPush(2, push.entries[2:], ()))
     for _ in range(10):
-        run(nodes, 1, drops=lambda send: is_push(send) or is_exchange_open(send))
+        run(nodes, 1, drops=carries_data)
     assert [ticket in n1.results for ticket in tickets] == [False, True, True]
-    run(nodes, 1_000, drops=lambda send: is_push(send) or is_exchange_open(send))
+    run(nodes, 1_000, drops=carries_data)
     assert [report_of(n1, ticket).count for ticket in tickets] == [2, 3, 3]
 
 
@@ -317,7 +310,7 @@ def test_write_is_confirmed_in_time_although_a_peer_lacks_another_of_its_commit(
     tickets = [query_acks(n1, dot, MAJORITY) for dot in write_together(n1, b"1", b"2")]
     [push] = [message for message in n1.take_messages() if isinstance(message, RumorPush)]
     n2.receive(n1, RumorPush(1, push.entries[:1], ()))
-    run(nodes, 1_001, drops=lambda send: is_push(send) or is_exchange_open(send))
+    run(nodes, 1_001, drops=carries_data)
     assert [report_of(n1, ticket).is_goal_reached for ticket in tickets] == [True, False]
 
 
@@ -341,7 +334,7 @@ def test_small_write_does_not_wait_for_a_large_one_of_its_commit() -> None:
     n1, _ = nodes = cluster(2)
     small, _ = write_together(n1, b"1", bytes(500_000))
     ticket = query_acks(n1, small, MAJORITY)
-    run(nodes, 20, drops=lambda send: isinstance(codec.decode(send.data), messages.Chunk))
+    run(nodes, 20, drops=is_a(messages.Chunk))
     assert report_of(n1, ticket).is_goal_reached
 
 
@@ -369,7 +362,7 @@ def test_peer_reports_its_part_even_without_room_and_soon_forgets_the_request(mo
     ticket = query_acks(n1, write_together(n1, b"1", b"2")[0], MAJORITY, wait_ms=60_000)
     [push] = [message for message in n1.take_messages() if isinstance(message, RumorPush)]
     n2.receive(n1, RumorPush(1, push.entries[:1], ()))
-    run(nodes, 2_000, drops=lambda send: is_push(send) or is_exchange_open(send))
+    run(nodes, 2_000, drops=carries_data)
     assert report_of(n1, ticket).is_goal_reached
     assert not n2.replica.write_acks.responder.waiting
 
@@ -414,8 +407,7 @@ def test_a_confirmed_majority_is_reported_among_the_members_at_the_start(change:
         run([writer, newcomer], 50)
         assert len(writer.replica.members(writer.now)) == 6
     else:
-        early.replica.leave(early.now)
-        early.pump()
+        early.leave()
         run([writer, early], 500)
         assert "left" in [status.state for status in writer.replica.members(writer.now)]
     assert ticket not in writer.results

@@ -2,13 +2,11 @@
 
 from kvgossip.replica.interface.effects import Send
 from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import QUIET, ManualReplica, run
+from tests.replica.manual_replica import QUIET, ManualReplica, run, start_cluster
 
 
 def two_nodes() -> list[ManualReplica]:
-    nodes = [ManualReplica(f"n{i}", seeds=("n1",), tuning=QUIET, start=i) for i in (1, 2)]
-    run(nodes, 2_000)
-    return nodes
+    return start_cluster(2, 2_000, seeds=["n1"], tuning=QUIET)
 
 
 def exchange(initiator: ManualReplica, responder: ManualReplica) -> None:
@@ -19,6 +17,5 @@ def exchange(initiator: ManualReplica, responder: ManualReplica) -> None:
         is_reverse = isinstance(message, messages.ExchangeOpen) and send.to == initiator.address
         return is_reverse or isinstance(message, messages.RumorPush)
 
-    initiator.replica.request_anti_entropy(initiator.now)
-    initiator.pump()
+    initiator.request_anti_entropy()
     run([initiator, responder], 100, drops=is_lost)

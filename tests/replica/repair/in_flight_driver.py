@@ -18,7 +18,7 @@ from kvgossip.wire.messages import (
     Message,
     Offer,
 )
-from tests.replica.stores import kv
+from tests.replica.manual_replica import kv
 
 PEER = Address("peer:1")
 SESSION = 1

@@ -14,7 +14,7 @@ from kvgossip.replica.writes import staging_area
 from kvgossip.replica.writes.operations import Write
 from kvgossip.store import memory
 from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import ManualReplica, kv, mv, roots, run, with_tuning
+from tests.replica.manual_replica import ManualReplica, kv, mv, roots, run, start_cluster, with_tuning
 from tests.suites import cases
 
 
@@ -100,8 +100,7 @@ def test_healed_partition_converges_quickly_with_about_one_transfer_per_entry_an
 
 
 def test_concurrent_writes_on_both_sides_become_siblings_everywhere() -> None:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
-    run([n1, n2], 100)
+    n1, n2 = start_cluster(2, 100, start=1)
     n1.put(mv("a"), b"left")
     n2.put(mv("a"), b"right")
     run([n1, n2], 2_000)
@@ -112,9 +111,7 @@ def test_concurrent_writes_on_both_sides_become_siblings_everywhere() -> None:
 def test_bootstrap_converges_even_if_the_node_clock_hits_its_interval_limit() -> None:
     source, joiner = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"], start=2)
     source.commit()
-    source.replica.write([Write(kv(f"{number}"), Value(b"v")) for number in range(12_000)], source.now)
-    source.pump()
-    source.commit()
+    source.apply_all([Write(kv(f"{number}"), Value(b"v")) for number in range(12_000)])
     seen: list[tuple[int, int, int]] = []
 
     def observe(_: Send) -> bool:
@@ -237,11 +234,9 @@ def test_arrival_events_report_the_path_of_each_write():
 
 
 def test_failed_send_aborts_an_exchange_and_a_late_response_releases_the_peer() -> None:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
-    run([n1, n2], 3_000)
+    n1, n2 = start_cluster(2, start=1)
     scheduler = n1.replica.exchanges.scheduler
-    n1.replica.request_anti_entropy(n1.now)
-    n1.pump()
+    n1.request_anti_entropy()
     [request] = [message for message in n1.take_messages() if isinstance(message, messages.ExchangeOpen)]
     n1.replica.handle_send_failed(n2.address, n1.now)
     assert (scheduler.current, scheduler.failed_count) == (None, 1)

@@ -6,15 +6,8 @@ from msgspec import structs
 from kvgossip.errors import EncodingError
 from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from kvgossip.wire.messages import HandoverAsk, HandoverTold
-from tests.replica.manual_replica import ManualReplica, run, with_tuning
-
-QUIET = with_tuning(exchange_interval_ms=3_600_000)
-
-
-def two_nodes() -> list[ManualReplica]:
-    nodes = [ManualReplica(f"n{i}", seeds=("n1",), tuning=QUIET, start=i) for i in (1, 2)]
-    run(nodes, 2_000)
-    return nodes
+from tests.replica.manual_replica import ManualReplica
+from tests.replica.repair.exchanges import two_nodes
 
 
 def begin_read(node: ManualReplica, wait_ms: int = 100) -> int:

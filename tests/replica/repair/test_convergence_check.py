@@ -12,18 +12,17 @@ from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.health import HealthProblem
 from kvgossip.wire import codec
 from kvgossip.wire.messages import HandoverAsk, HandoverTold, RootAnswer, RootAsk
-from tests.replica.manual_replica import ManualReplica, run
+from tests.replica.manual_replica import start_cluster
 
 OLD, NEW = 7, 8
 """The writers of the earlier writes, and of those that are in flight."""
 
 
-class Cluster:
+class ScriptedPeers:
     """A real n1 that has the earlier writes 1 to 5, and two peers whose responses the test dictates."""
 
     def __init__(self):
-        nodes = [ManualReplica(f"n{i}", seeds=["n1"] * (i > 1), start=i) for i in (1, 2, 3)]
-        run(nodes, 500)
+        nodes = start_cluster(3, 500)
         self.node, self.peers = nodes[0], {peer.address: peer for peer in nodes[1:]}
         self.cover((1, 5))
         self.round_count = self.poll_count = 0
@@ -69,7 +68,7 @@ class Cluster:
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return ScriptedPeers()
 
 
 def starts_writing(cluster, **fields):

@@ -13,15 +13,8 @@ from kvgossip.replica.repair.delta_scan import SAMPLE_BYTES_MAX, DeltaScan
 from kvgossip.replica.repair.delta_transfer import DeltaRequest, DeltaState, DeltaTransfer
 from kvgossip.replica.repair.repair_phase import RepairPhase
 from kvgossip.wire import messages
-from tests.replica.stores import (
-    ExchangePeer,
-    Wire,
-    assert_converged,
-    exchange_once,
-    kv,
-    synced_pair,
-    with_tuning,
-)
+from tests.replica.manual_replica import kv, with_tuning
+from tests.replica.stores import ExchangePeer, Wire, assert_converged, exchange_once, synced_pair
 
 ROW_COUNT = 120
 NAMES = [f"k{i}" for i in range(ROW_COUNT)]

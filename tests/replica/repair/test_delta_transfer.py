@@ -42,8 +42,7 @@ class Pair:
 
     def open(self, *, is_pull: bool) -> ManualReplica:
         initiator = self.behind if is_pull else self.ahead
-        initiator.replica.request_anti_entropy(initiator.now)
-        initiator.pump()
+        initiator.request_anti_entropy()
         return initiator
 
     def repair(self, *, is_pull: bool = True) -> None:

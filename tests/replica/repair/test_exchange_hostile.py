@@ -17,7 +17,8 @@ from kvgossip.replica.repair.repair_queue import COMPARED_RANGES_MAX, FETCH_WEIG
 from kvgossip.replica.repair.responder import ACTIVE_MS, SESSION_IDLE_MS
 from kvgossip.replica.repair.response_builder import DESCRIBED_RANGES_MAX
 from kvgossip.wire import messages
-from tests.replica.stores import ExchangePeer, Wire, exchange_once, kv, with_tuning
+from tests.replica.manual_replica import kv, with_tuning
+from tests.replica.stores import ExchangePeer, Wire, exchange_once
 from tests.suites import cases
 
 GARBAGE = b"\xff\xff"

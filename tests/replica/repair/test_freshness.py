@@ -41,18 +41,6 @@ def staleness_ms(node: ManualReplica) -> int:
     return age_ms
 
 
-def refresh(node: ManualReplica) -> None:
-    node.replica.request_anti_entropy(node.now)
-    node.pump()
-
-
-def deliver(sender: ManualReplica, receiver: ManualReplica) -> None:
-    sends, sender.sends = sender.sends, []
-    for send in sends:
-        if send.to == receiver.address:
-            receiver.receive_bytes(sender, send.data)
-
-
 def is_collecting(node: ManualReplica) -> bool:
     return node.replica._components.tombstone_collector.is_collecting
 
@@ -67,8 +55,7 @@ def start_scan(nodes: list[Sleeper], kind: str = "gc") -> None:
     """Give the nodes enough tombstones or expired values for 50 s, and run until they scan them."""
     writer = nodes[0]
     value = None if kind == "gc" else Value(b"v", "", writer.now.wall_ms + 100)
-    writer.replica.write([Write(kv(f"old/{n}"), value) for n in range(ROW_COUNT)], writer.now)
-    writer.pump()
+    writer.submit([Write(kv(f"old/{n}"), value) for n in range(ROW_COUNT)])
     while not all(map(is_collecting, nodes)):
         assert writer.ms < 30_000
         run(nodes, 100)
@@ -92,7 +79,7 @@ def test_reads_pass_during_a_long_scan_while_clients_write(kind: str) -> None:
     if " at " in kind:
         finish_scan(reader if kind.endswith("peer") else writer)
     for number in range(8):
-        refresh(reader)
+        reader.request_anti_entropy()
         for step in range(4):
             writer.write(kv("hot"), b"%d %d" % (number, step))
             writer.write(kv(f"new/{number}/{step}"), b"v")
@@ -120,7 +107,7 @@ def test_a_write_that_gossip_missed_is_repaired_during_a_pass() -> None:
     while not n2.bodies(kv("missed")):
         assert staleness_ms(n2) >= n2.ms - written_ms
         assert n2.ms < written_ms + 5_000
-        refresh(n2)
+        n2.request_anti_entropy()
         run(nodes, 100, drops=is_gossip)
     assert all(map(is_collecting, nodes))
 
@@ -131,7 +118,7 @@ def test_repair_during_a_pass_brings_back_nothing_that_was_collected() -> None:
     finish_scan(n2)
     n1.write(kv("from n1"), b"v")
     n2.write(kv("from n2"), b"v")
-    refresh(n1)
+    n1.request_anti_entropy()
     run(nodes, 5_000, drops=is_gossip)
     assert is_collecting(n1)
     assert n1.bodies(kv("from n2")) == n2.bodies(kv("from n1")) == [b"v"]
@@ -168,7 +155,7 @@ def test_time_asleep_counts_until_the_next_exchange(clock: str) -> None:
     n1.replica.handle_timer(n1.now)
     assert HOUR_MS <= staleness_ms(n1) < 2 * HOUR_MS
     run(nodes, 500)
-    refresh(n1)
+    n1.request_anti_entropy()
     run(nodes, 100)
     assert staleness_ms(n1) <= 100
 
@@ -178,7 +165,7 @@ def test_exchanges_that_peers_open_count_again_after_a_round_trip() -> None:
     n1.replica.begin_catch_up(HealthProblem.PAUSED, n1.now)
     for initiator in (n1, n2):
         run(nodes, 500)
-        refresh(initiator)
+        initiator.request_anti_entropy()
         run(nodes, 100)
         assert staleness_ms(n1) <= 100
 
@@ -189,10 +176,10 @@ def test_a_frame_that_waited_through_a_pause_proves_nothing(pause: str, frame: s
     n1, n2 = nodes = cluster(2)
     if frame == "clock":
         start_scan(nodes)
-    refresh(n2 if frame == "request" else n1)
+    (n2 if frame == "request" else n1).request_anti_entropy()
     if frame == "clock":
         n1.advance(300)
-    deliver(n1, n2)
+    n1.deliver_to(n2)
     expected = {"request": messages.ExchangeOpen, "response": messages.ExchangeOpened}
     waiting = [codec.decode(send.data) for send in n2.sends]
     assert any(isinstance(message, expected.get(frame, messages.HandoverTold)) for message in waiting)
@@ -203,7 +190,7 @@ def test_a_frame_that_waited_through_a_pause_proves_nothing(pause: str, frame: s
     if pause != "unreported suspend":
         n1.replica.begin_catch_up(HealthProblem.PAUSED, n1.now)
     n1.ms += 1
-    deliver(n2, n1)
+    n2.deliver_to(n1)
     assert staleness_ms(n1) >= HOUR_MS
 
 
@@ -230,7 +217,7 @@ def test_nodes_that_cannot_store_a_write_grow_stale(
     for _ in range(8):
         for node in sick:
             node.replica.exchanges.scheduler.request(sick[node is sick[0]].address, node.ms)
-            refresh(node)
+            node.request_anti_entropy()
         run(nodes, 500)
     for node in sick:
         assert not node.bodies(kv("new"))

@@ -9,7 +9,8 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.model.ledger_row import ROW_PREFIX
 from kvgossip.wire import messages
-from tests.replica.stores import ExchangePeer, clustered_hash, exchange_once, kv, synced_pair, with_tuning
+from tests.replica.manual_replica import kv, with_tuning
+from tests.replica.stores import ExchangePeer, clustered_hash, exchange_once, synced_pair
 
 
 @pytest.mark.parametrize("is_pull", [True, False], ids=["pull", "push"])

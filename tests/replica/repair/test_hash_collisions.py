@@ -27,16 +27,14 @@ from kvgossip.replica.repair.repair_queue import FollowUp
 from kvgossip.wire import codec, messages
 from tests.hypothesis_inputs import examples
 from tests.model.strategies import LAWS
+from tests.replica.manual_replica import kv, mv, with_tuning
 from tests.replica.stores import (
     ExchangePeer,
     Wire,
     Written,
     assert_clock_is_sound,
     assert_converged,
-    kv,
-    mv,
     true_hash,
-    with_tuning,
 )
 from tests.suites import cases
 

@@ -22,7 +22,8 @@ from kvgossip.replica.repair.hash_ranges import (
 )
 from kvgossip.store.interface import HASH_MAX
 from kvgossip.wire.messages import InlineEntry, RangeChildren
-from tests.replica.stores import ExchangePeer, kv, true_hash
+from tests.replica.manual_replica import kv
+from tests.replica.stores import ExchangePeer, true_hash
 
 
 def view(side: ExchangePeer, *, salt: int = 7, rows_listed_max: int = 16) -> RangeView:

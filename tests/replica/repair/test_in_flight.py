@@ -17,6 +17,7 @@ from kvgossip.wire.messages import (
     Fetched,
     Offer,
 )
+from tests.replica.manual_replica import kv, with_tuning
 from tests.replica.repair.in_flight_driver import (
     OPENING,
     PEER,
@@ -25,7 +26,6 @@ from tests.replica.repair.in_flight_driver import (
     Initiator,
     response_to,
 )
-from tests.replica.stores import kv, with_tuning
 
 LARGE = Offer(kv("large"), digest=0, size=100_000, dots=())
 

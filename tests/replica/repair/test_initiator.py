@@ -18,6 +18,7 @@ from kvgossip.replica.flow_control.repair_limits import PeerLink
 from kvgossip.replica.repair.initiator import Exchange, ExchangePhase
 from kvgossip.replica.repair.repair_phase import RepairPhase
 from kvgossip.wire import codec, messages
+from tests.replica.manual_replica import kv, mv, with_tuning
 from tests.replica.stores import (
     ExchangePeer,
     Wire,
@@ -26,10 +27,7 @@ from tests.replica.stores import (
     assert_converged,
     decoded,
     exchange_once,
-    kv,
-    mv,
     true_hash,
-    with_tuning,
 )
 from tests.suites import cases
 

@@ -25,16 +25,15 @@ from kvgossip.store.memory import MemoryStore
 from kvgossip.store.merkle_journal import JOURNAL_DEPTH, MerkleJournal
 from kvgossip.wire import messages
 from kvgossip.wire.messages import Compare, RangeChanges, RangeSums
+from tests.replica.manual_replica import kv, with_tuning
 from tests.replica.stores import (
     ExchangePeer,
     Wire,
     assert_converged,
     compares,
     decoded,
-    kv,
     repair,
     true_hash,
-    with_tuning,
     write_numbered,
 )
 

@@ -12,17 +12,8 @@ from kvgossip.replica.repair.hash_ranges import (
 )
 from kvgossip.replica.repair.initiator import ExchangePhase
 from kvgossip.wire import messages
-from tests.replica.stores import (
-    ExchangePeer,
-    Wire,
-    compares,
-    decoded,
-    kv,
-    repair,
-    true_hash,
-    with_tuning,
-    write_numbered,
-)
+from tests.replica.manual_replica import kv, with_tuning
+from tests.replica.stores import ExchangePeer, Wire, compares, decoded, repair, true_hash, write_numbered
 
 ROWS_LISTED_MAX = 2
 

@@ -14,7 +14,14 @@ from kvgossip.replica.repair.repair_log import (
 from kvgossip.replica.repair.responder import ExchangeResponder
 from kvgossip.replica.replica import REFRESH_MS
 from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import ManualReplica, kv, roots, run, write_keys
+from tests.replica.manual_replica import (
+    is_exchange_open,
+    kv,
+    roots,
+    run,
+    start_cluster,
+    write_keys,
+)
 from tests.replica.stores import ExchangePeer, exchange_once
 
 TUNING = Tuning(mechanism=Mechanism.ANTI_ENTROPY, exchange_interval_ms=3_600_000)
@@ -22,9 +29,7 @@ TUNING = Tuning(mechanism=Mechanism.ANTI_ENTROPY, exchange_interval_ms=3_600_000
 
 @pytest.fixture
 def nodes():
-    nodes = [ManualReplica("n1", tuning=TUNING), ManualReplica("n2", seeds=("n1",), start=2, tuning=TUNING)]
-    run(nodes, HEAL_MS + 3_000)
-    return nodes
+    return start_cluster(2, HEAL_MS + 3_000, tuning=TUNING)
 
 
 def take_repairs(node):
@@ -104,7 +109,7 @@ def test_a_repair_that_breaks_off_is_logged_as_incomplete(nodes):
     write_keys(nodes[0], [kv("k")], b"v")
     sync(nodes, drops=lambda message: isinstance(message, messages.Given))
     nodes[0].replica.exchanges.scheduler.abort_current()
-    run(nodes, 2_000, drops=lambda send: isinstance(codec.decode(send.data), messages.ExchangeOpen))
+    run(nodes, 2_000, drops=is_exchange_open)
     assert [take_repairs(node)[0]["outcome"] for node in nodes] == ["incomplete"] * 2
 
 

@@ -15,9 +15,7 @@ ENTRY_BYTES = 290
 
 
 def fill(node: ManualReplica, count: int, *, size: int = 250, prefix: str = "") -> None:
-    node.replica.write([Write(kv(f"{prefix}{i:06}"), Value(bytes(size))) for i in range(count)], node.now)
-    node.pump()
-    node.commit()
+    node.apply_all([Write(kv(f"{prefix}{i:06}"), Value(bytes(size))) for i in range(count)])
 
 
 def are_equal(*nodes: ManualReplica) -> bool:

@@ -9,7 +9,8 @@ from kvgossip.replica.repair.repair_queue import FETCH_WEIGHT_MAX, RepairQueue
 from kvgossip.replica.repair.response_builder import ResponseBuilder
 from kvgossip.store.interface import HASH_MAX
 from kvgossip.wire.messages import Compare, Fetch, Give
-from tests.replica.stores import ExchangePeer, kv, with_tuning
+from tests.replica.manual_replica import kv, with_tuning
+from tests.replica.stores import ExchangePeer
 
 
 def queue_of(side: ExchangePeer) -> RepairQueue:

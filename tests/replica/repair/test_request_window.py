@@ -10,7 +10,7 @@ from kvgossip.replica.repair.request_window import (
     WindowSize,
 )
 from kvgossip.wire.messages import Compare, ExchangeMessage, Fetch, Give, InlineEntry, RangeRows
-from tests.replica.stores import kv
+from tests.replica.manual_replica import kv
 
 ROUND_TRIP_MS = 10
 TARGET_DELAY_MS = 2 * ROUND_TRIP_MS + QUEUE_DELAY_MS

@@ -22,7 +22,8 @@ from kvgossip.wire.messages import (
     Fetched,
     Message,
 )
-from tests.replica.stores import ExchangePeer, assert_converged, exchange_once, with_tuning
+from tests.replica.manual_replica import with_tuning
+from tests.replica.stores import ExchangePeer, assert_converged, exchange_once
 
 A, B = Address("a:1"), Address("b:1")
 SESSION = 1

@@ -4,14 +4,8 @@ import pytest
 
 from kvgossip.replica.repair.response_builder import OFFERS_MAX
 from kvgossip.wire.messages import Compared, Fetched
-from tests.replica.stores import (
-    ExchangePeer,
-    assert_converged,
-    clustered_hash,
-    exchange_once,
-    synced_pair,
-    with_tuning,
-)
+from tests.replica.manual_replica import with_tuning
+from tests.replica.stores import ExchangePeer, assert_converged, clustered_hash, exchange_once, synced_pair
 
 
 @pytest.mark.parametrize("row_count", [0, 1], ids=["streamed", "compared"])

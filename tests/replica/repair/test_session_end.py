@@ -11,7 +11,8 @@ from kvgossip.replica.flow_control.token_bucket import BandwidthLimit
 from kvgossip.replica.repair.initiator import Exchange, ExchangePhase
 from kvgossip.replica.repair.repair_log import Outcome
 from kvgossip.wire import codec, messages
-from tests.replica.stores import ExchangePeer, Wire, assert_converged, kv, synced_pair
+from tests.replica.manual_replica import kv
+from tests.replica.stores import ExchangePeer, Wire, assert_converged, synced_pair
 
 
 def run(a: ExchangePeer, b: ExchangePeer) -> Exchange:

@@ -49,8 +49,7 @@ def test_watch_delivers_the_current_state_and_then_each_change():
 def test_watch_can_skip_the_current_state():
     node = ManualReplica()
     node.write(kv("a"), b"1")
-    node.begin(Write(kv("b"), Value(b"x", "", node.now.wall_ms + 1_000)))
-    node.commit()
+    node.apply(Write(kv("b"), Value(b"x", "", node.now.wall_ms + 1_000)))
     position = node.replica.watches.current_token(ALL, node.now)
     client = WatchClient(node, token=encode_token(SECRET, position, node.replica.horizon_state.effective))
     assert client.read() == []
@@ -187,8 +186,7 @@ def test_expiry_is_delivered_even_during_a_gc_index_rebuild(is_legacy_store):
         node = fast_gc_node(store=as_release_0_1_0(node.store), start=2)
     client = WatchClient(node)
     client.read()
-    node.begin(Write(kv("a"), Value(b"x", "", node.now.wall_ms + 500)))
-    node.commit()
+    node.apply(Write(kv("a"), Value(b"x", "", node.now.wall_ms + 500)))
     client.read()
     assert client.state == {"a": b"x", "b": b"1"}
     wake_count = client.wake_count
@@ -202,8 +200,7 @@ def test_expiry_is_delivered_even_during_a_gc_index_rebuild(is_legacy_store):
 def test_expiry_during_a_disconnect_is_delivered():
     node = fast_gc_node()
     run([node], 4_000)
-    node.begin(Write(kv("a"), Value(b"x", "", node.now.wall_ms + 300)))
-    node.commit()
+    node.apply(Write(kv("a"), Value(b"x", "", node.now.wall_ms + 300)))
     client = WatchClient(node)
     client.read()
     node.replica.end_watch(client.watch)

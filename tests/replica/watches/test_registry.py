@@ -37,8 +37,7 @@ def test_distant_expiries_do_not_crowd_out_that_of_a_second_sibling(monkeypatch)
     node = ManualReplica()
     client = WatchClient(node, MV)
     for name, ttl_ms in [("far", 500_000), ("far", 600_000), ("near", 300), ("near", 1_500)]:
-        node.begin(Write(mv(name), Value(b"%d" % ttl_ms, "", node.now.wall_ms + ttl_ms)))
-        node.commit()
+        node.apply(Write(mv(name), Value(b"%d" % ttl_ms, "", node.now.wall_ms + ttl_ms)))
     for _ in range(3):
         run([node], 1_000)
         client.read()

@@ -8,7 +8,7 @@ from kvgossip.replica.watches.resume import RESET_TOMBSTONES_COLLECTED
 from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.operations import DropCollection, Increment, Touch
 from tests.replica.gc.fast_gc import fast_gc_node, is_collected, three_node_cluster
-from tests.replica.history.recorded import HOUR_MS, apply
+from tests.replica.history.recorded import HOUR_MS
 from tests.replica.manual_replica import kv, mv, run
 from tests.replica.watches.watch_client import ALL, MV, resume, take_token
 
@@ -72,9 +72,9 @@ def test_a_node_that_does_not_know_what_was_collected_resets(is_new):
 
 def test_a_missed_delete_of_a_counter_resets_although_a_concurrent_delete_won():
     n1, n2, n3 = nodes = three_node_cluster()
-    apply(n1, Increment(kv("a"), 1))
+    n1.apply(Increment(kv("a"), 1))
     run(nodes, 200)
-    apply(n1, Increment(kv("a"), 1))
+    n1.apply(Increment(kv("a"), 1))
     run(nodes, 200, drops=lambda send: send.to == n2.address)
     delete(n1, kv("a"))  # resets both increments
     run(nodes, 10, partitioned=nodes)
@@ -89,9 +89,9 @@ def test_a_missed_delete_of_a_counter_resets_although_a_concurrent_delete_won():
 def test_a_missed_delete_of_a_whole_set_resets_as_soon_as_its_members_are_gone():
     node = fast_gc_node()
     node.write(MEMBER, b"")
-    apply(node, Touch(SET, node.now.wall_ms + HOUR_MS))
+    node.apply(Touch(SET, node.now.wall_ms + HOUR_MS))
     token = take_token(node, MEMBERS)
-    apply(node, DropCollection(SET))
+    node.apply(DropCollection(SET))
     for key in (MEMBER, SET):
         collect([node], key)
         assert resume(node, token, MEMBERS)[0] == RESET

@@ -17,8 +17,7 @@ def test_watches_with_different_positions_share_a_read_but_not_a_token():
     early = caught_up_client(node)
     expires_ms = node.now.wall_ms + 60_000
     for value in (Value(b"x", "", expires_ms), None):
-        node.begin(Write(kv("lease"), value))
-        node.commit()
+        node.apply(Write(kv("lease"), value))
         early.read()
     late = caught_up_client(node)
     node.write(kv("a"), b"1")
@@ -33,8 +32,7 @@ def test_a_slow_watch_gets_the_latest_value_even_if_a_touch_follows():
     node.write(kv("a"), b"1")
     fast.read()
     node.write(kv("a"), b"2")
-    node.begin(Touch(kv("a"), node.now.wall_ms + 60_000))
-    node.commit()
+    node.apply(Touch(kv("a"), node.now.wall_ms + 60_000))
     slow.read()
     assert slow.state == {"a": b"2"}
 

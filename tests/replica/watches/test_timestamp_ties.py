@@ -8,7 +8,7 @@ from kvgossip.model.ids import Key, Kind, element_bounds, make_collection_key, m
 from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.datatypes import ttl_writes
 from kvgossip.replica.writes.operations import DropCollection, Touch
-from tests.replica.history.recorded import HOUR_MS, apply
+from tests.replica.history.recorded import HOUR_MS
 from tests.replica.manual_replica import run
 from tests.replica.membership.clusters import settled_cluster
 from tests.replica.watches.watch_client import resume, take_token
@@ -28,13 +28,13 @@ def test_a_delete_that_ties_with_a_ttl_is_reported_once(
     )
     deleting, watched = nodes
     deleting.write(make_element_key(SET, b"a"), b"")
-    apply(deleting, Touch(SET, deleting.now.wall_ms + HOUR_MS))
+    deleting.apply(Touch(SET, deleting.now.wall_ms + HOUR_MS))
     run(nodes, 1_000)
-    apply(deleting, DropCollection(SET))
+    deleting.apply(DropCollection(SET))
     # A TTL that an earlier release has stored can have the odd timestamp of a delete.
     with monkeypatch.context() as patch:
         patch.setattr(ttl_writes, "_plan_write", partial(ttl_writes._plan_write, is_drop=True))
-        apply(watched, Touch(SET, watched.now.wall_ms + 2 * HOUR_MS))
+        watched.apply(Touch(SET, watched.now.wall_ms + 2 * HOUR_MS))
     token = take_token(watched, target)
     run(nodes, 1_000)
     expiry = watched.replica.rows.get(SET).expiry
@@ -52,10 +52,10 @@ def test_a_delete_never_ties_with_a_ttl(target: WatchTarget, is_deleter_first: b
     )
     deleting, watched = nodes
     deleting.write(make_element_key(SET, b"a"), b"")
-    apply(deleting, Touch(SET, deleting.now.wall_ms + HOUR_MS))
+    deleting.apply(Touch(SET, deleting.now.wall_ms + HOUR_MS))
     run(nodes, 1_000)
-    apply(deleting, DropCollection(SET))
-    apply(watched, Touch(SET, ttl_ms and watched.now.wall_ms + ttl_ms))
+    deleting.apply(DropCollection(SET))
+    watched.apply(Touch(SET, ttl_ms and watched.now.wall_ms + ttl_ms))
     assert deleting.replica.rows.get(SET).timestamp != watched.replica.rows.get(SET).timestamp
     token = take_token(watched, target)
     run(nodes, 1_000)

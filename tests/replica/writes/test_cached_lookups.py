@@ -64,8 +64,7 @@ def play(seed):
     node, peer = (ManualReplica(name, seeds=["a"], tuning=tuning) for name in "ab")
     run([node, peer], 3_000)
     for step in range(60):
-        peer.replica.write([random_change(rng, peer.now.wall_ms) for _ in range(2)], peer.now)
-        peer.pump()
+        peer.submit([random_change(rng, peer.now.wall_ms) for _ in range(2)])
         transaction = node.replica.begin_transaction(node.now)
         check(transaction, events)
         transaction.savepoints.set_savepoint()
@@ -80,8 +79,7 @@ def play(seed):
         node.replica.end_transaction(transaction, node.now)
         node.pump()
         if event == "failure" and node.commits:
-            node.replica.handle_commit_failed(node.commits.pop(), CommitRefusedError("no"), node.now)
-            node.pump()
+            node.fail_commit(CommitRefusedError("no"))
         elif event == "restart":
             node = node.crash_and_restart(start=2 + step, seeds=["b"])
         elif event == "run":
@@ -121,9 +119,7 @@ def test_a_rebuild_forgets_names_without_rows_and_keeps_staged_ones(monkeypatch)
 
 def test_a_build_skips_the_elements_of_a_large_collection():
     node = ManualReplica()
-    node.replica.write([Write(element(Kind.SET, b"s", b"%d" % n), Value(b"")) for n in range(200)], node.now)
-    node.pump()
-    node.commit()
+    node.apply_all([Write(element(Kind.SET, b"s", b"%d" % n), Value(b"")) for n in range(200)])
     assert look_up(node, b"other", times=2) == ()
 
 

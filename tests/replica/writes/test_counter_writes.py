@@ -27,12 +27,6 @@ SET = make_collection_key(Kind.SET, b"admins")
 ADA, BOB = make_element_key(SET, b"ada"), make_element_key(SET, b"bob")
 
 
-def apply(node, change):
-    ticket = node.begin(change)
-    node.commit()
-    return node.results[ticket]
-
-
 def body(node, key):
     found = node.replica.rows.read(key)
     value = None if found is None else found[0].live(node.now.wall_ms)
@@ -41,22 +35,21 @@ def body(node, key):
 
 def test_increment_creates_and_updates_a_counter():
     node = ManualReplica()
-    first = apply(node, Increment(VISITS, 1))
+    first = node.apply(Increment(VISITS, 1))
     assert (first.counter_value, first.created) == (1, True)
-    assert apply(node, Increment(VISITS, -5)).counter_value == -4
+    assert node.apply(Increment(VISITS, -5)).counter_value == -4
     assert body(node, VISITS) == b"-4"
     node.write(VISITS, b"10")
-    second = apply(node, Increment(VISITS, 1))
+    second = node.apply(Increment(VISITS, 1))
     assert (second.counter_value, second.created) == (11, False)
     node.write(VISITS, None)
     assert body(node, VISITS) is None
-    assert apply(node, Increment(VISITS, 2)).counter_value == 2
+    assert node.apply(Increment(VISITS, 2)).counter_value == 2
 
 
 def test_all_increments_in_one_batch_count():
     node = ManualReplica()
-    ticket = node.replica.write([Increment(VISITS, 1)] * 50, node.now)
-    node.pump()
+    ticket = node.submit([Increment(VISITS, 1)] * 50)
     node.commit()
     assert isinstance(node.results[ticket], WriteOutcomes)
     assert [outcome.counter_value for outcome in node.results[ticket].per_change] == list(range(1, 51))
@@ -65,10 +58,10 @@ def test_all_increments_in_one_batch_count():
 def test_increment_of_a_non_integer_or_beyond_the_range_is_rejected():
     node = ManualReplica()
     node.write(VISITS, b"many")
-    assert apply(node, Increment(VISITS, 1)).reason is RejectReason.NOT_A_NUMBER
+    assert node.apply(Increment(VISITS, 1)).reason is RejectReason.NOT_A_NUMBER
     node.write(VISITS, b"%d" % (2**59 - 2))
-    assert apply(node, Increment(VISITS, 1)).counter_value == 2**59 - 1
-    rejected = apply(node, Increment(VISITS, 1))
+    assert node.apply(Increment(VISITS, 1)).counter_value == 2**59 - 1
+    rejected = node.apply(Increment(VISITS, 1))
     assert rejected.reason is RejectReason.OUT_OF_RANGE
     assert "at most 576460752303423487" in rejected.detail
     assert body(node, VISITS) == b"%d" % (2**59 - 1)
@@ -77,15 +70,13 @@ def test_increment_of_a_non_integer_or_beyond_the_range_is_rejected():
 def test_retried_increment_returns_the_recorded_result():
     node = ManualReplica()
     idempotency_key = idempotency_record_key("order 7", VISITS)
-    first = apply(node, Increment(VISITS, 3, idempotency_key=idempotency_key))
-    apply(node, Increment(VISITS, 1))
-    assert apply(node, Increment(VISITS, 3, idempotency_key=idempotency_key)) == first
+    first = node.apply(Increment(VISITS, 3, idempotency_key=idempotency_key))
+    node.apply(Increment(VISITS, 1))
+    assert node.apply(Increment(VISITS, 3, idempotency_key=idempotency_key)) == first
     assert body(node, VISITS) == b"4"
-    assert (
-        apply(node, Increment(VISITS, 4, idempotency_key=idempotency_key)).reason is RejectReason.KEY_REUSED
-    )
+    assert node.apply(Increment(VISITS, 4, idempotency_key=idempotency_key)).reason is RejectReason.KEY_REUSED
     after = node.crash_and_restart(start=2)
-    assert apply(after, Increment(VISITS, 3, idempotency_key=idempotency_key)) == first, (
+    assert after.apply(Increment(VISITS, 3, idempotency_key=idempotency_key)) == first, (
         "a restart has forgotten it"
     )
 
@@ -93,9 +84,9 @@ def test_retried_increment_returns_the_recorded_result():
 def test_a_touch_moves_the_expiry_and_keeps_the_version():
     node = ManualReplica()
     expires_ms = node.now.wall_ms + 1_000
-    apply(node, Write(VISITS, Value(b"ada", "", expires_ms)))
+    node.apply(Write(VISITS, Value(b"ada", "", expires_ms)))
     _, version = node.replica.rows.read(VISITS)
-    touched = apply(node, Touch(VISITS, expires_ms + 5_000, Condition(if_match=(version,))))
+    touched = node.apply(Touch(VISITS, expires_ms + 5_000, Condition(if_match=(version,))))
     assert isinstance(touched, Written)
     assert (touched.etag, touched.expires_ms) == (version, expires_ms + 5_000)
     node.ms += 3_000
@@ -103,47 +94,47 @@ def test_a_touch_moves_the_expiry_and_keeps_the_version():
     assert node.replica.rows.read(VISITS)[1] == version
     node.ms += 5_000
     assert body(node, VISITS) is None
-    assert isinstance(apply(node, Touch(VISITS, 0)), NoChange), "what has expired is not renewed"
+    assert isinstance(node.apply(Touch(VISITS, 0)), NoChange), "what has expired is not renewed"
 
 
 def test_concurrent_increments_on_two_nodes_add_up():
     n1, n2 = ManualReplica("n1", seeds=["n2"]), ManualReplica("n2", seeds=["n1"])
     run([n1, n2], 3_000)
     for node, amount in ((n1, 1), (n2, 10), (n1, 100)):
-        apply(node, Increment(VISITS, amount))
+        node.apply(Increment(VISITS, amount))
     run([n1, n2], 3_000)
     assert body(n1, VISITS) == body(n2, VISITS) == b"111"
     assert roots([n1, n2]) == {n1.replica.status().root}
-    apply(n1, Touch(VISITS, 0))
-    apply(n2, Write(VISITS, None))
+    n1.apply(Touch(VISITS, 0))
+    n2.apply(Write(VISITS, None))
     run([n1, n2], 3_000)
     assert body(n1, VISITS) is body(n2, VISITS) is None, "a touch has undone a delete"
 
 
 def test_an_element_is_added_and_removed():
     node = ManualReplica()
-    assert apply(node, Write(ADA, Value(b""))).created
-    assert not apply(node, Write(ADA, Value(b""))).created
-    assert isinstance(apply(node, Write(BOB, None)), NoChange)
-    apply(node, Write(ADA, None))
+    assert node.apply(Write(ADA, Value(b""))).created
+    assert not node.apply(Write(ADA, Value(b""))).created
+    assert isinstance(node.apply(Write(BOB, None)), NoChange)
+    node.apply(Write(ADA, None))
     assert node.replica.rows.get(ADA).is_tombstone
 
 
 def test_set_has_one_ttl_and_loses_it_with_its_last_member():
     node = ManualReplica()
-    assert isinstance(apply(node, Touch(SET, 5)), NoChange), "an empty set has no TTL"
-    apply(node, Write(ADA, Value(b"")))
-    assert isinstance(apply(node, DropCollection(SET)), NoChange), "a set without a TTL cannot be dropped"
-    apply(node, Touch(SET, node.now.wall_ms + 1_000))
-    apply(node, Write(BOB, Value(b"")))
-    apply(node, Write(ADA, None))
+    assert isinstance(node.apply(Touch(SET, 5)), NoChange), "an empty set has no TTL"
+    node.apply(Write(ADA, Value(b"")))
+    assert isinstance(node.apply(DropCollection(SET)), NoChange), "a set without a TTL cannot be dropped"
+    node.apply(Touch(SET, node.now.wall_ms + 1_000))
+    node.apply(Write(BOB, Value(b"")))
+    node.apply(Write(ADA, None))
     assert node.replica.rows.get(SET).expiry.at_ms
-    apply(node, Write(BOB, None))
+    node.apply(Write(BOB, None))
     assert not node.replica.rows.get(SET).expiry.at_ms
-    apply(node, Write(ADA, Value(b"")))
-    apply(node, Touch(SET, node.now.wall_ms + 1_000))
-    assert isinstance(apply(node, DropCollection(SET)), Written)
-    assert isinstance(apply(node, Touch(SET, 0)), NoChange), "what was dropped is gone"
+    node.apply(Write(ADA, Value(b"")))
+    node.apply(Touch(SET, node.now.wall_ms + 1_000))
+    assert isinstance(node.apply(DropCollection(SET)), Written)
+    assert isinstance(node.apply(Touch(SET, 0)), NoChange), "what was dropped is gone"
 
 
 def test_set_keeps_its_ttl_if_the_scan_budget_runs_out(monkeypatch):
@@ -151,22 +142,22 @@ def test_set_keeps_its_ttl_if_the_scan_budget_runs_out(monkeypatch):
     node = ManualReplica()
     members = [make_element_key(SET, b"%d" % number) for number in range(6)]
     for member in members:
-        apply(node, Write(member, Value(b"")))
-    apply(node, Touch(SET, node.now.wall_ms + 1_000))
+        node.apply(Write(member, Value(b"")))
+    node.apply(Touch(SET, node.now.wall_ms + 1_000))
     for member in members[:4]:
-        apply(node, Write(member, None))
+        node.apply(Write(member, None))
     assert node.replica.rows.get(SET).expiry.at_ms, "the TTL was cleared although elements remain"
-    assert isinstance(apply(node, Touch(SET, node.now.wall_ms + 2_000)), Written)
+    assert isinstance(node.apply(Touch(SET, node.now.wall_ms + 2_000)), Written)
 
 
 def test_counter_with_many_shards_is_logged(monkeypatch):
     monkeypatch.setattr(counter_writes, "SHARDS_WARNING_COUNT", 2)
     n1, n2 = ManualReplica("n1", seeds=["n2"]), ManualReplica("n2", seeds=["n1"])
     run([n1, n2], 3_000)
-    apply(n1, Increment(VISITS, 1))
+    n1.apply(Increment(VISITS, 1))
     run([n1, n2], 3_000)
-    apply(n2, Increment(VISITS, 1))
-    apply(n2, Increment(VISITS, 1))
+    n2.apply(Increment(VISITS, 1))
+    n2.apply(Increment(VISITS, 1))
     assert not any(event.name == "counter-grown" for event in n1.events)
     (grown,) = [event for event in n2.events if event.name == "counter-grown"]
     assert grown.fields["parts"] == 2
@@ -177,7 +168,7 @@ def test_key_stays_a_register_until_it_is_incremented():
     node = ManualReplica()
     node.write(VISITS, b"5")
     assert isinstance(node.replica.rows.get(VISITS), LwwRegister)
-    apply(node, Increment(VISITS, 0))
+    node.apply(Increment(VISITS, 0))
     assert isinstance(node.replica.rows.get(VISITS), CounterEntry)
 
 
@@ -188,11 +179,11 @@ def test_expired_collection_is_fully_collected(kind):
     nodes = [ManualReplica("n1", seeds=["n2"]), ManualReplica("n2", seeds=["n1"])]
     run(nodes, 3_000)
     n1, n2 = nodes
-    apply(n1, Write(make_element_key(collection, b"a"), Value(b"")))
-    apply(n1, Touch(collection, n1.now.wall_ms + 10_000))
+    n1.apply(Write(make_element_key(collection, b"a"), Value(b"")))
+    n1.apply(Touch(collection, n1.now.wall_ms + 10_000))
     run(nodes, 1_000)
-    apply(n2, Write(make_element_key(collection, b"b"), Value(b"")))
-    apply(n1, Increment(VISITS, 1, n1.now.wall_ms + 10_000))
+    n2.apply(Write(make_element_key(collection, b"b"), Value(b"")))
+    n1.apply(Increment(VISITS, 1, n1.now.wall_ms + 10_000))
     assert n1.store.tree.root.row_count
     for _ in range(60):
         run(nodes, 60_000)
@@ -252,17 +243,10 @@ def counter_entry(shard):
 def test_range_limit_applies_to_the_value_and_not_to_the_running_total():
     node = ManualReplica()
     for _ in range(40):  # the total of this writer passes 2^64
-        assert apply(node, Increment(VISITS, COUNTER_VALUE_MAX)).counter_value == COUNTER_VALUE_MAX
+        assert node.apply(Increment(VISITS, COUNTER_VALUE_MAX)).counter_value == COUNTER_VALUE_MAX
         assert body(node, VISITS) == b"%d" % COUNTER_VALUE_MAX
-        assert apply(node, Increment(VISITS, 1)).reason is RejectReason.OUT_OF_RANGE
+        assert node.apply(Increment(VISITS, 1)).reason is RejectReason.OUT_OF_RANGE
         node.write(VISITS, None)
-
-
-def apply_all(node, changes):
-    ticket = node.replica.write(changes, node.now)
-    node.pump()
-    node.commit()
-    return node.results[ticket].per_change
 
 
 @pytest.mark.slow
@@ -270,15 +254,13 @@ def apply_all(node, changes):
 def test_emptying_a_set_with_a_ttl_takes_linear_time(monkeypatch, step):
     node, checks = ManualReplica(), []
     members = [make_element_key(SET, b"%04d" % number) for number in range(500)]
-    apply_all(
-        node, [*(Write(member, Value(b"")) for member in members), Touch(SET, node.now.wall_ms + 9_000)]
-    )
+    node.apply_all([*(Write(member, Value(b"")) for member in members), Touch(SET, node.now.wall_ms + 9_000)])
     node.replica.group_commit.scan_hints = ScanHints()
     check_element = key_state._check_element
     monkeypatch.setattr(
         key_state, "_check_element", lambda *arguments: checks.append(1) or check_element(*arguments)
     )
-    apply_all(node, [Write(members[number * step % 500], None) for number in range(500)])
+    node.apply_all([Write(members[number * step % 500], None) for number in range(500)])
     assert len(checks) < 6 * 500
     assert not node.replica.rows.get(SET).expiry.at_ms, "removing the last member clears the TTL"
 
@@ -288,27 +270,27 @@ def test_touches_of_an_emptied_set_share_one_scan_budget(monkeypatch):
     monkeypatch.setattr(key_state, "SCAN_ROWS_MIN", 4)
     node, checks = ManualReplica(), []
     for value in (Value(b""), None):
-        apply_all(node, [Write(make_element_key(SET, b"%d" % number), value) for number in range(90)])
+        node.apply_all([Write(make_element_key(SET, b"%d" % number), value) for number in range(90)])
     check_element = key_state._check_element
     monkeypatch.setattr(
         key_state, "_check_element", lambda *arguments: checks.append(1) or check_element(*arguments)
     )
-    assert isinstance(apply_all(node, [Touch(SET, 0)] * 50)[0], NoChange)
+    assert isinstance(node.apply_all([Touch(SET, 0)] * 50)[0], NoChange)
     assert len(checks) < 100 + 50 * 8
 
 
 def test_staged_member_preserves_the_ttl_wherever_it_sorts():
     node = ManualReplica()
-    apply_all(node, [Write(BOB, Value(b"")), Touch(SET, node.now.wall_ms + 9_000)])
+    node.apply_all([Write(BOB, Value(b"")), Touch(SET, node.now.wall_ms + 9_000)])
     node.replica.write([Write(ADA, Value(b""))], node.now)
     node.replica.group_commit.scan_hints = ScanHints()
-    apply_all(node, [Write(BOB, None)])
+    node.apply_all([Write(BOB, None)])
     assert node.replica.rows.get(SET).expiry.at_ms
 
 
 def test_fast_removal_matches_the_general_path():
     node = ManualReplica()
-    apply(node, Write(ADA, Value(b"text", "text/plain")))
+    node.apply(Write(ADA, Value(b"text", "text/plain")))
     local = node.replica.rows.get(ADA)
     for writer in (local.siblings[0].dot.writer, ReplicaId(1), ReplicaId(2**64 - 1)):
         event = WriteEvent(Dot(writer, 2**62), Timestamp(local.timestamp + 1), 0)

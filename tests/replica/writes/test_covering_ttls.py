@@ -9,7 +9,6 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key
 from kvgossip.replica.reads.view import read_view
 from kvgossip.replica.writes.operations import Increment, Touch, Write
-from tests.replica.history.recorded import apply
 from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, roots, run
 
 DAY_MS = 86_400_000
@@ -26,12 +25,12 @@ class Subject:
 
     def write(self, node: ManualReplica) -> None:
         if self.has_base and self.read(node) is None:
-            apply(node, Write(self.key, Value(b"1")))
+            node.apply(Write(self.key, Value(b"1")))
         else:
-            apply(node, Increment(self.key, 1) if self.is_counter else Write(self.key, Value(b"1")))
+            node.apply(Increment(self.key, 1) if self.is_counter else Write(self.key, Value(b"1")))
 
     def touch(self, node: ManualReplica, ttl_ms: int = TTL_MS) -> None:
-        apply(node, Touch(self.ttl_key, ttl_ms and node.now.wall_ms + ttl_ms))
+        node.apply(Touch(self.ttl_key, ttl_ms and node.now.wall_ms + ttl_ms))
 
     def read(self, node: ManualReplica) -> int | None:
         value = read_view(node.replica.rows, self.key, lambda: node.now.wall_ms).value
@@ -90,7 +89,7 @@ def test_what_has_expired_stays_away_under_later_ttls(subject: Subject) -> None:
         run(nodes, TTL_MS)
         assert subject.read(node) is None
         if subject.key == subject.ttl_key:
-            apply(node, Increment(subject.key, 1, node.now.wall_ms + TTL_MS))
+            node.apply(Increment(subject.key, 1, node.now.wall_ms + TTL_MS))
         else:
             node.write(make_element_key(subject.ttl_key, b"other"), b"")
             subject.touch(node)

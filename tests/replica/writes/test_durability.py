@@ -103,8 +103,7 @@ def test_rejected_commit_stores_nothing_and_its_dots_are_reused(
     node = ManualReplica()
     before = node.write(kv("a"), b"1")
     in_flight, queued = node.put(kv("a"), b"2"), node.put(kv("b"), b"3")
-    node.replica.handle_commit_failed(node.commits.pop(), error, node.now)
-    node.pump()
+    node.fail_commit(error)
     for ticket in (in_flight, queued):
         result = node.results[ticket]
         assert isinstance(result, Rejected)
@@ -131,8 +130,7 @@ def test_node_is_read_only_after_an_unknown_commit_outcome() -> None:
     node, peer = ManualReplica(), ManualReplica("n2")
     node.write(kv("a"), b"1")
     in_flight, queued = node.put(kv("a"), b"2"), node.put(kv("b"), b"3")
-    node.replica.handle_commit_failed(node.commits.pop(), OutcomeUnknownError("EIO"), node.now)
-    node.pump()
+    node.fail_commit(OutcomeUnknownError("EIO"))
     assert [node.results[t].reason for t in (in_flight, queued)] == [  # type: ignore[union-attr]
         RejectReason.OUTCOME_UNKNOWN,
         RejectReason.READ_ONLY,
@@ -204,8 +202,7 @@ def test_node_whose_first_commit_fails_serves_reads_and_sends_nothing() -> None:
     before = ManualReplica()
     before.write(kv("a"), b"1")
     node = ManualReplica(store=before.store, seeds=["n2"], start=2, commit_startup=False)
-    node.replica.handle_commit_failed(node.commits.pop(), StoreFullError("full"), node.now)
-    node.pump()
+    node.fail_commit(StoreFullError("full"))
     assert node.bodies(kv("a")) == [b"1"]
     ticket = node.put(kv("a"), b"2")
     rejected = node.results[ticket]

@@ -72,8 +72,7 @@ def run_trace(seed: int) -> list[object]:
     for sequence in range(1, 60):
         node.ms += rng.randrange(3)
         if rng.random() < 0.5:
-            node.replica.write([random_change(rng, node.now.wall_ms) for _ in range(3)], node.now)
-            node.pump()
+            node.submit([random_change(rng, node.now.wall_ms) for _ in range(3)])
         else:
             node.receive(
                 peer, messages.RumorPush(sequence, tuple(random_entry(rng, node) for _ in range(4)), ())
@@ -122,8 +121,7 @@ def run_typed_trace(
         key = rng.choice(keys)
         if data := peer.store.get(key):
             node.receive(peer, messages.RumorPush(sequence, (messages.InlineEntry(key, data),), ()))
-        node.replica.write([change(rng, node.now.wall_ms) for _ in range(4)], node.now)
-        node.pump()
+        node.submit([change(rng, node.now.wall_ms) for _ in range(4)])
         while node.commits and rng.random() < 0.7:
             trace += commit_one_batch(node)
     for node in nodes:

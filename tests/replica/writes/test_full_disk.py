@@ -3,10 +3,8 @@
 import pytest
 
 from kvgossip.replica.health.reporter import Vitals
-from kvgossip.replica.interface.effects import Send
 from kvgossip.replica.interface.results import Rejected, RejectReason, Written
-from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import ManualReplica, kv, mv, run
+from tests.replica.manual_replica import ManualReplica, is_gossip, kv, mv, run
 
 VALUE_BYTES = 2_000
 VALUES = 300
@@ -80,10 +78,6 @@ def write_values(node: ManualReplica) -> None:
         node.write(kv(f"k{number}"), b"n" * VALUE_BYTES)
 
 
-def is_message(send: Send, kind: type) -> bool:
-    return isinstance(codec.decode(send.data), kind)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("holds_old_values", [False, True])
 def test_a_node_that_reports_a_full_disk_is_sent_deletes_and_not_the_values(holds_old_values: bool) -> None:
@@ -108,7 +102,7 @@ def test_a_delete_reaches_a_full_node_by_an_exchange_if_its_rumor_is_lost() -> N
     n2.store.full_reason = "no room"
     write_values(n1)
     n1.write(kv("old"), None)
-    run([n1, n2], 60_000, drops=lambda send: is_message(send, messages.RumorPush))
+    run([n1, n2], 60_000, drops=is_gossip)
     assert n2.bodies(kv("old")) == []
 
 

@@ -109,8 +109,7 @@ class Scenario:
     def fail_commit(self):
         node = self.node
         if node.commits:
-            node.replica.handle_commit_failed(node.commits.pop(), CommitRefusedError("no"), node.now)
-            node.pump()
+            node.fail_commit(CommitRefusedError("no"))
 
     def let_others_work(self):
         rng = self.rng

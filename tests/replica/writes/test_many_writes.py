@@ -21,9 +21,7 @@ class UndecodableStore(CorruptingStore):
 
 
 def submit(node: ManualReplica, *writes: Write) -> Ticket:
-    ticket = node.replica.write(writes, node.now)
-    node.pump()
-    return ticket
+    return node.submit(writes)
 
 
 def outcomes(node: ManualReplica, ticket: Ticket) -> tuple[object, ...]:
@@ -81,8 +79,7 @@ def test_failed_commit_rejects_every_write_of_the_batch(
 ) -> None:
     node = ManualReplica()
     ticket = submit(node, Write(kv("a"), Value(b"1")), Write(kv("b"), Value(b"1")))
-    node.replica.handle_commit_failed(node.commits.pop(), error, node.now)
-    node.pump()
+    node.fail_commit(error)
     assert [rejected.reason for rejected in outcomes(node, ticket) if isinstance(rejected, Rejected)] == [
         reason
     ] * 2

@@ -37,26 +37,20 @@ def node_with(entry):
     return node
 
 
-def write(node, change):
-    ticket = node.begin(change)
-    node.commit()
-    return node.results[ticket]
-
-
 @pytest.mark.parametrize(("etag", "outcome"), [("*", Written), ("other", Rejected)])
 def test_renewal_checks_its_condition(etag, outcome):
-    assert type(write(node_with(FIRST), Touch(KEY, EXPIRES_MS, Condition(if_match=(etag,))))) is outcome
+    assert type(node_with(FIRST).apply(Touch(KEY, EXPIRES_MS, Condition(if_match=(etag,))))) is outcome
 
 
 @pytest.mark.parametrize(("timestamp", "outcome"), [(TIMESTAMP_MAX - 1, Written), (TIMESTAMP_MAX, Rejected)])
 def test_renewal_needs_a_higher_timestamp(timestamp, outcome):
     node = node_with(PUT.with_touch(Dot(8, 1), timestamp, EXPIRES_MS))
-    assert type(write(node, Touch(KEY, EXPIRES_MS))) is outcome
+    assert type(node.apply(Touch(KEY, EXPIRES_MS))) is outcome
 
 
 def test_renewed_integer_becomes_a_counter():
     node = node_with(FIRST._replace(value=Value(b"10", "", EXPIRES_MS)))
-    write(node, Touch(KEY, EXPIRES_MS))
+    node.apply(Touch(KEY, EXPIRES_MS))
     assert isinstance(node.replica.rows.get(KEY), CounterEntry)
 
 
@@ -70,7 +64,7 @@ def test_renewals_of_a_stored_and_a_staged_row_need_no_full_merge(monkeypatch):
 
 
 def test_touched_tombstone_is_not_renewed():
-    assert write(node_with(FIRST._replace(value=None)), Touch(KEY, EXPIRES_MS)) == NoChange()
+    assert node_with(FIRST._replace(value=None)).apply(Touch(KEY, EXPIRES_MS)) == NoChange()
 
 
 @pytest.mark.parametrize(
@@ -93,7 +87,7 @@ def test_push_of_touches_stores_the_winner(entries, winner):
 
 def test_touch_of_a_later_value_keeps_concurrent_increments():
     node, remote = ManualReplica(wall_ms=WALL_MS - 5), FIRST._replace(value=Value(b"10", "", EXPIRES_MS))
-    write(node, Increment(KEY, 1))
+    node.apply(Increment(KEY, 1))
     expected = merge_entries(node.replica.rows.get(KEY), remote)
     push(node, remote)
     node.commit()
@@ -131,8 +125,7 @@ def test_anti_entropy_replaces_a_corrupt_row_with_a_touched_value():
     node.write(KEY, b"text")
     run([node, peer], 3_000)
     node.store._rows[KEY] = node.store.get(KEY)[:20]
-    peer.replica.write([Write(KEY, Value(b"new")), Touch(KEY, EXPIRES_MS)], peer.now)
-    peer.pump()
+    peer.submit([Write(KEY, Value(b"new")), Touch(KEY, EXPIRES_MS)])
     run([node, peer], 10_000)
     assert node.bodies(KEY) == [b"new"]
     node.store.check_invariants()

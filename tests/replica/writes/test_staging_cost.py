@@ -27,9 +27,7 @@ def test_repeated_write_stays_within_call_budget(
 ) -> None:
     node = ManualReplica()
     touches = [Touch(key, node.now.wall_ms + 60_000) for key in (MAP, *map(kv, NAMES))] if has_ttl else []
-    node.replica.write([*changes, *touches], node.now)
-    node.pump()
-    node.commit()
+    node.apply_all([*changes, *touches])
 
     def write_again() -> None:
         node.replica.write(changes, node.now)
@@ -55,9 +53,7 @@ def test_merge_reads_nothing_twice(monkeypatch, changes, expected):
     receiver.meet(sender)
 
     def replicate(sequence, changes):
-        sender.replica.write(changes, sender.now)
-        sender.pump()
-        sender.commit()
+        sender.apply_all(changes)
         keys = sorted({change.key for change in changes})
         entries = tuple(InlineEntry(key, sender.store.get(key)) for key in keys)
         receiver.receive(sender, RumorPush(sequence, entries, ()))
@@ -78,7 +74,5 @@ def test_merge_reads_nothing_twice(monkeypatch, changes, expected):
 @pytest.mark.parametrize(("touch_count", "calls_max"), [(0, 153), (1, 98)], ids=["first", "repeated"])
 def test_renewal_stays_within_call_budget(touch_count: int, calls_max: int) -> None:
     node, touches = ManualReplica(), [Touch(kv(name), TIMESTAMP_MS_MAX) for name in NAMES]
-    node.replica.write([Write(kv(name), Value(b"v")) for name in NAMES] + touches * touch_count, node.now)
-    node.pump()
-    node.commit()
+    node.apply_all([Write(kv(name), Value(b"v")) for name in NAMES] + touches * touch_count)
     assert 30 < count_calls(lambda: node.replica.write(touches, node.now)) / len(touches) <= calls_max

@@ -15,7 +15,7 @@ from kvgossip.replica.interface.identity import Identity
 from kvgossip.replica.writes.writer_id import META_WRITER, RANGES_MAX, DotIssuer
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import messages
-from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, mv, roots, run
+from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, mv, roots, run, start_cluster
 
 STORED_ID = ReplicaId(7)
 RESTARTED = Identity(ReplicaId(7), Generation(2), StartNumber(1))
@@ -112,8 +112,7 @@ def test_foreign_dot_under_the_local_id_forces_a_new_id() -> None:
 
 @pytest.mark.slow
 def test_restart_reuses_its_id_once_all_members_have_confirmed() -> None:
-    n1, n2, n3 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"]), ManualReplica("n3", seeds=["n1"])
-    run([n1, n2, n3], 2_000)
+    n1, n2, n3 = start_cluster(3, 2_000, start=1)
     before = n2.write(kv("a"), b"1").dot
     run([n1, n2, n3], 500)
     restarted = n2.crash_and_restart(start=2)
@@ -129,8 +128,7 @@ def test_restart_reuses_its_id_once_all_members_have_confirmed() -> None:
 
 
 def test_id_is_not_verified_while_a_member_is_silent() -> None:
-    n1, n2, n3 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"]), ManualReplica("n3", seeds=["n1"])
-    run([n1, n2, n3], 2_000)
+    n1, n2, n3 = start_cluster(3, 2_000, start=1)
     before = n2.write(kv("a"), b"1").dot
     run([n1, n2, n3], 500)
     restarted = n2.crash_and_restart(start=2)
@@ -141,8 +139,7 @@ def test_id_is_not_verified_while_a_member_is_silent() -> None:
 
 
 def test_late_response_may_include_writes_made_after_verification() -> None:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
-    run([n1, n2], 2_000)
+    n1, n2 = start_cluster(2, 2_000, start=1)
     before = n2.write(kv("a"), b"1").dot
     run([n1, n2], 500)
     restarted = n2.crash_and_restart(start=2)
@@ -178,8 +175,7 @@ def restored(node: ManualReplica, backup: MemoryStore, *, start: int) -> ManualR
 
 
 def test_restored_node_loses_neither_original_nor_new_writes() -> None:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
-    run([n1, n2], 50)
+    n1, n2 = start_cluster(2, 50, start=1)
     n2.write(kv("before"), b"1")
     backup = backup_of(n2)
     for i in range(5):
@@ -202,8 +198,7 @@ def test_restored_node_loses_neither_original_nor_new_writes() -> None:
 
 
 def test_the_context_of_a_restored_node_covers_nothing_that_it_has_not_seen() -> None:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
-    run([n1, n2], 50)
+    n1, n2 = start_cluster(2, 50, start=1)
     backup = backup_of(n2)
     n2.write(mv("m"), b"alice")
     run([n1, n2], 500)
@@ -217,8 +212,7 @@ def test_the_context_of_a_restored_node_covers_nothing_that_it_has_not_seen() ->
 
 
 def test_cloned_directory_becomes_a_second_member_without_data_loss() -> None:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
-    run([n1, n2], 50)
+    n1, n2 = start_cluster(2, 50, start=1)
     n2.write(mv("m"), b"base")
     run([n1, n2], 500)
     clone = ManualReplica("n3", store=n2.store.copy(), seeds=["n1"], start=7, wall_ms=WALL_MS + n1.ms)
@@ -226,7 +220,7 @@ def test_cloned_directory_becomes_a_second_member_without_data_loss() -> None:
     clone.write(mv("m"), b"of twin")
     assert n2.replica.group_commit.writer.id != clone.replica.group_commit.writer.id
     run([n1, n2, clone], 20_000)
-    assert any(event.name == "peer-was-copy" for event in n1.events)
+    assert "peer-was-copy" in n1.event_names()
     assert len({node.replica.status().replica for node in (n1, n2, clone)}) == 3
     assert len(roots([n1, n2, clone])) == 1
     assert sorted(n1.bodies(mv("m"))) == [b"base", b"of twin", b"of two"]
@@ -238,14 +232,12 @@ def test_two_read_only_clones_do_not_exchange_hellos_forever() -> None:
     clones = [n1, ManualReplica("n2", store=n1.store.copy(), seeds=["n1"], start=7)]
     for node in clones:
         node.put(kv("b"), b"2")
-        node.replica.handle_commit_failed(node.commits.pop(), OutcomeUnknownError("EIO"), node.now)
-        node.pump()
+        node.fail_commit(OutcomeUnknownError("EIO"))
     assert run(clones, 1_000) < 5_000
 
 
 def test_restart_is_not_mistaken_for_a_clone() -> None:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
-    run([n1, n2], 50)
+    n1, n2 = start_cluster(2, 50, start=1)
     n2.write(kv("a"), b"1")
     run([n1, n2], 500)
     old_id = n2.replica.status().replica
@@ -279,14 +271,13 @@ def test_entry_covering_unissued_local_dots_is_merged_and_forces_a_new_id() -> N
     n2.commit()
     assert n2.bodies(mv("m")) == [b"of one"]
     assert n2.replica.group_commit.writer.id != before
-    assert any(event.name == "writer-renewed" for event in n2.events)
+    assert "writer-renewed" in n2.event_names()
 
 
 @pytest.mark.slow
 def test_a_node_on_an_emptied_directory_does_not_talk_to_itself() -> None:
     """Its predecessor is a member at the same address. A Hello to it would look like a clone's."""
-    n1, n2, n3 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"]), ManualReplica("n3", seeds=["n1"])
-    run([n1, n2, n3], 3_000)
+    n1, n2, n3 = start_cluster(3, start=1)
     n2.write(kv("a"), b"1")
     run([n1, n2, n3], 3_000)
     wiped = ManualReplica("n2", seeds=["n3"], start=9, wall_ms=WALL_MS + n1.ms)

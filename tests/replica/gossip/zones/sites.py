@@ -87,9 +87,7 @@ class Sites:
         node, written = self.nodes[name], [kv(key) for key in keys]
         node.advance(self.ms - node.ms)
         for first in range(0, len(written), 500):
-            node.replica.write([Write(key, Value(bytes(size))) for key in written[first:][:500]], node.now)
-            node.pump()
-            node.commit()
+            node.apply_all([Write(key, Value(bytes(size))) for key in written[first:][:500]])
         return written
 
     def holders(self, key: Key) -> set[str]:

@@ -186,8 +186,7 @@ def test_a_session_that_waits_for_a_missed_write_gets_it_through_the_gateway() -
     reader = sites["b3"]
 
     def has_arrived() -> bool:
-        reader.replica.request_anti_entropy(reader.now)
-        reader.pump()
+        reader.request_anti_entropy()
         return "b3" in sites.holders(key)
 
     sites.wait(has_arrived, 2_000)
@@ -199,8 +198,7 @@ def test_a_node_that_leaves_hands_over_what_no_other_zone_has(names: str) -> Non
     sites.drops = lambda sender, receiver, name: name == "RumorPush" and sender == "a1"
     [key] = sites.write("a1", ["last"])
     leaver = sites["a1"]
-    ticket = leaver.replica.leave(leaver.now)
-    leaver.pump()
+    ticket = leaver.leave()
     sites.wait(lambda: ticket in leaver.results, 2_000)
     assert leaver.results[ticket] == LeaveResult(notified_count=3, unreplicated_count=0)
     sites.run(10)

@@ -34,8 +34,7 @@ def test_a_small_write_and_a_renewal_overtake_an_import_with_the_same_prefix(rou
     [key] = sites.write("a1", ["app/flag"], 300)
     assert sites.wait(lambda: "b1" in sites.holders(key)) <= 1_500
     before = reader.replica.rows.get(instance)
-    writer.replica.write([Touch(instance, WALL_MS + 3_600_000)], writer.now)
-    writer.pump()
+    writer.submit([Touch(instance, WALL_MS + 3_600_000)])
     assert sites.wait(lambda: reader.replica.rows.get(instance) != before) <= 1_500
 
     assert not sites.have_converged()

@@ -5,7 +5,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.version_lineage import NO_LINEAGE, VersionLineage
 from kvgossip.replica.gossip.zones.zone_queue import Update, ZonePush, ZoneQueue
 from kvgossip.wire.messages import InlineEntry, Offer
-from tests.replica.stores import kv
+from tests.replica.manual_replica import kv
 
 
 def test_a_large_key_keeps_its_place_when_it_is_rewritten_and_overtakes_when_it_shrinks():

@@ -1,7 +1,6 @@
 """A harness for SWIM: nodes that exchange frames through the real codec, on a manual clock."""
 
 from collections.abc import Callable, Iterable
-from dataclasses import replace
 from random import Random
 
 from kvgossip.config import Tuning
@@ -188,7 +187,3 @@ def connected_nodes(*numbers: int, tuning: Tuning | None = None, zone: str = "")
         node.take_changes()
         node.sent()
     return nodes
-
-
-def with_tuning(**changes: int | float) -> Tuning:
-    return replace(Tuning(), **changes)  # type: ignore[arg-type]

@@ -8,16 +8,8 @@ from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.replica.membership.swim.dissemination import CLAIM_BYTES, MemberUpdateQueue, item_bytes
 from kvgossip.wire import codec, messages
-from tests.replica.membership.swim.tables import (
-    ALIVE,
-    DOWN,
-    SUSPECT,
-    claim,
-    member,
-    record,
-    update_message,
-    with_tuning,
-)
+from tests.replica.manual_replica import with_tuning
+from tests.replica.membership.swim.tables import ALIVE, DOWN, SUSPECT, claim, member, record, update_message
 
 TUNING = with_tuning(news_mult=4, news_fanout=3, news_interval_ms=200, member_message_bytes_max=8_192)
 UNLIMITED_BYTES = 1 << 20

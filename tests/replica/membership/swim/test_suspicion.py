@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.model.ids import ReplicaId
 from kvgossip.replica.membership.swim.suspicion import Suspicion
-from tests.replica.membership.swim.tables import with_tuning
+from tests.replica.manual_replica import with_tuning
 
 TUNING = with_tuning(probe_interval_ms=1_000, probe_helpers=3, suspicion_mult=2, suspicion_max_mult=4)
 
