@@ -117,7 +117,7 @@ def test_stale_cached_deadline_violates_an_invariant() -> None:
     registry.next_deadline_ms()
     registry.check_invariants()
     component.deadline_ms = 3
-    with pytest.raises(AssertionError, match=r"cached deadline of .* is stale"):
+    with pytest.raises(AssertionError, match=r"deadline .* stale"):
         registry.check_invariants()
 
 

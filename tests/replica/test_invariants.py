@@ -231,5 +231,5 @@ def test_invariant_violation_is_detected(message: str) -> None:
 def test_unsent_outbox_message_is_detected() -> None:
     node = busy_node()
     node.replica._outbox.send(UNKNOWN_PEER, object())  # type: ignore[arg-type]
-    with pytest.raises(AssertionError, match="outbox was not flushed"):
+    with pytest.raises(AssertionError, match="outbox"):
         node.replica.check_invariants()

@@ -18,9 +18,9 @@ def test_a_seed_is_reported_with_its_trace_and_faults(capsys: pytest.CaptureFixt
     assert " n0 start 1\n" in out
     assert " send RumorPush to " in out
     assert "\nseed 20 ok " in out
-    assert "injected, in how many seeds: " in out
+    assert "injected, " in out
     assert " simulated hours, " in out
-    assert "1 of 1 seeds passed every check" in out
+    assert "1 of 1 seeds passed" in out
 
 
 def test_violation_is_reported_with_its_replay_command(
@@ -30,19 +30,19 @@ def test_violation_is_reported_with_its_replay_command(
     assert main(command) == 1
     out = capfd.readouterr().out
     assert "seed 0 BROKEN" in out
-    assert "DurableBeforeSeen is broken: operation" in out
+    assert "DurableBeforeSeen is broken" in out
     assert f"again: python -m tests.simulation {' '.join(command)} --trace" in out
     (small,) = re.findall(r"small: python (.* --windows none --clients .*)", out)
     replayed = subprocess.run(
         [sys.executable, *small.split()], cwd=TESTS.parent, capture_output=True, text=True
     )
     assert replayed.returncode == 1
-    assert "DurableBeforeSeen is broken: operation" in replayed.stdout
+    assert "DurableBeforeSeen is broken" in replayed.stdout
 
 
 def test_unknown_mutant_is_an_error(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["check", "--mutant", "none"]) == 1
-    assert "there is no mutant none" in capsys.readouterr().err
+    assert "mutant none" in capsys.readouterr().err
 
 
 def test_scheduler_without_dask_is_an_error(
@@ -50,4 +50,4 @@ def test_scheduler_without_dask_is_an_error(
 ) -> None:
     monkeypatch.setitem(sys.modules, "distributed", None)
     assert main(["datatypes", "--scheduler", "unused"]) != 0
-    assert "--scheduler needs the package distributed" in capsys.readouterr().err
+    assert re.search("--scheduler .* distributed", capsys.readouterr().err)

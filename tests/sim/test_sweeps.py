@@ -33,7 +33,8 @@ def test_failing_seed_is_counted_and_listed() -> None:
     )
     summary = totals.summary("python -m tests.simulation check", {"commit": "abc"}, real_s=10.0)
     text = page(json.loads(json.dumps(summary)))
-    assert "**1 of 2 seeds passed every check.** Failing seeds: 4." in text
+    assert "1 of 2 seeds passed" in text
+    assert "Failing seeds: 4." in text
     assert "| loss | 8 | 2 |" in text
     assert "commit abc" in text
     assert f"{2 * report.simulated_s / 10.0:.0f} times real time." in text

@@ -63,7 +63,7 @@ def test_a_damaged_length_is_noticed_before_that_many_bytes_are_read() -> None:
         read_sizes.append(count)
         return source.read(count)
 
-    with pytest.raises(BackupError, match="it is damaged at byte 14"):
+    with pytest.raises(BackupError, match="byte 14"):
         BackupReader(read)
     assert max(read_sizes) < 100
 

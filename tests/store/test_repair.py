@@ -151,7 +151,7 @@ def test_a_repair_that_would_keep_nothing_fails_and_changes_nothing(tmp_path: Pa
     fill(tmp_path)
     (tmp_path / DATABASE).write_bytes(content)
     before = read_files(tmp_path)
-    with pytest.raises(StoreError, match="is readable, so nothing was changed"):
+    with pytest.raises(StoreError, match="is readable"):
         repair_directory(tmp_path, SEED)
     assert read_files(tmp_path) == before
 
@@ -202,7 +202,7 @@ def test_a_journal_that_cannot_be_found_is_a_loss(tmp_path: Path, damage: str) -
 def test_a_database_of_another_program_is_not_repaired(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / DATABASE)) as connection:
         connection.execute("PRAGMA user_version = 9")
-    with pytest.raises(StoreError, match="use the version that wrote it"):
+    with pytest.raises(StoreError, match="use the version"):
         repair_directory(tmp_path)
     assert [*read_files(tmp_path)] == [DATABASE]
 

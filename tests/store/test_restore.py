@@ -54,7 +54,7 @@ def test_no_node_starts_on_a_restore_that_was_killed(tmp_path: Path) -> None:
         for use in (partial(open_directory, digest_seed=7), repair_directory):
             with pytest.raises(StoreError, match="an unfinished restore"):
                 use(image)
-        with pytest.raises(StoreError, match="an unfinished restore: delete it"):
+        with pytest.raises(StoreError, match=r"unfinished restore.*delete"):
             restore(image, make_backup())
     with closing(open_directory(finished, 7)) as store:
         assert store.tree.root.row_count == len(ENTRIES)

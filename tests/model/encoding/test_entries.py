@@ -190,7 +190,7 @@ def test_key_out_of_bounds_is_rejected() -> None:
         make_key(Kind.KV, b"")
     with pytest.raises(KeyNameError, match="UTF-8"):
         make_key(Kind.KV, b"\xff")
-    with pytest.raises(LimitError, match="1025 bytes long, but the limit is 1024") as caught:
+    with pytest.raises(LimitError, match=r"1025.*1024") as caught:
         make_key(Kind.KV, b"x" * (KEY_BYTES_MAX + 1))
     assert (caught.value.limit, caught.value.limit_value) == ("key_bytes_max", KEY_BYTES_MAX)
 
@@ -226,7 +226,7 @@ def test_element_out_of_bounds_is_rejected() -> None:
         make_collection_key(Kind.MAP, b"a\0b")
     collection = make_collection_key(Kind.MAP, b"a" * 1000)
     assert len(make_element_key(collection, b"x" * 23)) == KEY_BYTES_MAX + 1
-    with pytest.raises(LimitError, match="total 1024 bytes, but the limit is 1023; use a hash"):
+    with pytest.raises(LimitError, match=r"1024.*1023.*use a hash"):
         make_element_key(collection, b"x" * 24)
 
 

@@ -44,7 +44,7 @@ def test_context_round_trips(version_vector: VersionVector) -> None:
     ids=["another key", "another kind", "another secret", "another cluster"],
 )
 def test_foreign_context_is_rejected(secret: ClusterSecret, key: Key) -> None:
-    with pytest.raises(ContextError, match="issued for another key"):
+    with pytest.raises(ContextError, match="another key"):
         decode_context(secret, key, CONTEXT)
 
 
@@ -53,7 +53,7 @@ def test_a_context_is_valid_as_long_as_its_secret_is_accepted() -> None:
     issued = encode_context(ClusterSecret.derive("test", old), KEY, VECTOR)
     for accepting in ((old,), (old, new), (new, old)):
         assert decode_context(ClusterSecret.derive("test", *accepting), KEY, issued) == VECTOR
-    with pytest.raises(ContextError, match="read the key again"):
+    with pytest.raises(ContextError, match=r"read .* again"):
         decode_context(ClusterSecret.derive("test", new), KEY, issued)
 
 

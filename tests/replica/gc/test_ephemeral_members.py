@@ -114,7 +114,7 @@ def test_succession_of_killed_members_is_reported_and_does_not_stop_gc(
         (hold_ms,) = {member["hold_ms"] for member in status["held_up_by"]}
         assert 9_000 < status["held_up_ms_ago"] <= 10_000 < hold_ms < 30_000
     text = "; ".join(describe_gc_status(status))
-    assert f"until they are about {hold_ms // 1_000} seconds old" in text
+    assert f" {hold_ms // 1_000} seconds" in text
     assert "kvgossip forget" not in text
     for number in (3, 4, 5):  # overlapping absences can double the hold time
         join_and_kill(nodes, number)

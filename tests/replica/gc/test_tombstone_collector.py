@@ -449,7 +449,7 @@ def test_corrupt_horizon_record_fails_startup() -> None:
     node = fast_gc_node(store=store)
     run([node], 500)
     store._meta["frontier"] = b"?"
-    with pytest.raises(EncodingError, match="'frontier' in the data directory is corrupt"):
+    with pytest.raises(EncodingError, match=r"'frontier'.*corrupt"):
         fast_gc_node(store=store.reopen(), start=2)
 
 

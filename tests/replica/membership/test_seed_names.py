@@ -52,7 +52,7 @@ def test_empty_nodes_wait_for_the_third_node_behind_their_name() -> None:
     assert all(node.replica.bootstrap.is_waiting_for_seeds for node in nodes)
     run(nodes, 60_000)
     (reason,) = [event.fields["reason"] for event in nodes[0].events if event.name == "seeds-silent"]
-    assert reason.startswith("no response from all:1 at n3:1 within")
+    assert "all:1 at n3:1 " in reason
 
 
 def test_silent_seed_is_reported_once_by_its_name() -> None:

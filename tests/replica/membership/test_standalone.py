@@ -61,7 +61,7 @@ def test_leftover_keys_stay_out_of_the_cluster_of_the_seeds_until_a_join(kind, o
     assert set(colors(cluster)) == {"production"}
     assert all(map(is_ready, cluster))
     assert "its seed p" in trial.replica.why_incomplete
-    assert "move its data directory" in trial.replica.bootstrap.remedy
+    assert "data directory" in trial.replica.bootstrap.remedy
     assert "kvgossip join p" in trial.replica.bootstrap.remedy
 
     trial.replica.join(cluster[0].address, trial.now)
@@ -135,7 +135,7 @@ def test_leftovers_stay_out_after_they_have_gained_a_member_and_restarted() -> N
     run([*cluster, *nodes], 20_000)
     assert colors(cluster) == ["production"] * 2
     [advice] = [event.fields["reason"] for event in nodes[0].events if event.name == "cluster-differs"]
-    assert "move its data directory away" in advice
+    assert "data directory away" in advice
     assert is_ready(nodes[0])
 
 

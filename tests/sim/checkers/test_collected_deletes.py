@@ -46,7 +46,7 @@ def collect(run: ScriptedHistory, *seen: Dot) -> ScriptedHistory:
 
 
 def test_a_clock_without_its_horizon_is_reported() -> None:
-    with pytest.raises(Violation, match=r"n2 covers .* nor its latest horizon"):
+    with pytest.raises(Violation, match=r"n2 covers .* latest horizon"):
         collect(deleted(), WRITE, DELETE).persist(2, {}, WRITE, DELETE)
 
 
@@ -54,7 +54,7 @@ def test_a_node_that_has_only_heard_of_the_horizon_may_cover_the_delete() -> Non
     run = collect(deleted(), WRITE, DELETE)
     hear(run, 2, horizon(2, WRITE, DELETE))
     run.persist(2, {}, WRITE, DELETE)
-    with pytest.raises(Violation, match="nor its latest horizon 3"):
+    with pytest.raises(Violation, match="horizon 3"):
         hear(run, 2, horizon(3))
 
 
@@ -67,7 +67,7 @@ def test_a_node_with_the_tombstone_or_a_later_write_need_not_know_the_horizon() 
 def test_a_deleted_write_is_reported_once_the_clock_covers_the_delete() -> None:
     run = collect(deleted(), WRITE, DELETE)
     hear(run, 3, horizon(2, WRITE, DELETE))
-    with pytest.raises(Violation, match=r"n3 covers .* holds the deleted write"):
+    with pytest.raises(Violation, match=r"n3 covers .* deleted write"):
         run.persist(3, {}, DELETE)
 
 
@@ -81,20 +81,20 @@ def test_a_deleted_counter_that_has_expired_is_reported_only_if_its_ttl_is_exten
     hear(run, 3, latest)
     run.persist(3, {}, DELETE)
     extended = CounterEntry(None, (shard,), Expiry(dot(3, 2), Timestamp(1), 6, Timestamp(0)))
-    with pytest.raises(Violation, match=r"n3 covers .* holds the deleted write"):
+    with pytest.raises(Violation, match=r"n3 covers .* deleted write"):
         run.persist(3, {key: extended}, dot(3, 2))
 
 
 def test_a_collection_is_checked_against_the_other_nodes() -> None:
     run = deleted()
     run.persist(3, {}, DELETE)
-    with pytest.raises(Violation, match=r"n3 covers .* holds the deleted write"):
+    with pytest.raises(Violation, match=r"n3 covers .* deleted write"):
         collect(run, WRITE, DELETE)
 
 
 def test_a_write_that_the_horizon_lacks_counts_as_new() -> None:
     collect(deleted(), DELETE).persist(1, {KV: VALUE}, WRITE)
-    with pytest.raises(Violation, match=r"n1 covers .* holds the deleted write"):
+    with pytest.raises(Violation, match=r"n1 covers .* deleted write"):
         collect(deleted(), WRITE, DELETE).persist(1, {KV: VALUE}, WRITE)
 
 

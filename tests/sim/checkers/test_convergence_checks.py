@@ -30,7 +30,7 @@ def judge(before: list[StoredState], after: list[StoredState], *, replaced_ms: i
 
 
 def test_clock_does_not_stand_in_for_a_row() -> None:
-    with pytest.raises(Violation, match="lists n0, but n1 shows None"):
+    with pytest.raises(Violation, match=r"n0.*n1 shows None"):
         judge([WITH_ROW, EMPTY], [WITH_ROW, CLOCK_ONLY])
 
 

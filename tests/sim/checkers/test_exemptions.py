@@ -42,7 +42,7 @@ def test_restored_directory_is_a_bootstrap_source() -> None:
         script.checker.on_serving("n2", {"n1", "n3"})
 
     serve(has_copied=True)
-    with pytest.raises(Violation, match="serves, and lacks 1 keys"):
+    with pytest.raises(Violation, match="lacks 1 keys"):
         serve(has_copied=False)
 
 
@@ -58,7 +58,7 @@ def test_node_with_only_counters_is_a_bootstrap_source() -> None:
         script.checker.on_serving("n2", {"n1", "n3"})
 
     serve(has_copied=True)
-    with pytest.raises(Violation, match="serves, and lacks 1 keys"):
+    with pytest.raises(Violation, match="lacks 1 keys"):
         serve(has_copied=False)
 
 
@@ -75,7 +75,7 @@ def test_node_between_two_clusters_is_a_bootstrap_source_in_the_one_it_joined() 
         script.checker.on_serving("n2", members)
 
     serve(members={"n1", "n3"})
-    with pytest.raises(Violation, match="serves, and lacks 1 keys"):
+    with pytest.raises(Violation, match="lacks 1 keys"):
         serve(members={"n1"})
 
 

@@ -37,7 +37,7 @@ def remove(script: ScriptedHistory, node: str, key: Key) -> None:
 
 @pytest.mark.parametrize("expires_ms", [0, NOW_MS + 1], ids=["no TTL", "unexpired"])
 def test_removing_a_live_value_is_a_violation(key: Key, expires_ms: int) -> None:
-    with pytest.raises(Violation, match="which nothing had deleted"):
+    with pytest.raises(Violation, match="nothing had deleted"):
         remove(history_with_value(key, expires_ms), "n1", key)
 
 

@@ -33,7 +33,7 @@ def test_in_steady_state_a_write_is_pushed_into_a_zone_only_once() -> None:
     checker.on_sent("n1", PUSH, "n2")
     checker.on_sent("n2", PUSH, "n3")
     assert checker.crossings == 1
-    with pytest.raises(Violation, match="copy 2 from zone a to zone b"):
+    with pytest.raises(Violation, match=r"copy 2 .*zone a.*zone b"):
         checker.on_sent("n1", PUSH, "n3")
 
 

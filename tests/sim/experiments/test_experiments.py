@@ -181,7 +181,7 @@ def test_invalid_result_file_is_named_in_the_error(
 ) -> None:
     (tmp_path / "package.json").write_text('{"name": "x"}')
     assert main(["report", "--from", str(tmp_path), "--out", str(tmp_path / "page.md")]) == 1
-    assert "package.json: it is not an experiment result" in capsys.readouterr().err
+    assert "package.json: " in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

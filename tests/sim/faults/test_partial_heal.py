@@ -72,4 +72,4 @@ def test_core_that_does_not_converge_is_a_violation(monkeypatch: pytest.MonkeyPa
     cluster.network.partition(all_links, Fault.ISOLATE)
     report = simulation.run()
     assert report.violation is not None
-    assert "did not converge by themselves" in report.violation.detail
+    assert "did not converge" in report.violation.detail

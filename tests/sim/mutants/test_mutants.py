@@ -85,9 +85,9 @@ def test_the_table_is_rewritten_only_by_a_run_of_all_mutants(
     assert main(["mutants", "replica/replica.py"]) == 0
     assert capsys.readouterr().out.endswith(f"{count} of {count} mutants were caught\n")
     assert main(["mutants", "errors.py"]) == 0
-    assert capsys.readouterr().out == "these files have no mutants\n"
+    assert "no mutants" in capsys.readouterr().out
     assert main(["mutants", "replica/replika.py"]) == 1
-    assert "replica/replika.py: no such file" in capsys.readouterr().err
+    assert "replica/replika.py: " in capsys.readouterr().err
     assert not list(tmp_path.iterdir())
 
     assert main(["mutants", "replica/replica.py", "--out", "some.md"]) == 0

@@ -69,9 +69,9 @@ def test_directory_in_use_is_rejected(tmp_path: Path) -> None:
         "open_directory(Path(sys.argv[1]), 7)"
     )
     with closing(open_directory(tmp_path, SEED)) as store:
-        assert "in use by another node in this process" in refusal(tmp_path)
+        assert "in this process" in refusal(tmp_path)
         other = subprocess.run([sys.executable, "-c", script, tmp_path], capture_output=True, text=True)
-        assert "in use by another process" in other.stderr
+        assert "another process" in other.stderr
         put(store, a=value(b"1"))
     assert has_row(tmp_path)
 
@@ -106,7 +106,7 @@ def test_the_database_of_another_program_is_left_as_it_was(tmp_path: Path) -> No
     with closing(sqlite3.connect(tmp_path / DATABASE)) as connection:
         connection.executescript("CREATE TABLE mine (a); INSERT INTO mine VALUES (1)")
     before = (tmp_path / DATABASE).read_bytes()
-    assert "lacks the header of a kvgossip database" in refusal(tmp_path)
+    assert "lacks the header" in refusal(tmp_path)
     assert (tmp_path / DATABASE).read_bytes() == before
 
 

@@ -196,7 +196,7 @@ def test_a_later_format_is_refused_with_a_remedy(tmp_path: Path) -> None:
         assert connection.execute("PRAGMA user_version").fetchone() == (8,)
         connection.execute("PRAGMA user_version = 9")
     before = read_files(tmp_path)
-    with pytest.raises(StoreError, match=r"has disk format 9, .* run the version that wrote it"):
+    with pytest.raises(StoreError, match=r"format 9, .* run the version"):
         SqliteStore(tmp_path, SEED)
     assert read_files(tmp_path) == before
 

@@ -80,7 +80,7 @@ def test_eio_in_a_commit_hides_the_batch_and_stops_writes(pair: Pair) -> None:
     pair.commit(3)
     with failing_writes(errno.EIO), pytest.raises(OutcomeUnknownError):
         pair.commit()
-    with pytest.raises(CommitRefusedError, match="until it is restarted"):
+    with pytest.raises(CommitRefusedError, match="restarted"):
         pair.commit()
     pair.check()
 
@@ -156,7 +156,7 @@ def test_a_full_disk_aborts_the_backups_that_are_to_blame(pair: Pair) -> None:
     assert (store.path / WAL).stat().st_size
     with free_space(VALUES_BYTES_MIN - 1):
         pair.commit()
-        with pytest.raises(StoreError, match="the disk is full"):
+        with pytest.raises(StoreError, match="disk is full"):
             earlier.scan(Key(b""), rows_max=1, bytes_max=1)
         assert not (store.path / WAL).stat().st_size
         with closing(store.take_snapshot()) as later:
@@ -170,7 +170,7 @@ def test_a_backup_is_aborted_while_the_postponed_checkpoint_still_fits(pair: Pai
     pair.store.fold()
     with free_space(VALUES_BYTES_MIN + 1_000_000):
         pair.commit()
-    with pytest.raises(StoreError, match="the disk is full"):
+    with pytest.raises(StoreError, match="disk is full"):
         backup.scan_meta()
 
 

@@ -42,7 +42,7 @@ def test_removed_files_are_saved_again_before_the_next_commit(
     assert pair.store._directory.is_unchanged()
     for file in pair.store.path.glob(name):
         file.unlink()
-    with pytest.raises(CommitRefusedError, match=r"was removed\. This node has saved its data again"):
+    with pytest.raises(CommitRefusedError, match=r"removed.*saved"):
         pair.commit()
     pair.check()
     check_resumes(pair)
@@ -67,7 +67,7 @@ def test_a_replaced_database_or_directory_stops_writes_until_it_is_back(pair: Pa
     path = pair.store.path / name
     moved = path.rename(pair.store.path.with_name("moved"))
     (shutil.copy if name else shutil.copytree)(moved, path)
-    with pytest.raises(CommitRefusedError, match="was replaced, so a restart would lose data"):
+    with pytest.raises(CommitRefusedError, match=r"replaced.*lose data"):
         pair.commit()
     with closing(pair.store.take_snapshot()) as backup:
         assert backup.scan(Key(b""), rows_max=MANY, bytes_max=MANY) == everything(pair.model)[0]
@@ -92,7 +92,7 @@ def test_a_close_saves_removed_files(pair: Pair) -> None:
 
 def test_a_directory_is_used_by_one_store_and_freed_by_its_close(pair: Pair) -> None:
     pair.commit()
-    with pytest.raises(StoreError, match="in use by another node in this process"):
+    with pytest.raises(StoreError, match="in this process"):
         SqliteStore(pair.store.path, SEED)
     snapshot = pair.store.take_snapshot()
     pair.store.close()

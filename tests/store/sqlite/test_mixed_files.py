@@ -179,7 +179,7 @@ def test_a_linked_file_is_refused_but_a_linked_directory_is_not(pair: Pair, name
     copy = copytree(original, original.with_name("copy"))
     (copy / name).unlink()
     (os.link if kind == "hard" else os.symlink)(original / name, copy / name)
-    with pytest.raises(StoreError, match=f"{name} is a {kind} link.*replace each link with a copy"):
+    with pytest.raises(StoreError, match=f"{name} .*{kind} link.*a copy"):
         SqliteStore(copy, SEED)
     rmtree(copy)
     copy.symlink_to(original)

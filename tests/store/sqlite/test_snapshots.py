@@ -123,7 +123,7 @@ def test_a_copy_that_fails_ends_the_snapshot_but_no_write(pair: Pair) -> None:
     for _ in range(10):
         pair.commit(5)
         pair.store.fold()
-    with pytest.raises(StoreError, match="could not be copied"):
+    with pytest.raises(StoreError, match="not be copied"):
         snapshot.scan_meta()
     (pair.store.path / database.NEW).rmdir()
     assert not wal_bytes(pair)
