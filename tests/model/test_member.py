@@ -59,22 +59,13 @@ def test_later_generation_wins_over_any_version() -> None:
     assert not replace(MEMBER, version=4).is_restart_of(MEMBER)
 
 
-@pytest.mark.parametrize(
-    "change",
-    [{"version": 9}, {"health_problems": ("disk-full",)}, {"load": Load(keys=5)}, {"root": 8}],
-    ids=str,
-)
-def test_volatile_fields_do_not_require_a_disk_write(change: dict[str, object]) -> None:
-    assert not replace(MEMBER, **change).differs_durably(MEMBER)  # type: ignore[arg-type]
+VOLATILE = [{"version": 9}, {"health_problems": ("disk-full",)}, {"load": Load(keys=5)}, {"root": 8}]
+DURABLE = [{"generation": 3}, {"peer": "elsewhere:1"}, {"zone": "paris"}, {"tags": (("rack", "7"),)}]
 
 
-@pytest.mark.parametrize(
-    "change",
-    [{"generation": 3}, {"peer": "elsewhere:1"}, {"zone": "paris"}, {"tags": (("rack", "7"),)}],
-    ids=str,
-)
-def test_identity_and_address_changes_require_a_disk_write(change: dict[str, object]) -> None:
-    assert replace(MEMBER, **change).differs_durably(MEMBER)  # type: ignore[arg-type]
+@pytest.mark.parametrize("change", VOLATILE + DURABLE, ids=str)
+def test_only_identity_and_address_changes_require_a_disk_write(change: dict[str, object]) -> None:
+    assert replace(MEMBER, **change).differs_durably(MEMBER) == (change in DURABLE)  # type: ignore[arg-type]
 
 
 def test_member_with_a_health_problem_is_unfit() -> None:

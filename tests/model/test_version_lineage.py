@@ -25,11 +25,15 @@ def mv(*counters, seen):
     return MvRegister(VersionVector.up_to([Dot(R1, seen)]), siblings)
 
 
-def test_chain_of_versions_lists_all_predecessors():
-    version = lineage_of(kv(1))
-    for counter in (2, 5, 6):
-        version = lineage_of(kv(counter)).replacing(version)
-    assert version.superseded == tuple(Dot(R1, counter) for counter in (1, 2, 5))
+def test_chain_of_versions_lists_its_latest_predecessors():
+    for counters, listed in (
+        ((2, 5, 6), (1, 2, 5)),
+        (range(2, 1_000), range(999 - SUPERSEDED_DOTS_MAX, 999)),
+    ):
+        version = lineage_of(kv(1))
+        for counter in counters:
+            version = lineage_of(kv(counter)).replacing(version)
+        assert version.superseded == tuple(Dot(R1, counter) for counter in listed)
 
 
 def test_version_with_an_earlier_timestamp_supersedes_nothing():
@@ -41,10 +45,3 @@ def test_siblings_are_superseded_only_by_a_write_that_saw_them():
     both = lineage_of(mv(1, 2, seen=2))
     assert lineage_of(mv(3, seen=3)).replacing(both).superseded == (Dot(R1, 1), Dot(R1, 2))
     assert lineage_of(mv(3, seen=1)).replacing(both).superseded == ()
-
-
-def test_continuously_written_key_lists_only_the_latest_dots():
-    version = lineage_of(kv(1))
-    for counter in range(2, 1_000):
-        version = lineage_of(kv(counter)).replacing(version)
-    assert version.superseded == tuple(Dot(R1, counter) for counter in range(999 - SUPERSEDED_DOTS_MAX, 999))

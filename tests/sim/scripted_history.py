@@ -17,8 +17,10 @@ from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_clock, encode_entry
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
+from kvgossip.replica.interface.effects import Event
 from kvgossip.replica.interface.results import Rejected, RejectReason, Written
 from kvgossip.store.interface import CommitBatch, RowChange
+from tests.simulation.checkers.bootstrap import BOOTSTRAP_STARTED
 from tests.simulation.world.checker import Checker, NodeState, Violation
 from tests.simulation.world.history import ClientWrite, History
 from tests.simulation.world.oracle.disk_oracle import DiskOracle
@@ -161,7 +163,15 @@ class ScriptedHistory:
 
 
 @contextmanager
-def expect_violation(invariant: str) -> Iterator[None]:
+def expect_violation(invariant: str, *, unless: bool = False) -> Iterator[None]:
+    if unless:
+        yield
+        return
     with pytest.raises(Violation) as caught:
         yield
     assert caught.value.invariant == invariant
+
+
+def start_bootstrap(script: ScriptedHistory, node: str) -> None:
+    script.checker.on_started(node)
+    script.checker.on_event(node, Event(BOOTSTRAP_STARTED, {}))

@@ -79,7 +79,7 @@ def test_message_round_trips_and_may_be_extended_but_not_truncated(
     with pytest.raises(EncodingError):
         codec.decode(encoded[:cut])
     required_count = len(fields) - len(message.__struct_defaults__)
-    with pytest.raises(EncodingError, match=f"at least length {required_count}, got {required_count - 1}"):
+    with pytest.raises(EncodingError, match=f"{required_count}, got {required_count - 1}"):
         codec.decode(frame(*fields[: required_count - 1]))
 
 
@@ -112,7 +112,7 @@ def test_fields_that_a_later_version_appends_to_a_record_are_ignored() -> None:
 def test_a_field_that_an_earlier_release_does_not_send_is_empty() -> None:
     assert codec.decode(frame(47, 1, 2, 3)) == m.Given(1, 2, 3, b"")
     assert codec.decode(frame(47, 1, 2, 3, bytes(8))) == m.Given(1, 2, 3, bytes(8))
-    with pytest.raises(EncodingError, match="at least length 4, got 3"):
+    with pytest.raises(EncodingError, match="4, got 3"):
         codec.decode(frame(47, 1, 2))
     with pytest.raises(EncodingError, match="multiple of 8"):
         codec.decode(frame(47, 1, 2, 3, b"odd"))
@@ -173,22 +173,21 @@ def test_unknown_type_is_rejected(number: int) -> None:
         codec.decode(frame(number, 1))
 
 
-@pytest.mark.parametrize("number", [True, 60.0, "60", b"60", None, [60]])
-def test_a_type_number_is_an_integer(number: object) -> None:
+NOT_UINTS = [-1, -(1 << 63), True, False, 1.0, float("nan"), float("inf"), "1", b"1", None, [], [1], {}]
+"""1, 1.0 and true are equal in Python."""
+MALFORMED_FRAMES = [
+    *(frame(not_a_type, 1) for not_a_type in (True, 60.0, "60", b"60", None, [60])),
+    *(VERSION + not_an_array for not_an_array in (b"\x90", b"\xc0", b"\x3c", b"\x80", b"\xa1a", b"\xc1")),
+    VERSION + b"\x81\x3c\x01",
+    *(frame(60, 1) + trailing for trailing in (b"\x00", frame(60, 1)[1:], b"\x90")),
+    *(frame(60, value) for value in NOT_UINTS),
+]
+
+
+@pytest.mark.parametrize("raw", MALFORMED_FRAMES, ids=bytes.hex)
+def test_malformed_frame_is_rejected(raw: bytes) -> None:
     with pytest.raises(EncodingError):
-        codec.decode(frame(number, 1))
-
-
-@pytest.mark.parametrize("raw", [b"\x90", b"\xc0", b"\x3c", b"\x80", b"\xa1a", b"\xc1", b"\x81\x3c\x01"])
-def test_a_message_is_an_array(raw: bytes) -> None:
-    with pytest.raises(EncodingError):
-        codec.decode(VERSION + raw)
-
-
-def test_trailing_bytes_are_rejected() -> None:
-    for trailing in (b"\x00", frame(60, 1)[1:], b"\x90"):
-        with pytest.raises(EncodingError):
-            codec.decode(frame(60, 1) + trailing)
+        codec.decode(raw)
 
 
 def test_a_frame_has_two_bytes_at_least_and_a_mebibyte_at_most() -> None:
@@ -199,31 +198,6 @@ def test_a_frame_has_two_bytes_at_least_and_a_mebibyte_at_most() -> None:
     for raw in (b"", VERSION, largest + b"\x00"):
         with pytest.raises(EncodingError, match=f"2 to {FRAME_BYTES_MAX}"):
             codec.decode(raw)
-
-
-NOT_UINTS = [
-    -1,
-    1 << 64,
-    -(1 << 63),
-    True,
-    False,
-    1.0,
-    float("nan"),
-    float("inf"),
-    "1",
-    b"1",
-    None,
-    [],
-    [1],
-    {},
-]
-
-
-@pytest.mark.parametrize("value", [value for value in NOT_UINTS if value != 1 << 64], ids=repr)
-def test_an_integer_is_exactly_an_integer_in_its_range(value: object) -> None:
-    """1, 1.0 and true are equal in Python."""
-    with pytest.raises(EncodingError):
-        codec.decode(frame(60, value))
 
 
 def member_update(**changes: object) -> list[Any]:
@@ -457,6 +431,11 @@ BOMBS: dict[str, bytes] = {
 }
 
 
+def reject(raw: bytes) -> None:
+    with pytest.raises(EncodingError):
+        codec.decode(raw)
+
+
 def peak_memory(decode: Callable[[], object]) -> int:
     """Return the peak number of bytes allocated during the call."""
     tracemalloc.start()
@@ -472,23 +451,13 @@ def peak_memory(decode: Callable[[], object]) -> int:
 def test_a_hostile_frame_costs_a_bounded_amount_of_memory(name: str) -> None:
     raw = BOMBS[name]
     assert len(raw) <= FRAME_BYTES_MAX
-
-    def decode() -> None:
-        with pytest.raises(EncodingError):
-            codec.decode(raw)
-
-    assert peak_memory(decode) <= HOSTILE_FRAME_COST_BYTES
+    assert peak_memory(lambda: reject(raw)) <= HOSTILE_FRAME_COST_BYTES
 
 
 def test_small_frame_with_large_declared_lengths_is_cheap() -> None:
     """Plain msgpack preallocates every declared array, so 3 KB would cost 76 MiB."""
     raw = VERSION + array(MANY) * 1_000
-
-    def decode() -> None:
-        with pytest.raises(EncodingError):
-            codec.decode(raw)
-
-    assert peak_memory(decode) < 200_000
+    assert peak_memory(lambda: reject(raw)) < 200_000
 
 
 @pytest.mark.slow

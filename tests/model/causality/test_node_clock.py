@@ -36,27 +36,18 @@ def test_a_clock_is_the_set_of_its_dots(clock: NodeClock, more: list[Dot]) -> No
 
 
 @LAWS
-@given(clocks, clocks)
-def test_join_is_the_union(a: NodeClock, b: NodeClock) -> None:
+@given(clocks, clocks, clocks)
+def test_join_is_the_union_and_includes_is_the_subset_relation(
+    a: NodeClock, b: NodeClock, c: NodeClock
+) -> None:
     joined = a.join(b)
     joined.check_invariants()
     assert dots_of(joined) == dots_of(a) | dots_of(b)
     assert joined == b.join(a)
-    assert (joined is a) == (dots_of(b) <= dots_of(a))
-
-
-@LAWS
-@given(clocks, clocks, clocks)
-def test_join_is_associative_and_idempotent(a: NodeClock, b: NodeClock, c: NodeClock) -> None:
-    assert a.join(b).join(c) == a.join(b.join(c))
+    assert joined.join(c) == a.join(b.join(c))
     assert a.join(a) is a
-
-
-@LAWS
-@given(clocks, clocks)
-def test_includes_is_the_subset_relation(a: NodeClock, b: NodeClock) -> None:
-    assert a.includes(b) == (dots_of(b) <= dots_of(a))
-    assert a.join(b).includes(b)
+    assert (joined is a) == a.includes(b) == (dots_of(b) <= dots_of(a))
+    assert joined.includes(b)
 
 
 @LAWS
@@ -165,14 +156,9 @@ def test_no_order_of_arrival_invents_coverage(counters: list[int]) -> None:
 
 
 @LAWS
-@given(clocks)
-def test_clock_round_trips(clock: NodeClock) -> None:
-    assert decode_clock(encode_clock(clock)) == clock
-
-
-@LAWS
 @given(clocks, clocks)
-def test_equal_clocks_have_equal_bytes_however_they_grew(a: NodeClock, b: NodeClock) -> None:
+def test_clocks_round_trip_and_have_equal_bytes_however_they_grew(a: NodeClock, b: NodeClock) -> None:
+    assert decode_clock(encode_clock(a)) == a
     assert encode_clock(a.join(b)) == encode_clock(b.join(a))
     assert (encode_clock(a) == encode_clock(b)) == (dots_of(a) == dots_of(b))
 

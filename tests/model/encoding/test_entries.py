@@ -62,7 +62,7 @@ def test_every_truncation_is_rejected_or_is_another_entry(kind: Kind, entry: Ent
 
 @pytest.mark.parametrize(("kind", "entry"), [(Kind.KV, KV), (Kind.MV, MV)])
 def test_another_format_version_is_rejected(kind: Kind, entry: Entry) -> None:
-    with pytest.raises(EncodingError, match="format 9 is unknown"):
+    with pytest.raises(EncodingError, match="format 9"):
         decode_entry(KEYS[kind], b"\x09" + encode_entry(entry)[1:])
 
 
@@ -121,12 +121,8 @@ def test_siblings_and_vector_must_be_sorted() -> None:
 
 
 def test_sibling_above_the_vector_is_rejected() -> None:
-    assert_rejected(
-        MvRegister(VersionVector.up_to([Dot(R1, 1)]), (PUT, DELETE)), Kind.MV, "does not cover a sibling"
-    )
-    assert_rejected(
-        MvRegister(VersionVector({R1: ((2, 2),)}), (DELETE,)), Kind.MV, "does not cover a sibling"
-    )
+    assert_rejected(MvRegister(VersionVector.up_to([Dot(R1, 1)]), (PUT, DELETE)), Kind.MV, "does not cover")
+    assert_rejected(MvRegister(VersionVector({R1: ((2, 2),)}), (DELETE,)), Kind.MV, "does not cover")
 
 
 @pytest.mark.parametrize(

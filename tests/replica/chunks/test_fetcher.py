@@ -2,6 +2,8 @@
 
 from functools import partial
 
+import pytest
+
 from kvgossip.config import CHUNK_BYTES, MERGED_ENTRY_BYTES_MAX, Tuning
 from kvgossip.model.digest import entry_digest
 from kvgossip.model.ids import Address
@@ -46,6 +48,12 @@ def chunk(offset: int, data: bytes | None = None, *, offer: Offer = OFFER) -> Ch
 OFFSETS = list(range(0, len(DATA), CHUNK_BYTES))
 
 
+def fetching(tuning: Tuning | None = None) -> FetcherDriver:
+    driver = FetcherDriver(tuning)
+    assert driver.fetcher.begin(OFFER, A, 0)
+    return driver
+
+
 def test_entry_is_requested_in_chunks_and_complete_when_all_arrive() -> None:
     driver = FetcherDriver()
     assert driver.fetcher.begin(OFFER, A, 0)
@@ -58,27 +66,25 @@ def test_entry_is_requested_in_chunks_and_complete_when_all_arrive() -> None:
     assert driver.fetcher.next_deadline_ms() is None
 
 
-def test_chunks_may_come_in_any_order_and_twice() -> None:
-    driver = FetcherDriver()
-    driver.fetcher.begin(OFFER, A, 0)
+@pytest.mark.parametrize(
+    ("first", "data"), [(None, DATA), (bytes(CHUNK_BYTES), None)], ids=["intact", "corrupt"]
+)
+def test_chunks_may_come_in_any_order_and_twice_but_must_match_the_digest(first, data) -> None:
+    driver = fetching()
     for offset in (*reversed(OFFSETS[1:]), *OFFSETS[1:]):
         assert driver.fetcher.handle_chunk(A, chunk(offset), 1) is None
-    outcome = driver.fetcher.handle_chunk(A, chunk(0), 1)
-    assert outcome is not None
-    assert outcome.data == DATA
+    assert driver.fetcher.handle_chunk(A, chunk(0, first), 1).data == data
 
 
 def test_chunks_in_flight_are_bounded() -> None:
-    driver = FetcherDriver(with_tuning(chunks_in_flight_max=2))
-    driver.fetcher.begin(OFFER, A, 0)
+    driver = fetching(with_tuning(chunks_in_flight_max=2))
     assert driver.take_requests() == [(A, 0), (A, CHUNK_BYTES)]
     driver.fetcher.handle_chunk(A, chunk(CHUNK_BYTES), 1)
     assert driver.take_requests() == [(A, 2 * CHUNK_BYTES)]
 
 
 def test_a_timeout_counts_from_the_last_chunk_and_repeats_one_request_at_first() -> None:
-    driver = FetcherDriver()
-    driver.fetcher.begin(OFFER, A, 0)
+    driver = fetching()
     driver.take_requests()
     driver.fetcher.handle_chunk(A, chunk(0), 400)
     assert driver.fetcher.next_deadline_ms() == 1_400
@@ -92,8 +98,7 @@ def test_a_timeout_counts_from_the_last_chunk_and_repeats_one_request_at_first()
 
 
 def test_the_timeout_follows_the_time_that_chunks_take() -> None:
-    driver = FetcherDriver()
-    driver.fetcher.begin(OFFER, A, 0)
+    driver = fetching()
     driver.fetcher.handle_chunk(A, chunk(0), 900)
     assert driver.fetcher.next_deadline_ms() == 900 + 2 * 900
 
@@ -109,8 +114,7 @@ def time_out(driver: FetcherDriver, count: int) -> tuple[int, list[TransferOutco
 
 
 def test_silent_source_fails_and_a_chunk_of_any_entry_resets_its_retries() -> None:
-    driver = FetcherDriver()
-    driver.fetcher.begin(OFFER, A, 0)
+    driver = fetching()
     driver.fetcher.begin(Offer(kv("queued"), 5, len(DATA), ()), A, 0)
     now_ms, outcomes = time_out(driver, TRIES_MAX - 1)
     driver.fetcher.handle_chunk(A, chunk(0), now_ms)
@@ -121,8 +125,7 @@ def test_silent_source_fails_and_a_chunk_of_any_entry_resets_its_retries() -> No
 
 
 def test_source_on_a_busy_link_gets_more_retries() -> None:
-    driver = FetcherDriver()
-    driver.fetcher.begin(OFFER, A, 0)
+    driver = fetching()
     driver.outbox.backlog.record_frame(A, 1 << 20, 1_000_000)
     assert time_out(driver, BUSY_TRIES_MAX - 1)[1] == []
     assert len(time_out(driver, 1)[1]) == 1
@@ -130,8 +133,7 @@ def test_source_on_a_busy_link_gets_more_retries() -> None:
 
 def suspended(tuning: Tuning | None = None) -> tuple[FetcherDriver, int]:
     """A node whose transfer has failed after the first chunk, and the time."""
-    driver = FetcherDriver(tuning)
-    driver.fetcher.begin(OFFER, A, 0)
+    driver = fetching(tuning)
     driver.fetcher.handle_chunk(A, chunk(0), 1)
     return driver, time_out(driver, TRIES_MAX)[0]
 
@@ -177,8 +179,7 @@ def test_small_entries_do_not_starve_a_large_one() -> None:
 
 
 def test_a_new_connection_repeats_all_requests() -> None:
-    driver = FetcherDriver()
-    driver.fetcher.begin(OFFER, A, 0)
+    driver = fetching()
     requested = driver.take_requests()
     driver.fetcher.handle_connected(B, 5)
     driver.fetcher.handle_connected(A, 5)
@@ -196,8 +197,7 @@ def test_a_lost_chunk_is_requested_again_although_others_keep_arriving() -> None
 
 def test_a_version_that_is_gone_names_its_successor_if_that_has_the_same_key() -> None:
     for key, is_valid in (KEY, True), (kv("other"), False):
-        driver = FetcherDriver()
-        driver.fetcher.begin(OFFER, A, 0)
+        driver = fetching()
         successor = Offer(key, 2, len(DATA), ())
         outcome = driver.fetcher.handle_chunk(A, Chunk(KEY, OFFER.digest, 0, b"", successor), 1)
         assert outcome == TransferOutcome(OFFER, A, None, successor=successor if is_valid else None)
@@ -232,44 +232,30 @@ def test_a_later_version_takes_the_place_of_one_that_is_waiting() -> None:
 
 
 def test_unlimited_transfers_do_not_starve_a_limited_one() -> None:
-    driver = FetcherDriver(with_tuning(chunks_in_flight_max=2))
-    driver.fetcher.begin(OFFER, A, 0)
+    driver = fetching(with_tuning(chunks_in_flight_max=2))
     driver.outbox.take()
     driver.fetcher.begin(Offer(kv("repair"), 1, len(DATA), ()), A, 0, BandwidthLimit(10_000))
     assert driver.outbox.take() == [(A, ChunkAsk(kv("repair"), 1, 0))]
 
 
 def test_a_version_that_is_gone_at_its_source_ends_the_transfer() -> None:
-    driver = FetcherDriver()
-    driver.fetcher.begin(OFFER, A, 0)
+    driver = fetching()
     outcome = driver.fetcher.handle_chunk(A, chunk(CHUNK_BYTES, b""), 1)
     assert outcome is not None
     assert (outcome.data, outcome.failure) == (None, "")
     assert driver.fetcher.handle_chunk(A, chunk(0), 1) is None, "late chunks are ignored"
 
 
-def test_digest_mismatch_fails_the_transfer() -> None:
-    driver = FetcherDriver()
-    driver.fetcher.begin(OFFER, A, 0)
-    for offset in OFFSETS[1:]:
-        assert driver.fetcher.handle_chunk(A, chunk(offset), 1) is None
-    outcome = driver.fetcher.handle_chunk(A, chunk(0, bytes(CHUNK_BYTES)), 1)
-    assert outcome is not None
-    assert outcome.data is None
-
-
 def test_a_chunk_of_another_length_ends_the_transfer() -> None:
     for data in (DATA[: CHUNK_BYTES - 1], DATA[: CHUNK_BYTES + 1]):
-        driver = FetcherDriver()
-        driver.fetcher.begin(OFFER, A, 0)
+        driver = fetching()
         outcome = driver.fetcher.handle_chunk(A, chunk(0, data), 1)
         assert outcome is not None
         assert outcome.data is None
 
 
 def test_unsolicited_chunks_are_ignored() -> None:
-    driver = FetcherDriver()
-    driver.fetcher.begin(OFFER, A, 0)
+    driver = fetching()
     other = Offer(KEY, OFFER.digest + 1, len(DATA), ())
     assert driver.fetcher.handle_chunk(B, chunk(0), 1) is None
     assert driver.fetcher.handle_chunk(A, chunk(1), 1) is None
@@ -325,8 +311,7 @@ def test_tiny_offers_count_against_the_memory_limit() -> None:
 
 
 def test_a_transfer_whose_source_is_gone_goes_on_with_another_node_that_offered_the_version() -> None:
-    driver = FetcherDriver()
-    driver.fetcher.begin(OFFER, A, 0)
+    driver = fetching()
     driver.fetcher.begin(OFFER, B, 1)
     driver.take_requests()
     assert driver.fetcher.handle_timer(Tuning().exchange_timeout_ms) == []

@@ -15,7 +15,7 @@ from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.wire import codec, messages
 from tests.replica.gc.fast_gc import EACH_KIND, fast_gc_node, is_collected, three_node_cluster
 from tests.replica.manual_replica import SECRET, WALL_MS, ManualReplica, kv, run
-from tests.replica.watches.watch_client import WatchClient
+from tests.replica.watches.watch_client import WatchClient, caught_up_client
 
 ALL = WatchTarget((Key(bytes([Kind.KV])), Key(bytes([Kind.MV]))))
 
@@ -79,8 +79,7 @@ def test_watch_on_a_forgotten_member_reports_the_collected_delete(key: Key) -> N
 @EACH_KIND
 def test_watch_resumed_while_stale_rows_are_dropped_misses_no_delete(key: Key) -> None:
     *others, isolated = nodes = cluster_with_forgotten_member(key)
-    before = WatchClient(isolated, ALL)
-    before.read()
+    before = caught_up_client(isolated, ALL)
     delete_and_collect(others, key)
     run(nodes, 3_000, drops=is_clock_share)
     assert is_collected(isolated, key)

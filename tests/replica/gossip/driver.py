@@ -64,3 +64,10 @@ class GossipDriver:
 
 def keys_of(push: RumorPush) -> list[Key]:
     return [entry.key for entry in push.entries] + [offer.key for offer in push.offers]
+
+
+def with_rumor(*targets: Address, **changes: int | RumorTargets) -> GossipDriver:
+    """Return a driver that has made the key "x" hot at time 0."""
+    driver = GossipDriver(*targets, tuning=with_tuning(**changes))
+    driver.make_hot("x")
+    return driver

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.ids import Address
-from tests.replica.gossip.driver import WAS_NEW, A, B, C, D, E, GossipDriver, keys_of, with_tuning
+from tests.replica.gossip.driver import WAS_NEW, A, B, C, D, E, GossipDriver, keys_of, with_rumor, with_tuning
 from tests.replica.manual_replica import kv
 
 
@@ -21,8 +21,7 @@ def unresponsive(driver: GossipDriver, peer: Address) -> None:
 
 
 def test_a_failed_push_does_not_delay_the_next_round() -> None:
-    driver = GossipDriver(A, B, C, tuning=with_tuning(fanout=1))
-    driver.make_hot("x")
+    driver = with_rumor(A, B, C, fanout=1)
     ((to, _),) = driver.timer(0)
     driver.monger.delivery.handle_send_failed(to, 90)
     assert [len(driver.timer(now_ms)) for now_ms in (100, 190)] == [1, 0]

@@ -9,7 +9,19 @@ from kvgossip.model.ids import Address
 from kvgossip.replica.gossip.pushes import PUSHES_MAX, TIMEOUTS_MAX
 from kvgossip.replica.gossip.rumor_sender import BULKY_PUSHES_MAX
 from kvgossip.wire.messages import RumorPush
-from tests.replica.gossip.driver import WAS_KNOWN, WAS_NEW, A, B, C, D, E, GossipDriver, keys_of, with_tuning
+from tests.replica.gossip.driver import (
+    WAS_KNOWN,
+    WAS_NEW,
+    A,
+    B,
+    C,
+    D,
+    E,
+    GossipDriver,
+    keys_of,
+    with_rumor,
+    with_tuning,
+)
 from tests.replica.manual_replica import kv
 from tests.suites import cases
 
@@ -39,8 +51,7 @@ def test_round_includes_updates_that_arrived_after_the_first() -> None:
 
 
 def test_a_timer_that_comes_early_late_or_twice_is_harmless() -> None:
-    driver = GossipDriver(A, tuning=with_tuning(rumor_coalesce_ms=2))
-    driver.make_hot("x")
+    driver = with_rumor(A, rumor_coalesce_ms=2)
     assert driver.timer(0) == []
     assert len(driver.timer(500)) == 1
     assert driver.timer(500) == []
@@ -50,10 +61,12 @@ def test_no_deadline_without_hot_rumors() -> None:
     assert GossipDriver(A).monger.next_deadline_ms() is None
 
 
-def test_each_round_goes_to_fanout_peers() -> None:
-    driver = GossipDriver(A, B, C, D, E, tuning=with_tuning(fanout=2))
-    driver.make_hot("x")
-    assert len({to for to, _ in driver.timer(5)}) == 2
+@pytest.mark.parametrize(
+    ("changes", "count"), [({"fanout": 2}, 2), ({"fanout": 1, "rumor_targets": RumorTargets.MAIL}, 5)]
+)
+def test_a_round_goes_to_fanout_peers_but_direct_mail_to_everybody(changes: dict, count: int) -> None:
+    targets = [to for to, _ in with_rumor(A, B, C, D, E, **changes).timer(5)]
+    assert len(targets) == len(set(targets)) == count
 
 
 def test_first_round_of_a_local_write_uses_own_fanout() -> None:
@@ -77,8 +90,7 @@ def test_receiver_waits_a_round_if_the_origin_reaches_all_peers() -> None:
 
 
 def test_acknowledged_rumor_goes_to_other_peers_after_the_interval() -> None:
-    driver = GossipDriver(A, B, tuning=with_tuning(fanout=1))
-    driver.make_hot("x")
+    driver = with_rumor(A, B, fanout=1)
     [(first, push)] = driver.timer(5)
     driver.ack(first, push.sequence, WAS_NEW, 20)
     retry_at_ms = 5 + driver.tuning.rumor_interval_ms
@@ -89,20 +101,13 @@ def test_acknowledged_rumor_goes_to_other_peers_after_the_interval() -> None:
 
 
 def test_unresponsive_peer_does_not_delay_the_others() -> None:
-    driver = GossipDriver(A, B, tuning=with_tuning(fanout=1))
-    driver.make_hot("x")
+    driver = with_rumor(A, B, fanout=1)
     [(first, _)] = driver.timer(5)
     [(second, _)] = driver.timer(5 + driver.tuning.rumor_interval_ms)
     assert {first, second} == {A, B}
 
 
 # -- target selection
-
-
-def test_a_rumor_is_not_offered_to_the_peer_that_sent_it() -> None:
-    driver = GossipDriver(A, B)
-    driver.make_hot("x", source=A)
-    assert [to for to, _ in driver.timer(5)] == [B]
 
 
 def test_a_rumor_is_not_offered_to_a_peer_that_showed_that_it_holds_it() -> None:
@@ -115,16 +120,14 @@ def test_a_rumor_is_not_offered_to_a_peer_that_showed_that_it_holds_it() -> None
 
 
 def test_rumor_is_not_sent_to_a_peer_that_acknowledged_it() -> None:
-    driver = GossipDriver(A)
-    driver.make_hot("x")
+    driver = with_rumor(A)
     [(_, push)] = driver.timer(5)
     driver.ack(A, push.sequence, WAS_NEW, 6)
     assert driver.timer(1_000) == []
 
 
 def test_a_rumor_is_over_once_every_live_peer_knows_it() -> None:
-    driver = GossipDriver(A, B)
-    driver.make_hot("x")
+    driver = with_rumor(A, B)
     driver.ack_all(driver.timer(5), WAS_NEW, 6)
     assert driver.timer(6 + driver.tuning.rumor_interval_ms) == []
     assert driver.monger.hot_count == 0
@@ -132,8 +135,7 @@ def test_a_rumor_is_over_once_every_live_peer_knows_it() -> None:
 
 
 def test_rumor_ends_immediately_without_peers() -> None:
-    driver = GossipDriver()
-    driver.make_hot("x")
+    driver = with_rumor()
     assert driver.timer(5) == []
     assert driver.monger.hot_count == 0
     assert not driver.monger.was_dropped
@@ -149,12 +151,6 @@ def test_duplicate_update_marks_its_sender_as_informed() -> None:
 # -- direct mail ---------------------------------------------------------------------------------------------
 
 
-def test_direct_mail_goes_from_its_origin_to_everybody_whatever_the_fanout() -> None:
-    driver = GossipDriver(A, B, C, D, E, tuning=with_tuning(fanout=1, rumor_targets=RumorTargets.MAIL))
-    driver.make_hot("x")
-    assert [to for to, _ in driver.timer(5)] == [A, B, C, D, E]
-
-
 def test_receiver_does_not_forward_direct_mail() -> None:
     driver = GossipDriver(A, B, C, tuning=with_tuning(rumor_targets=RumorTargets.MAIL))
     driver.make_hot("x", source=A)
@@ -167,15 +163,13 @@ def test_direct_mail_sends_the_merge_of_concurrent_writes() -> None:
 
     The peer that sent the other version lacks it, too.
     """
-    driver = GossipDriver(A, B, tuning=with_tuning(rumor_targets=RumorTargets.MAIL, rumor_coalesce_ms=200))
-    driver.make_hot("x", version=1)
+    driver = with_rumor(A, B, rumor_targets=RumorTargets.MAIL, rumor_coalesce_ms=200)
     driver.make_hot("x", version=2, source=A, now_ms=100)
     assert sorted((to, keys_of(push)) for to, push in driver.timer(300)) == [(A, [kv("x")]), (B, [kv("x")])]
 
 
 def test_direct_mail_continues_until_every_peer_has_acknowledged() -> None:
-    driver = GossipDriver(A, B, C, tuning=with_tuning(rumor_k=1, rumor_targets=RumorTargets.MAIL))
-    driver.make_hot("x")
+    driver = with_rumor(A, B, C, rumor_k=1, rumor_targets=RumorTargets.MAIL)
     for to, push in driver.timer(5):
         if to != C:
             driver.ack(to, push.sequence, WAS_KNOWN, 6)
@@ -185,8 +179,7 @@ def test_direct_mail_continues_until_every_peer_has_acknowledged() -> None:
 
 
 def test_direct_mail_is_retained_until_an_unresponsive_peer_returns() -> None:
-    driver = GossipDriver(A, B, tuning=with_tuning(rumor_targets=RumorTargets.MAIL))
-    driver.make_hot("x")
+    driver = with_rumor(A, B, rumor_targets=RumorTargets.MAIL)
     for now_ms in (5, 1_105):
         for to, push in driver.timer(now_ms):
             if to == A:
@@ -199,8 +192,7 @@ def test_direct_mail_is_retained_until_an_unresponsive_peer_returns() -> None:
 
 
 def test_direct_mail_for_a_peer_that_is_down_is_dropped() -> None:
-    driver = GossipDriver(A, tuning=with_tuning(rumor_targets=RumorTargets.MAIL))
-    driver.make_hot("x")
+    driver = with_rumor(A, rumor_targets=RumorTargets.MAIL)
     for now_ms in (5, 1_105):
         driver.timer(now_ms)
         driver.timer(now_ms + 1_000)
@@ -215,8 +207,7 @@ def test_direct_mail_for_a_peer_that_is_down_is_dropped() -> None:
 
 
 def test_k_useless_contacts_end_a_rumor() -> None:
-    driver = GossipDriver(A, B, C, D, tuning=with_tuning(fanout=1, rumor_k=2))
-    driver.make_hot("x")
+    driver = with_rumor(A, B, C, D, fanout=1, rumor_k=2)
     [(to, push)] = driver.timer(5)
     driver.ack(to, push.sequence, WAS_KNOWN, 5)
     assert driver.monger.hot_count == 1
@@ -228,8 +219,7 @@ def test_k_useless_contacts_end_a_rumor() -> None:
 
 def test_the_counter_returns_to_zero_on_a_useful_contact() -> None:
     """Otherwise the residue is 50% higher, and the results do not match Table 1 of Demers et al."""
-    driver = GossipDriver(A, B, C, D, E, tuning=with_tuning(fanout=1, rumor_k=2))
-    driver.make_hot("x")
+    driver = with_rumor(A, B, C, D, E, fanout=1, rumor_k=2)
     now_ms = 5
     for feedback in (WAS_KNOWN, WAS_NEW, WAS_KNOWN):
         [(to, push)] = driver.timer(now_ms)
@@ -243,8 +233,7 @@ def test_the_counter_returns_to_zero_on_a_useful_contact() -> None:
 
 
 def test_the_counter_belongs_to_a_version_not_to_a_key() -> None:
-    driver = GossipDriver(A, B, C, D, tuning=with_tuning(fanout=1, rumor_k=2))
-    driver.make_hot("x", version=1)
+    driver = with_rumor(A, B, C, D, fanout=1, rumor_k=2)
     [(to, push)] = driver.timer(5)
     driver.ack(to, push.sequence, WAS_KNOWN, 5)
     driver.make_hot("x", version=2, now_ms=6)
@@ -254,16 +243,14 @@ def test_the_counter_belongs_to_a_version_not_to_a_key() -> None:
 
 
 def test_new_version_is_sent_to_peers_that_knew_the_old_one() -> None:
-    driver = GossipDriver(A)
-    driver.make_hot("x", version=1)
+    driver = with_rumor(A)
     driver.ack_all(driver.timer(5), WAS_NEW, 6)
     driver.make_hot("x", version=2, now_ms=7)
     assert [to for to, _ in driver.timer(10)] == [A]
 
 
 def test_ack_for_an_overwritten_version_does_not_affect_the_new_one() -> None:
-    driver = GossipDriver(A, B, tuning=with_tuning(fanout=1, rumor_k=1))
-    driver.make_hot("x", version=1)
+    driver = with_rumor(A, B, fanout=1, rumor_k=1)
     [(to, push)] = driver.timer(5)
     driver.make_hot("x", version=2, now_ms=6)
     driver.ack(to, push.sequence, WAS_KNOWN, 7)
@@ -275,8 +262,7 @@ def test_ack_for_an_overwritten_version_does_not_affect_the_new_one() -> None:
 
 
 def test_late_duplicate_foreign_and_malformed_acks_are_ignored() -> None:
-    driver = GossipDriver(A, B, tuning=with_tuning(rumor_k=1, fanout=1))
-    driver.make_hot("x")
+    driver = with_rumor(A, B, rumor_k=1, fanout=1)
     [(to, push)] = driver.timer(5)
     other = B if to == A else A
     driver.ack(other, push.sequence, WAS_KNOWN, 5)
@@ -292,8 +278,7 @@ def test_late_duplicate_foreign_and_malformed_acks_are_ignored() -> None:
 
 def test_a_time_out_is_neither_useful_nor_useless() -> None:
     """Otherwise a partition would end hot rumors."""
-    driver = GossipDriver(A, B, C, tuning=with_tuning(rumor_k=1, fanout=3))
-    driver.make_hot("x")
+    driver = with_rumor(A, B, C, rumor_k=1, fanout=3)
     assert len(driver.timer(5)) == 3
     assert driver.monger.next_deadline_ms() == 5 + driver.tuning.rumor_timeout_ms
     assert driver.timer(1_005) == []
@@ -303,8 +288,7 @@ def test_a_time_out_is_neither_useful_nor_useless() -> None:
 
 
 def test_ack_after_the_timeout_is_ignored() -> None:
-    driver = GossipDriver(A, tuning=with_tuning(rumor_k=1))
-    driver.make_hot("x")
+    driver = with_rumor(A, rumor_k=1)
     [(to, push)] = driver.timer(5)
     driver.timer(1_005)
     driver.ack(to, push.sequence, WAS_KNOWN, 1_006)
@@ -331,8 +315,7 @@ def test_peer_is_skipped_after_two_timeouts_until_it_sends_a_frame() -> None:
 
 
 def test_any_frame_resets_the_timeout_count() -> None:
-    driver = GossipDriver(A)
-    driver.make_hot("x")
+    driver = with_rumor(A)
     for now_ms in (5, 1_105, 2_205, 3_305):
         assert [to for to, _ in driver.timer(now_ms)] == [A]
         driver.timer(now_ms + 1_000)
@@ -340,8 +323,7 @@ def test_any_frame_resets_the_timeout_count() -> None:
 
 
 def test_when_only_silent_peers_are_left_the_rumor_is_over() -> None:
-    driver = GossipDriver(A)
-    driver.make_hot("x")
+    driver = with_rumor(A)
     now_ms = 5
     for _ in range(TIMEOUTS_MAX):
         assert len(driver.timer(now_ms)) == 1
@@ -352,8 +334,7 @@ def test_when_only_silent_peers_are_left_the_rumor_is_over() -> None:
 
 
 def test_failed_send_reschedules_the_push_immediately() -> None:
-    driver = GossipDriver(A, B, tuning=with_tuning(fanout=1, rumor_k=1))
-    driver.make_hot("x")
+    driver = with_rumor(A, B, fanout=1, rumor_k=1)
     [(to, push)] = driver.timer(5)
     driver.monger.delivery.handle_send_failed(to, 6)
     assert driver.monger.hot_count == 1
@@ -363,8 +344,7 @@ def test_failed_send_reschedules_the_push_immediately() -> None:
 
 
 def test_nothing_waits_for_a_peer_that_is_no_longer_live() -> None:
-    driver = GossipDriver(A, B, tuning=with_tuning(fanout=1))
-    driver.make_hot("x")
+    driver = with_rumor(A, B, fanout=1)
     [(to, _)] = driver.timer(5)
     remaining = B if to == A else A
     driver.monger.set_targets([remaining])

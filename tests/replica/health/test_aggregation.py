@@ -50,7 +50,7 @@ def test_keys_are_read_when_the_epoch_begins(nodes: list[ManualReplica]) -> None
 
 
 def test_unknown_metric_error_lists_the_valid_metrics(nodes: list[ManualReplica]) -> None:
-    with pytest.raises(ValueError, match=", ".join(METRICS)):
+    with pytest.raises(ValueError, match="spoons.*" + ", ".join(METRICS)):
         nodes[0].replica.aggregation.aggregate("spoons", nodes[0].now.monotonic_ms)
 
 

@@ -145,13 +145,6 @@ def test_single_node_reports_its_own_values() -> None:
     assert cluster.sent_count == 0
 
 
-def test_unknown_metric_is_rejected() -> None:
-    cluster = Cluster([Load(keys=7)], seed=1)
-    cluster.run_until(START_DELAY_MS)
-    with pytest.raises(ValueError, match="spoons"):
-        cluster.aggregates("spoons")
-
-
 # -- epochs ------------------------------------------------------------------------------------------------
 
 

@@ -4,13 +4,7 @@ import pytest
 
 from kvgossip.replica.history import retention
 from kvgossip.replica.writes.operations import Purge, Touch
-from tests.replica.history.recorded import (
-    cluster,
-    read_history,
-    set_policy,
-    stored_records,
-    version_states,
-)
+from tests.replica.history.recorded import cluster, read_history, set_policy, stored_records, version_states
 from tests.replica.manual_replica import ManualReplica, kv, mv, roots, run, with_tuning
 
 KEY = kv("a")

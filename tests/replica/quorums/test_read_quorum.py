@@ -9,15 +9,7 @@ from kvgossip.model.ids import ReplicaId
 from kvgossip.replica.quorums.write_acks import AckGoal, Quorum
 from kvgossip.replica.writes.clock_omissions import META_OMISSIONS
 from kvgossip.wire import messages
-from tests.replica.manual_replica import (
-    WALL_MS,
-    ManualReplica,
-    carries_data,
-    is_a,
-    is_gossip,
-    kv,
-    run,
-)
+from tests.replica.manual_replica import WALL_MS, ManualReplica, carries_data, is_a, is_gossip, kv, run
 from tests.replica.quorums.requests import MAJORITY, begin_read, quiet_cluster, run_until_done
 
 WRITER = ReplicaId(7)

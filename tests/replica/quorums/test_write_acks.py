@@ -15,14 +15,7 @@ from kvgossip.replica.quorums.write_acks import PUSH_WAIT_MS, SPARE_COUNT, AckGo
 from kvgossip.replica.writes.operations import Write
 from kvgossip.wire import codec, messages
 from kvgossip.wire.messages import RumorPush
-from tests.replica.manual_replica import (
-    ManualReplica,
-    carries_data,
-    is_a,
-    is_gossip,
-    kv,
-    run,
-)
+from tests.replica.manual_replica import ManualReplica, carries_data, is_a, is_gossip, kv, run
 from tests.replica.quorums.requests import query_acks, report_of
 
 

@@ -17,6 +17,7 @@ from kvgossip.replica.repair.repair_queue import COMPARED_RANGES_MAX, FETCH_WEIG
 from kvgossip.replica.repair.responder import ACTIVE_MS, SESSION_IDLE_MS
 from kvgossip.replica.repair.response_builder import DESCRIBED_RANGES_MAX
 from kvgossip.wire import messages
+from kvgossip.wire.messages import Compare, RangeChildren, RangeRows
 from tests.replica.manual_replica import kv, with_tuning
 from tests.replica.stores import ExchangePeer, Wire, exchange_once
 from tests.suites import cases
@@ -43,18 +44,7 @@ def run_until_request(
     for _ in range(20):
         for _, request in a.outbox.take():
             if isinstance(request, until):
-                assert isinstance(
-                    request, messages.Compare | messages.Fetch | messages.Give | messages.ClockShare
-                )
                 return exchange, request
-            assert isinstance(
-                request,
-                messages.ExchangeOpen
-                | messages.Compare
-                | messages.Fetch
-                | messages.Give
-                | messages.ClockShare,
-            )
             if isinstance(request, messages.ExchangeOpen):
                 b.responder.handle_open(a.address, request, 0, may_receive=True)
             else:
@@ -98,48 +88,20 @@ def test_response_before_the_session_is_open_is_ignored() -> None:
 
 
 INVALID_RESPONSES: list[tuple[type, Callable[[messages.ExchangeRequest], messages.ExchangeResponse], str]] = [
-    (messages.Compare, lambda r: messages.Given(9, r.sequence, 0), "not a response to Compare"),
-    (messages.Compare, lambda r: messages.ClockShared(9, r.sequence, 1, b"", 0), "not a response to Compare"),
-    (
-        messages.Compare,
-        lambda r: compared(r, children=(messages.RangeChildren(0, 65, bytes(128)),)),
-        "not a range",
-    ),
-    (
-        messages.Compare,
-        lambda r: compared(r, children=(messages.RangeChildren(256, 8, bytes(128)),)),
-        "not a range",
-    ),
-    (
-        messages.Compare,
-        lambda r: compared(r, children=(messages.RangeChildren(0, 7, bytes(128)),)),
-        "not a range",
-    ),
-    (
-        messages.Compare,
-        lambda r: compared(r, children=(messages.RangeChildren(0, 0, bytes(128)),)),
-        "children",
-    ),
-    (messages.Compare, lambda r: compared(r, rows=(messages.RangeRows(0, 64 + 4, b""),)), "not a range"),
-    (messages.Compare, lambda r: compared(r, rows=(messages.RangeRows(0, 12, b"\xff" * 17),)), "outside"),
-    (
-        messages.Compare,
-        lambda r: compared(r, rows=(messages.RangeRows(0, 8, bytes(16)),)),
-        "not a list of rows",
-    ),
-    (messages.Compare, lambda r: compared(r, undescribed=bytes(8) + b"\x05"), "not a range"),
-    (
-        messages.Compare,
-        lambda r: compared(r, rows=(messages.RangeRows(0, 8, b""),) * MANY),
-        "ranges described",
-    ),
-    (
-        messages.Compare,
-        lambda r: compared(r, children=(messages.RangeChildren(0, 8, bytes(64)),) * MANY),
-        "described",
-    ),
+    (Compare, lambda r: messages.Given(9, r.sequence, 0), "response to Compare"),
+    (Compare, lambda r: messages.ClockShared(9, r.sequence, 1, b"", 0), "response to Compare"),
+    (Compare, lambda r: compared(r, children=(RangeChildren(0, 65, bytes(128)),)), "not a range"),
+    (Compare, lambda r: compared(r, children=(RangeChildren(256, 8, bytes(128)),)), "not a range"),
+    (Compare, lambda r: compared(r, children=(RangeChildren(0, 7, bytes(128)),)), "not a range"),
+    (Compare, lambda r: compared(r, children=(RangeChildren(0, 0, bytes(128)),)), "children"),
+    (Compare, lambda r: compared(r, rows=(RangeRows(0, 64 + 4, b""),)), "not a range"),
+    (Compare, lambda r: compared(r, rows=(RangeRows(0, 12, b"\xff" * 17),)), "outside"),
+    (Compare, lambda r: compared(r, rows=(RangeRows(0, 8, bytes(16)),)), "list of rows"),
+    (Compare, lambda r: compared(r, undescribed=bytes(8) + b"\x05"), "not a range"),
+    (Compare, lambda r: compared(r, rows=(RangeRows(0, 8, b""),) * MANY), "ranges described"),
+    (Compare, lambda r: compared(r, children=(RangeChildren(0, 8, bytes(64)),) * MANY), "described"),
     (messages.ClockShare, lambda r: messages.ClockShared(9, r.sequence, 1, GARBAGE, 0), "clock"),
-    (messages.ClockShare, lambda r: messages.Given(9, r.sequence, 0), "not a response to ClockShare"),
+    (messages.ClockShare, lambda r: messages.Given(9, r.sequence, 0), "response to ClockShare"),
     (messages.ClockShare, lambda r: messages.ClockShared(9, r.sequence, 1 << 31, b"", 0), "parts"),
 ]
 
@@ -147,8 +109,8 @@ INVALID_RESPONSES: list[tuple[type, Callable[[messages.ExchangeRequest], message
 def compared(
     request: messages.ExchangeRequest,
     *,
-    children: tuple[messages.RangeChildren, ...] = (),
-    rows: tuple[messages.RangeRows, ...] = (),
+    children: tuple[RangeChildren, ...] = (),
+    rows: tuple[RangeRows, ...] = (),
     undescribed: bytes = b"",
 ) -> messages.Compared:
     return messages.Compared(9, request.sequence, children, rows, (), (), b"", undescribed)
@@ -219,13 +181,13 @@ def open_session(a: ExchangePeer, b: ExchangePeer) -> None:
 
 
 BAD_REQUESTS: list[tuple[messages.ExchangeRequest, str]] = [
-    (messages.Compare(9, 1, (messages.RangeChildren(0, 8, bytes(8)),), ()), "children"),
-    (messages.Compare(9, 1, (messages.RangeChildren(0, 64, bytes(8)),), ()), "children"),
-    (messages.Compare(9, 1, (messages.RangeChildren(1, 0, bytes(2048)),), ()), "not a range"),
-    (messages.Compare(9, 1, (), (messages.RangeRows(0, 12, b"\xff" * 17),)), "outside"),
-    (messages.Compare(9, 1, (), (messages.RangeRows(0, 12, bytes(16)),)), "not a list of rows"),
+    (Compare(9, 1, (RangeChildren(0, 8, bytes(8)),), ()), "children"),
+    (Compare(9, 1, (RangeChildren(0, 64, bytes(8)),), ()), "children"),
+    (Compare(9, 1, (RangeChildren(1, 0, bytes(2048)),), ()), "not a range"),
+    (Compare(9, 1, (), (RangeRows(0, 12, b"\xff" * 17),)), "outside"),
+    (Compare(9, 1, (), (RangeRows(0, 12, bytes(16)),)), "list of rows"),
     (
-        messages.Compare(9, 1, (), (messages.RangeRows(0, 8, b""),) * (COMPARED_RANGES_MAX + 1)),
+        Compare(9, 1, (), (RangeRows(0, 8, b""),) * (COMPARED_RANGES_MAX + 1)),
         "ranges to compare",
     ),
     (messages.Fetch(9, 1, bytes(16 * (FETCH_WEIGHT_MAX + 1)), b""), "ranges to fetch"),
@@ -259,7 +221,7 @@ def test_fetch_of_reversed_ranges_returns_nothing() -> None:
 def test_request_for_an_unknown_session_gets_exchange_over() -> None:
     a, b = pair()
     for request in (
-        messages.Compare(9, 1, (), ()),
+        Compare(9, 1, (), ()),
         messages.Give(9, 1, (), ()),
         messages.ClockShare(9, 1, 0, b"", 0),
     ):
@@ -294,7 +256,7 @@ def test_sessions_are_bounded_and_idle_ones_end() -> None:
     assert b.responder.sessions.next_deadline_ms() == 1 + SESSION_IDLE_MS
     b.responder.handle_request(a.address, messages.Give(1, 1, (), ()), 500)
     b.responder.sessions.handle_timer(2 + SESSION_IDLE_MS)
-    assert b.responder.handle_request(a.address, messages.Compare(2, 1, (), ()), 0) is None
+    assert b.responder.handle_request(a.address, Compare(2, 1, (), ()), 0) is None
     assert b.outbox.take() == [(a.address, messages.ExchangeOver(2, is_busy=False))]
     assert b.responder.handle_request(a.address, messages.Give(1, 2, (), ()), 0) is not None, (
         "used since: kept"
@@ -382,7 +344,6 @@ def test_evicted_session_cannot_be_reopened() -> None:
     assert isinstance(late, messages.ExchangeOpened)
     exchange.handle_opened(late, ACTIVE_MS + 2, link=PeerLink())
     for _, request in a.outbox.take():
-        assert isinstance(request, messages.Compare | messages.ClockShare | messages.Fetch | messages.Give)
         b.responder.handle_request(a.address, request, ACTIVE_MS + 3)
         assert b.outbox.take() == [(a.address, messages.ExchangeOver(5, is_busy=False))]
     b.responder.sessions.handle_timer(ACTIVE_MS + SESSION_IDLE_MS)

@@ -11,21 +11,9 @@ from kvgossip.replica.repair.in_flight import (
     UNANSWERED_MS_MAX,
     InFlightRequests,
 )
-from kvgossip.wire.messages import (
-    ClockShare,
-    Fetch,
-    Fetched,
-    Offer,
-)
+from kvgossip.wire.messages import ClockShare, Fetch, Fetched, Offer
 from tests.replica.manual_replica import kv, with_tuning
-from tests.replica.repair.in_flight_driver import (
-    OPENING,
-    PEER,
-    SESSION,
-    TIMEOUT_MS,
-    Initiator,
-    response_to,
-)
+from tests.replica.repair.in_flight_driver import OPENING, PEER, SESSION, TIMEOUT_MS, Initiator, response_to
 
 LARGE = Offer(kv("large"), digest=0, size=100_000, dots=())
 

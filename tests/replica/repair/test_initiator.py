@@ -65,22 +65,18 @@ def written_by(*sides: ExchangePeer) -> Written:
 # -- cost --------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
-def test_equal_stores_cost_two_messages_and_at_most_200_bytes() -> None:
+@cases("count", [0, 1_000], quick=1)
+def test_equal_stores_cost_two_messages_and_at_most_200_bytes(count: int) -> None:
     a, b = ExchangePeer(1), ExchangePeer(2)
-    a.put_many(f"k{i}" for i in range(1_000))
-    exchange_once(a, b)
+    if count:
+        a.put_many(f"k{i}" for i in range(count))
+        exchange_once(a, b)
     wire = exchange_once(a, b, session=2)
     assert a.exchange is not None
     assert a.exchange.phase is ExchangePhase.COMPLETE
     assert not a.exchange.found_difference
     assert wire.message_count == 2
     assert wire.bytes_sent <= 200
-
-
-def test_two_empty_stores_are_equal() -> None:
-    a, b = ExchangePeer(1), ExchangePeer(2)
-    assert exchange_once(a, b).message_count == 2
 
 
 @pytest.mark.parametrize(("value_bytes", "reads_max", "rows_max"), [(10, 40, 300), (30_000, 75, 410)])
@@ -421,10 +417,10 @@ def test_a_timeout_sends_a_probe_and_a_request_is_repeated_only_if_that_overtake
     exchange.handle_timer(1_000)
     [(_, probe)] = a.outbox.take()
     assert probe == messages.Fetch(exchange.session, 2, b"", b"")
-    b.receive(a.address, encoded(probe), 1_000)
+    b.receive(a.address, codec.encode(probe), 1_000)
     [(_, response)] = b.outbox.take()
     for _ in range(2):
-        a.receive(b.address, encoded(response), 1_000)
+        a.receive(b.address, codec.encode(response), 1_000)
     assert [type(message) for _, message in a.outbox.take()] == [messages.Compare]
 
 
@@ -439,9 +435,9 @@ def test_a_give_is_not_repeated_because_a_probe_in_another_queue_has_overtaken_i
     exchange.handle_timer(1_000)
     repeats = []
     for _, probe in a.outbox.take():
-        b.receive(a.address, encoded(probe), 1_000)
+        b.receive(a.address, codec.encode(probe), 1_000)
         [(_, response)] = b.outbox.take()
-        a.receive(b.address, encoded(response), 1_000)
+        a.receive(b.address, codec.encode(response), 1_000)
         repeats.append((type(probe), [message for _, message in a.outbox.take()]))
     assert repeats == [(messages.Fetch, []), (messages.Give, [give])]
 
@@ -523,7 +519,7 @@ def test_fetched_entries_are_durable_before_clocks_are_shared() -> None:
     now_ms = 0
     while True:
         for _, request in a.outbox.take():
-            b.receive(a.address, encoded(request), now_ms)
+            b.receive(a.address, codec.encode(request), now_ms)
         responses = b.outbox.take()
         if not responses:
             break
@@ -587,7 +583,3 @@ def test_repair_queue_stays_bounded_when_everything_differs(monkeypatch: pytest.
     Wire(a, b, before_delivery=measure).run(exchange)
     assert_converged(a, b)
     assert longest < 6_000, "not one place for each of 12,000 differences"
-
-
-def encoded(message: messages.Message) -> bytes:
-    return codec.encode(message)

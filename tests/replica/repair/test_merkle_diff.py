@@ -5,11 +5,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.replica.repair.hash_ranges import (
-    HashRange,
-    pack_rows,
-    unpack_rows,
-)
+from kvgossip.replica.repair.hash_ranges import HashRange, pack_rows, unpack_rows
 from kvgossip.replica.repair.initiator import ExchangePhase
 from kvgossip.wire import messages
 from tests.replica.manual_replica import kv, with_tuning

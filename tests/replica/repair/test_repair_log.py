@@ -14,14 +14,7 @@ from kvgossip.replica.repair.repair_log import (
 from kvgossip.replica.repair.responder import ExchangeResponder
 from kvgossip.replica.replica import REFRESH_MS
 from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import (
-    is_exchange_open,
-    kv,
-    roots,
-    run,
-    start_cluster,
-    write_keys,
-)
+from tests.replica.manual_replica import is_exchange_open, kv, roots, run, start_cluster, write_keys
 from tests.replica.stores import ExchangePeer, exchange_once
 
 TUNING = Tuning(mechanism=Mechanism.ANTI_ENTROPY, exchange_interval_ms=3_600_000)

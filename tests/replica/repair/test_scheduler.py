@@ -103,12 +103,14 @@ class RefusingRouter:
     def handle_ended(self, address: Address, phase: ExchangePhase, now_ms: int) -> None: ...
 
 
+def syncing_with(peer: Address, *others: Address) -> SchedulerDriver:
+    driver = SchedulerDriver(peer, *others)
+    driver.scheduler.request(peer, 0)
+    return driver
+
+
 def test_the_period_is_jittered_around_the_interval() -> None:
-    due_ms = []
-    for seed in range(200):
-        due = SchedulerDriver(A, seed=seed).scheduler.next_due_ms()
-        assert due is not None
-        due_ms.append(due)
+    due_ms = [SchedulerDriver(A, seed=seed).scheduler.next_due_ms() for seed in range(200)]
     assert min(due_ms) >= INTERVAL_MS // 2
     assert max(due_ms) <= INTERVAL_MS * 3 // 2
     assert max(due_ms) - min(due_ms) > INTERVAL_MS // 2
@@ -120,7 +122,6 @@ def test_a_live_peer_is_picked_each_period() -> None:
     picked = set()
     for _ in range(40):
         due_ms = driver.scheduler.next_due_ms()
-        assert due_ms is not None
         driver.scheduler.run_due(due_ms - 1)
         assert driver.scheduler.current is None
         driver.scheduler.run_due(due_ms)
@@ -158,8 +159,7 @@ def test_requested_exchanges_run_back_to_back_in_request_order() -> None:
 
 def test_request_during_an_exchange_with_the_same_peer_starts_another() -> None:
     """The first may already have compared the range that contains the update."""
-    driver = SchedulerDriver(A)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A)
     driver.scheduler.request(A, 1)
     driver.complete(2)
     assert driver.started == [A, A]
@@ -177,8 +177,7 @@ def test_request_any_picks_a_peer_unless_one_is_already_requested() -> None:
 
 
 def test_roots_that_differ_at_the_end_cost_one_repeat_and_no_more() -> None:
-    driver = SchedulerDriver(A)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A)
     driver.complete(1, roots_differ=True)
     assert driver.started == [A, A]
     driver.complete(2, roots_differ=True)
@@ -189,17 +188,15 @@ def test_roots_that_differ_at_the_end_cost_one_repeat_and_no_more() -> None:
     assert driver.started == [A] * 4, "a new wish may be repeated once, too"
 
 
-def test_failed_exchange_is_not_retried_immediately() -> None:
-    driver = SchedulerDriver(A)
-    driver.scheduler.request(A, 0)
+def test_failed_exchange_is_not_retried_before_its_backoff_has_passed() -> None:
+    driver = syncing_with(A)
     driver.abort(1)
-    assert driver.started == [A]
-    assert driver.scheduler.failed_count == 1
+    driver.scheduler.run_due(driver.retry_at_ms(A) - 1)
+    assert (driver.started, driver.scheduler.failed_count) == ([A], 1)
 
 
 def test_failed_exchanges_are_retried_with_exponential_backoff() -> None:
-    driver = SchedulerDriver(A)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A)
     now_ms = 0
     for failure_count in range(BACKOFF_DOUBLINGS_MAX + 3):
         driver.abort(now_ms)
@@ -216,8 +213,7 @@ def test_failed_exchanges_are_retried_with_exponential_backoff() -> None:
 
 
 def test_a_peer_that_is_busy_is_tried_again_soon() -> None:
-    driver = SchedulerDriver(A)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A)
     driver.current.handle_closed(is_busy=True)
     driver.scheduler.handle_progress(10)
     assert driver.scheduler.current is None
@@ -256,8 +252,7 @@ def test_no_exchange_starts_while_a_peer_is_pushing_entries() -> None:
 
 
 def test_planned_exchanges_with_a_dead_peer_are_canceled() -> None:
-    driver = SchedulerDriver(A, B, C)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A, B, C)
     driver.current.handle_closed(is_busy=True)
     driver.scheduler.handle_progress(1)
     driver.scheduler.request(B, 2)
@@ -270,8 +265,7 @@ def test_planned_exchanges_with_a_dead_peer_are_canceled() -> None:
 
 def test_exchange_with_a_dead_peer_is_aborted_and_not_retried() -> None:
     """Otherwise it would repeatedly delay the exchanges with live peers."""
-    driver = SchedulerDriver(A, B)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A, B)
     driver.scheduler.request(B, 0)
     driver.scheduler.set_targets([B])
     driver.scheduler.handle_progress(1)
@@ -285,8 +279,7 @@ def test_exchange_with_a_dead_peer_is_aborted_and_not_retried() -> None:
 
 
 def test_next_deadline_includes_the_current_exchange() -> None:
-    driver = SchedulerDriver(A)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A)
     assert driver.scheduler.next_due_ms() == Tuning().exchange_timeout_ms
     driver.side.outbox.take()
     driver.scheduler.run_due(Tuning().exchange_timeout_ms)
@@ -294,8 +287,7 @@ def test_next_deadline_includes_the_current_exchange() -> None:
 
 
 def test_silent_peer_does_not_block_the_others_forever() -> None:
-    driver = SchedulerDriver(A, B)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A, B)
     driver.scheduler.request(B, 0)
     for now_ms in range(0, 20_000, 100):
         driver.scheduler.run_due(now_ms)
@@ -304,8 +296,7 @@ def test_silent_peer_does_not_block_the_others_forever() -> None:
 
 
 def test_unanswered_open_yields_to_a_requested_peer_after_one_timeout() -> None:
-    driver = SchedulerDriver(A, B)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A, B)
     driver.scheduler.request(B, 0)
     driver.scheduler.run_due(Tuning().exchange_timeout_ms)
     assert driver.started == [A, B]
@@ -332,8 +323,7 @@ def test_unreachable_peers_do_not_starve_reachable_ones() -> None:
 
 
 def test_failed_exchange_is_followed_immediately_by_one_with_another_peer() -> None:
-    driver = SchedulerDriver(A, B)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A, B)
     driver.abort(0)
     assert driver.started == [A, B]
     driver.abort(0)
@@ -341,8 +331,7 @@ def test_failed_exchange_is_followed_immediately_by_one_with_another_peer() -> N
 
 
 def test_retries_alternate_with_requested_exchanges() -> None:
-    driver = SchedulerDriver(A, B, C)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A, B, C)
     driver.scheduler.request(B, 0)
     driver.abort(0)
     driver.scheduler.run_due(driver.retry_at_ms(A))
@@ -355,8 +344,7 @@ def test_retries_alternate_with_requested_exchanges() -> None:
 
 @pytest.mark.slow
 def test_constant_requests_do_not_starve_retries() -> None:
-    driver = SchedulerDriver(A, B, C)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A, B, C)
     driver.abort(0)
     for now_ms in range(0, 10_000, 10):
         driver.scheduler.run_due(now_ms)
@@ -416,27 +404,17 @@ def test_random_inputs_keep_the_deadline_in_the_future_and_starve_no_peer(seed: 
 
 
 def test_failed_peer_is_chosen_if_it_is_the_only_one() -> None:
-    driver = SchedulerDriver(A)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A)
     driver.abort(0)
     driver.scheduler.request_any(1)
     assert driver.started == [A, A]
 
 
 def test_retry_is_canceled_when_the_peer_completes_its_own_exchange() -> None:
-    driver = SchedulerDriver(A)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A)
     driver.abort(0)
     driver.scheduler.handle_synced_by_peer(A)
     driver.scheduler.run_due(4_000)
-    assert driver.started == [A]
-
-
-def test_timer_does_not_retry_a_failed_peer_before_its_backoff_has_passed() -> None:
-    driver = SchedulerDriver(A)
-    driver.scheduler.request(A, 0)
-    driver.abort(0)
-    driver.scheduler.run_due(driver.retry_at_ms(A) - 1)
     assert driver.started == [A]
 
 
@@ -451,8 +429,7 @@ def test_waiting_peer_interrupts_neither_a_recent_open_nor_a_repair() -> None:
 
 
 def test_exchange_is_not_repeated_with_a_peer_that_has_just_left() -> None:
-    driver = SchedulerDriver(A)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A)
     driver.finish(1, roots_differ=True)
     driver.scheduler.set_targets([])
     driver.scheduler.handle_progress(1)
@@ -461,8 +438,7 @@ def test_exchange_is_not_repeated_with_a_peer_that_has_just_left() -> None:
 
 def test_messages_of_another_peer_or_an_earlier_session_do_not_reach_the_current_exchange() -> None:
     """Sequence numbers restart in each session, so a late response would pass for that of a new request."""
-    driver = SchedulerDriver(A)
-    driver.scheduler.request(A, 0)
+    driver = syncing_with(A)
     earlier = driver.current.session
     driver.abort(1)
     driver.scheduler.request(A, 1)

@@ -26,7 +26,7 @@ from kvgossip.replica.writes.operations import Write
 from kvgossip.wire import messages
 from tests.replica.gc.fast_gc import FAST_GC, fast_gc_node, three_node_cluster
 from tests.replica.manual_replica import SECRET, ManualReplica, as_release_0_1_0, kv, mv, run
-from tests.replica.watches.watch_client import ALL, MV, WatchClient
+from tests.replica.watches.watch_client import ALL, MV, WatchClient, caught_up_client
 from tests.suites import cases
 
 
@@ -63,8 +63,7 @@ def test_watch_can_skip_the_current_state():
 
 def test_a_slow_client_gets_the_last_state_of_each_key():
     node = ManualReplica()
-    client = WatchClient(node)
-    client.read()
+    client = caught_up_client(node)
     for number in range(100):
         node.write(kv("a"), b"%d" % number)
     assert client.read() == ["a"]
@@ -129,8 +128,7 @@ def test_token_resumes_on_another_node_with_only_the_changes():
     n1.write(kv("a"), b"1")
     n1.write(kv("b"), b"1")
     run([n1, n2], 3_000)
-    client = WatchClient(n1)
-    client.read()
+    client = caught_up_client(n1)
     n2.write(kv("b"), None)
     n2.write(kv("c"), b"1")
     run([n1, n2], 200)
@@ -142,8 +140,7 @@ def test_node_behind_the_client_waits_and_then_resets():
     n1, n2 = fast_gc_node("n1"), fast_gc_node("n2", "n1", start=2)
     run([n1, n2], 3_000)
     n1.write(kv("a"), b"1")
-    client = WatchClient(n1)
-    client.read()
+    client = caught_up_client(n1)
     resumed = WatchClient(n2, token=client.token)
     assert resumed.watch.take(n2.now) is None
     run([n1, n2], 2_000)
@@ -168,8 +165,7 @@ def test_client_that_missed_a_collected_delete_is_reset():
     n1.write(kv("a"), b"1")
     n1.write(kv("b"), b"1")
     run(nodes, 1_000)
-    client = WatchClient(n1)
-    client.read()
+    client = caught_up_client(n1)
     n1.write(kv("a"), None)
     run(nodes, 12_000)
     assert n1.replica.rows.get(kv("a")) is None
@@ -184,8 +180,7 @@ def test_expiry_is_delivered_even_during_a_gc_index_rebuild(is_legacy_store):
     node.write(kv("b"), b"1")
     if is_legacy_store:
         node = fast_gc_node(store=as_release_0_1_0(node.store), start=2)
-    client = WatchClient(node)
-    client.read()
+    client = caught_up_client(node)
     node.apply(Write(kv("a"), Value(b"x", "", node.now.wall_ms + 500)))
     client.read()
     assert client.state == {"a": b"x", "b": b"1"}
@@ -201,8 +196,7 @@ def test_expiry_during_a_disconnect_is_delivered():
     node = fast_gc_node()
     run([node], 4_000)
     node.apply(Write(kv("a"), Value(b"x", "", node.now.wall_ms + 300)))
-    client = WatchClient(node)
-    client.read()
+    client = caught_up_client(node)
     node.replica.end_watch(client.watch)
     run([node], 600)
     assert WatchClient(node, token=client.token).read() == ["a"]
@@ -226,8 +220,7 @@ def test_expiry_of_each_sibling_is_delivered(age_ms, connect_after_ms):
     run([node], age_ms)
     write_siblings(node, 300, 1_500, 2_700)
     run([node], connect_after_ms)
-    client = WatchClient(node, MV)
-    client.read()
+    client = caught_up_client(node, MV)
     remaining = [client.state["m"]]
     for _ in range(4):
         run([node], 1_000)
@@ -244,8 +237,7 @@ def test_expiry_of_a_later_sibling_during_a_disconnect_is_delivered(monkeypatch)
     write_siblings(node, 100, 1_700, 50_000)
     node.write(mv("a later change"), b"1")
     run([node], 1_300)
-    client = WatchClient(node, MV)
-    client.read()
+    client = caught_up_client(node, MV)
     assert client.state["m"] == 2
     node.replica.end_watch(client.watch)
     run([node], 500)
@@ -259,8 +251,7 @@ def test_queue_overflow_delivers_only_unseen_changes(monkeypatch):
     node = ManualReplica()
     for number in range(50):
         node.write(kv(f"{number:02}"), b"1")
-    client = WatchClient(node)
-    client.read()
+    client = caught_up_client(node)
     for number in range(20):
         node.write(kv(f"{number:02}"), b"2")
     assert client.read() == [f"{number:02}" for number in range(20)]
@@ -270,8 +261,7 @@ def test_queue_overflow_delivers_only_unseen_changes(monkeypatch):
 def test_overflowed_watch_is_woken_when_the_node_has_caught_up(monkeypatch):
     monkeypatch.setattr(cursor, "PENDING_KEYS_MAX", 10)
     node, unseen = ManualReplica(), NodeClock().with_dots([Dot(ReplicaId(9), 9)])
-    client = WatchClient(node)
-    client.read()
+    client = caught_up_client(node)
     horizon_state = node.replica.horizon_state
     horizon_state.observe(GcHorizon(5, unseen))
     horizon_state.start_dropping_stale_rows()
@@ -289,8 +279,7 @@ def test_overflowed_watch_is_woken_when_the_node_has_caught_up(monkeypatch):
 def test_token_for_another_target_resets_the_watch():
     node = ManualReplica()
     node.write(kv("a"), b"1")
-    client = WatchClient(node)
-    client.read()
+    client = caught_up_client(node)
     other = WatchClient(node, WatchTarget((kv("a"),)), token=client.token)
     assert (other.read(), other.resets) == (["a"], [RESET_OTHER_TARGET])
 
@@ -299,8 +288,7 @@ def test_watch_resumes_after_a_node_restart():
     node = fast_gc_node("n1")
     for name in "abc":
         node.write(kv(name), b"1")
-    client = WatchClient(node)
-    client.read()
+    client = caught_up_client(node)
     node.write(kv("b"), b"2")
     restarted = fast_gc_node("n1", store=node.store.reopen(), start=2)
     resumed = WatchClient(restarted, token=client.token)
@@ -382,8 +370,7 @@ def test_resuming_mid_batch_on_another_node_never_goes_back_in_time():
     run([n1, n2], 3_000)
     n1.write(kv("000"), b"2")
     run([n1, n2], 200)
-    client = WatchClient(n1)
-    client.read()
+    client = caught_up_client(n1)
     for number in range(200):
         n1.put(kv(f"{number:03}"), b"3")
     n1.commit()
@@ -399,8 +386,7 @@ def test_resuming_mid_batch_on_another_node_never_goes_back_in_time():
 
 def test_corrupt_row_stops_the_token_from_advancing(monkeypatch):
     node = ManualReplica()
-    client = WatchClient(node)
-    client.read()
+    client = caught_up_client(node)
     before = decode_token(SECRET, client.token, node.replica.watches.base_clocks.find).clock
     node.write(kv("a"), b"1")
     node.write(kv("b"), b"1")
@@ -462,8 +448,7 @@ def test_expiry_swept_first_by_a_peer_is_delivered():
     value = Value(b"1", "", n1.now.wall_ms + 1_000)
     n1.begin(Write(kv("a"), value))
     run(nodes, 100)
-    client = WatchClient(n1)
-    client.read()
+    client = caught_up_client(n1)
     assert client.state == {"a": b"1"}
     entry = n1.replica.rows.get(kv("a"))
     for node in nodes:

@@ -13,7 +13,7 @@ from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.operations import Increment, Touch, Write
 from tests.replica.bootstrap.scenarios import WAIT_MS_MAX, catch_up_cluster, is_catching_up
 from tests.replica.manual_replica import SECRET, carries_data, commit_each, kv, mv, run
-from tests.replica.watches.watch_client import ALL, WatchClient, take_changes
+from tests.replica.watches.watch_client import ALL, WatchClient, caught_up_client, take_changes
 
 TTL_MS = 3_000
 HOUR_MS = 3_600_000
@@ -269,8 +269,7 @@ def test_a_node_that_is_cut_off_reports_the_expiries():
 def test_a_node_without_peers_does_not_wait():
     (node,) = catch_up_cluster(1)
     node.replica.begin_catch_up(HealthProblem.PAUSED, node.now)
-    client = WatchClient(node)
-    client.read()
+    client = caught_up_client(node)
     assert client.is_caught_up
 
 

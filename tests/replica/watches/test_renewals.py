@@ -9,7 +9,7 @@ from kvgossip.replica.watches.resume import RESET_EXPIRY_UNDONE
 from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.operations import Increment, Touch, Write
 from tests.replica.manual_replica import SECRET, ManualReplica, commit_each, kv
-from tests.replica.watches.watch_client import WatchClient, take_changes
+from tests.replica.watches.watch_client import WatchClient, caught_up_client, take_changes
 from tests.replica.writes.ttl_pair import LONG_MS, SHORT_MS, TtlPair, stage_in_old_format
 
 KEY = kv("a")
@@ -50,8 +50,7 @@ def test_a_touch_that_is_committed_in_time_causes_no_event(kind):
     node = ManualReplica()
     expires_ms = node.now.wall_ms + 1_000
     commit_each(node, CREATE[kind](expires_ms))
-    client = WatchClient(node)
-    client.read()
+    client = caught_up_client(node)
     node.ms += 999
     commit_each(node, [Touch(KEY, expires_ms + LONG_MS), Touch(KEY, 0), Touch(KEY, expires_ms + LONG_MS)])
     assert client.read() == []
@@ -130,8 +129,7 @@ def test_a_new_watch_does_not_inherit_the_renewal_of_a_key_that_it_never_gets():
     node = ManualReplica()
     expires_ms = node.now.wall_ms + LONG_MS
     commit_each(node, [Write(KEY, Value(b"x"))])
-    early = WatchClient(node)
-    early.read()
+    early = caught_up_client(node)
     commit_each(node, [Touch(KEY, expires_ms), Write(KEY, None)])
     late = WatchClient(node)
     early.read()

@@ -19,7 +19,7 @@ from kvgossip.model.tokens.watch_token import (
 )
 from kvgossip.replica.gc.coordinator import NEW_DOT_INTERVALS_MAX
 from tests.replica.manual_replica import SECRET, ManualReplica, kv, with_tuning
-from tests.replica.watches.watch_client import WatchClient
+from tests.replica.watches.watch_client import caught_up_client
 
 CHARS_MAX = 4_600
 
@@ -86,8 +86,7 @@ def test_many_new_writers_trigger_a_gc_horizon_without_any_delete() -> None:
         node = node.crash_and_restart(start=start)
         node.write(kv("key"), b"value")
         for _ in range(3):
-            client = WatchClient(node)
-            client.read()
+            client = caught_up_client(node)
             lengths.append(len(client.token))
             node.advance(1_200)
             node.commit()

@@ -61,8 +61,7 @@ def caught_up_client(node, target=ALL):
 
 
 def take_token(node, target=ALL):
-    client = WatchClient(node, target)
-    client.read()
+    client = caught_up_client(node, target)
     node.replica.end_watch(client.watch)
     return client.token
 

@@ -14,7 +14,7 @@ from kvgossip.replica.writes.operations import Condition, Increment, Touch, Writ
 from kvgossip.replica.writes.staging_area import PREFETCH_ROWS
 from kvgossip.wire.messages import InlineEntry, RumorPush
 from tests.replica.manual_replica import WALL_MS, ManualReplica, as_release_0_1_0, kv, run
-from tests.replica.watches.watch_client import WatchClient, take_changes
+from tests.replica.watches.watch_client import caught_up_client, take_changes
 
 KEY, STAMP, EXPIRES_MS = kv("a"), timestamp_at(WALL_MS), WALL_MS + 60_000
 PUT = LwwRegister(Dot(7, 1), STAMP, Value(b"text"))
@@ -112,8 +112,7 @@ def test_renewal_indexes_a_row_that_the_gc_index_lacks():
 )
 def test_watch_reports_a_touch_only_if_readers_see_a_change(entry, event_count):
     node = node_with(FIRST)
-    client = WatchClient(node)
-    client.read()
+    client = caught_up_client(node)
     push(node, entry)
     assert node.commits[0].changes[0].is_ttl_only == (not event_count)
     node.commit()

@@ -1,7 +1,5 @@
 """Each checker accepts valid histories and rejects invalid ones, in short scripted scenarios."""
 
-from contextlib import nullcontext
-
 import pytest
 
 from kvgossip.lab.sim.scheduler import SECOND
@@ -25,7 +23,18 @@ from kvgossip.store.interface import CommitBatch
 from kvgossip.wire.codec import encode
 from kvgossip.wire.messages import RumorId, RumorIds
 from tests.replica.membership.swim.tables import member
-from tests.sim.scripted_history import KV, MV, ScriptedHistory, clock, dot, expect_violation, kv, mv, seen
+from tests.sim.scripted_history import (
+    KV,
+    MV,
+    ScriptedHistory,
+    clock,
+    dot,
+    expect_violation,
+    kv,
+    mv,
+    seen,
+    start_bootstrap,
+)
 from tests.simulation.checkers.bootstrap import WholeBeforeServing
 from tests.simulation.checkers.convergence import AvailableAlone, Convergence
 from tests.simulation.checkers.deletes import NoResurrection
@@ -40,7 +49,7 @@ from tests.simulation.checkers.node_clock import NodeClockIsHonest
 from tests.simulation.checkers.sessions import MonotonicReads, ReadYourWrites, WatchersSeeAll
 from tests.simulation.checkers.writes import NoUnseenLoss, PreconditionsHold, WritesSupersede
 from tests.simulation.checkers.wrong_clocks_are_corrected import WrongClocksAreCorrected
-from tests.simulation.world.checker import ClockSample, NodeState, SessionRead, WatchedEntry
+from tests.simulation.world.checker import Checker, ClockSample, NodeState, SessionRead, WatchedEntry
 from tests.simulation.world.frames import FrameContents, read_frame
 from tests.simulation.world.history import ClientWrite
 from tests.simulation.world.oracle.disk_view import CLOCK_RECORD, CORRECTION_RECORD
@@ -48,57 +57,55 @@ from tests.simulation.world.oracle.disk_view import CLOCK_RECORD, CORRECTION_REC
 A1, A2, A3, B1, B2 = dot(1, 1), dot(1, 2), dot(1, 3), dot(2, 1), dot(2, 2)
 
 
+def with_kv_write(checker: type[Checker]) -> ScriptedHistory:
+    script = ScriptedHistory(checker)
+    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    return script
+
+
+def with_mv_write(checker: type[Checker]) -> ScriptedHistory:
+    script = ScriptedHistory(checker)
+    script.write(1, MV, b"a", mv([A1], (A1, b"a")))
+    return script
+
+
 # -- Convergence
 
 
-def test_convergence_holds_if_all_have_the_greatest_of_the_acknowledged_writes() -> None:
-    script = ScriptedHistory(Convergence)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+@pytest.mark.parametrize(
+    ("at_first", "at_second", "is_valid"),
+    [
+        pytest.param({KV: kv(B1, 20, b"b")}, ({}, A1), True, id="converged"),
+        pytest.param({KV: kv(B1, 20, b"b")}, ({},), False, id="different clocks"),
+        pytest.param({}, ({KV: kv(A1, 10, b"a")}, A1), False, id="all keep the losing write"),
+    ],
+)
+def test_all_must_have_the_greatest_write_and_equal_clocks(at_first, at_second, is_valid: bool) -> None:
+    script = with_kv_write(Convergence)
     script.write(2, KV, b"b", kv(B1, 20, b"b"))
-    script.persist(1, {KV: kv(B1, 20, b"b")}, B1)
-    script.persist(2, {}, A1)
-    script.settle(1, 2)
-
-
-def test_convergence_fails_if_two_nodes_differ() -> None:
-    script = ScriptedHistory(Convergence)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
-    with expect_violation("Convergence"):
+    script.persist(1, at_first, B1)
+    script.persist(2, *at_second)
+    with expect_violation("Convergence", unless=is_valid):
         script.settle(1, 2)
 
 
-def test_convergence_fails_with_equal_entries_and_different_clocks() -> None:
-    script = ScriptedHistory(Convergence)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
-    script.write(2, KV, b"b", kv(B1, 20, b"b"))
-    script.persist(1, {KV: kv(B1, 20, b"b")}, B1)
+def test_convergence_fails_if_two_nodes_differ() -> None:
+    script = with_kv_write(Convergence)
     with expect_violation("Convergence"):
         script.settle(1, 2)
 
 
 def test_convergence_fails_if_all_clocks_miss_a_dot() -> None:
-    script = ScriptedHistory(Convergence)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(Convergence)
     script.write(1, KV, b"b", kv(A2, 20, b"b"))
     script.persist(2, {KV: kv(A2, 20, b"b")}, A2)
     with expect_violation("Convergence"):
         script.settle(2)
 
 
-def test_convergence_fails_if_all_nodes_keep_the_losing_write() -> None:
-    script = ScriptedHistory(Convergence)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
-    script.write(2, KV, b"b", kv(B1, 20, b"b"))
-    script.persist(1, {}, B1)
-    script.persist(2, {KV: kv(A1, 10, b"a")}, A1)
-    with expect_violation("Convergence"):
-        script.settle(1, 2)
-
-
 def test_write_with_unknown_outcome_may_or_may_not_be_applied() -> None:
     for is_applied in (False, True):
-        script = ScriptedHistory(Convergence)
-        script.write(1, KV, b"a", kv(A1, 10, b"a"))
+        script = with_kv_write(Convergence)
         unknown = script.invoke(1, KV, b"b")
         if is_applied:
             script.persist(1, {KV: kv(A2, 20, b"b")}, A2)
@@ -121,8 +128,7 @@ def test_convergence_fails_on_a_value_or_delete_that_no_client_wrote() -> None:
 
 
 def test_convergence_fails_if_a_live_value_becomes_a_tombstone() -> None:
-    script = ScriptedHistory(Convergence)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(Convergence)
     with expect_violation("Convergence"):
         script.persist(2, {KV: kv(A1, 10, None)}, A1)
 
@@ -131,31 +137,27 @@ def test_convergence_fails_if_a_live_value_becomes_a_tombstone() -> None:
 
 
 def test_durability_holds_if_the_disk_has_the_write_or_a_later_one() -> None:
-    script = ScriptedHistory(AckedWritesSurvive)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(AckedWritesSurvive)
     script.restart(1)
     script.write(1, KV, b"b", kv(A2, 20, b"b"))
     script.restart(1)
 
 
 def test_durability_fails_if_the_disk_is_empty_after_a_restart() -> None:
-    script = ScriptedHistory(AckedWritesSurvive)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(AckedWritesSurvive)
     with expect_violation("AckedWritesSurvive"):
         script.restart(1, rows={})
 
 
 def test_durability_fails_if_a_sibling_is_missing_after_a_restart() -> None:
-    script = ScriptedHistory(AckedWritesSurvive)
-    script.write(1, MV, b"a", mv([A1], (A1, b"a")))
+    script = with_mv_write(AckedWritesSurvive)
     script.write(1, MV, b"b", mv([A2], (A1, b"a"), (A2, b"b")))
     with expect_violation("AckedWritesSurvive"):
         script.restart(1, rows={MV: mv([A2], (A2, b"b"))})
 
 
 def test_an_acknowledged_write_must_be_there_at_the_end() -> None:
-    script = ScriptedHistory(AckedWritesSurvive)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(AckedWritesSurvive)
     with expect_violation("AckedWritesSurvive"):
         script.settle(2)
 
@@ -164,24 +166,21 @@ def test_an_acknowledged_write_must_be_there_at_the_end() -> None:
 
 
 def test_a_value_written_after_a_delete_is_no_resurrection() -> None:
-    script = ScriptedHistory(NoResurrection)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(NoResurrection)
     script.write(1, KV, None, kv(A2, 20, None))
     script.write(1, KV, b"b", kv(A3, 30, b"b"))
     script.settle(1)
 
 
 def test_kv_value_returning_after_its_delete_is_a_resurrection() -> None:
-    script = ScriptedHistory(NoResurrection)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(NoResurrection)
     script.write(1, KV, None, kv(A2, 20, None))
     with expect_violation("NoResurrection"):
         script.persist(1, {KV: kv(A1, 10, b"a")})
 
 
 def test_a_read_that_shows_a_deleted_value_again_is_a_resurrection() -> None:
-    script = ScriptedHistory(NoResurrection)
-    script.write(1, MV, b"a", mv([A1], (A1, b"a")))
+    script = with_mv_write(NoResurrection)
     deleted = mv([A2], (A2, None))
     script.write(1, MV, None, deleted, context=seen(A1))
     script.checker.on_read("n1", MV, mv([A1], (A1, b"a")))  # it may lag behind its disk
@@ -191,8 +190,7 @@ def test_a_read_that_shows_a_deleted_value_again_is_a_resurrection() -> None:
 
 
 def test_an_mv_value_that_comes_back_after_its_vector_entry_was_dropped_is_a_resurrection() -> None:
-    script = ScriptedHistory(NoResurrection)
-    script.write(1, MV, b"a", mv([A1], (A1, b"a")))
+    script = with_mv_write(NoResurrection)
     script.write(1, MV, None, mv([A2], (A2, None)), context=seen(A1))
     with expect_violation("NoResurrection"):
         script.persist(1, {MV: mv([A1], (A1, b"a"))})
@@ -200,8 +198,7 @@ def test_an_mv_value_that_comes_back_after_its_vector_entry_was_dropped_is_a_res
 
 def test_node_that_knows_a_delete_only_from_a_context_may_still_return_the_value() -> None:
     """The client read the delete on another node, and never read the value."""
-    script = ScriptedHistory(NoResurrection)
-    script.write(1, MV, b"a", mv([A1], (A1, b"a")))
+    script = with_mv_write(NoResurrection)
     script.write(1, MV, None, mv([A2], (A2, None)), context=seen(A1))
     only_b = mv([B1], (B1, b"b"))
     script.write(2, MV, b"b", MvRegister(only_b.version_vector.with_dots([A2]), only_b.siblings))
@@ -212,8 +209,7 @@ def test_node_that_knows_a_delete_only_from_a_context_may_still_return_the_value
 
 
 def test_a_deleted_value_on_any_node_at_the_end_is_a_resurrection() -> None:
-    script = ScriptedHistory(NoResurrection)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(NoResurrection)
     script.persist(2, {KV: kv(A1, 10, b"a")}, A1)
     script.write(1, KV, None, kv(A2, 20, None))
     with expect_violation("NoResurrection"):
@@ -223,26 +219,19 @@ def test_a_deleted_value_on_any_node_at_the_end_is_a_resurrection() -> None:
 # -- NoUnseenLoss
 
 
-def test_write_may_replace_values_that_its_client_observed() -> None:
-    script = ScriptedHistory(NoUnseenLoss)
-    script.write(1, MV, b"a", mv([A1], (A1, b"a")))
-    script.write(1, MV, b"b", mv([A2], (A1, b"a"), (A2, b"b")))
-    script.write(1, MV, b"c", mv([A3], (A3, b"c")), context=seen(A2), observed=[b"a", b"b"])
-    script.settle(1)
-
-
-def test_a_context_alone_replaces_nothing() -> None:
+@pytest.mark.parametrize("observed", [[b"a", b"b"], [b"b"]])
+def test_write_may_replace_only_values_that_its_client_observed(observed: list[bytes]) -> None:
     """A value that the context covers is a lost update if the client never observed it."""
-    script = ScriptedHistory(NoUnseenLoss)
-    script.write(1, MV, b"a", mv([A1], (A1, b"a")))
+    script = with_mv_write(NoUnseenLoss)
     script.write(1, MV, b"b", mv([A2], (A1, b"a"), (A2, b"b")))
-    with expect_violation("NoUnseenLoss"):
-        script.write(1, MV, b"c", mv([A3], (A3, b"c")), context=seen(A2), observed=[b"b"])
+    with expect_violation("NoUnseenLoss", unless=b"a" in observed):
+        script.write(1, MV, b"c", mv([A3], (A3, b"c")), context=seen(A2), observed=observed)
+    if b"a" in observed:
+        script.settle(1)
 
 
 def test_value_may_be_replaced_transitively() -> None:
-    script = ScriptedHistory(NoUnseenLoss)
-    script.write(1, MV, b"a", mv([A1], (A1, b"a")))
+    script = with_mv_write(NoUnseenLoss)
     script.persist(2, {MV: mv([A1], (A1, b"a"))}, A1)
     script.write(1, MV, b"b", mv([A2], (A2, b"b")), context=seen(A1), observed=[b"a"])
     after = mv([A2, B1], (B1, b"c"))
@@ -251,15 +240,13 @@ def test_value_may_be_replaced_transitively() -> None:
 
 
 def test_delete_without_a_context_covers_the_context_in_its_response() -> None:
-    script = ScriptedHistory(NoUnseenLoss)
-    script.write(1, MV, b"a", mv([A1], (A1, b"a")))
+    script = with_mv_write(NoUnseenLoss)
     script.write(1, MV, None, mv([A2], (A2, None)))
     script.settle(1)
 
 
 def test_an_equal_value_or_an_expiry_is_no_loss() -> None:
-    script = ScriptedHistory(NoUnseenLoss)
-    script.write(1, MV, b"a", mv([A1], (A1, b"a")))
+    script = with_mv_write(NoUnseenLoss)
     script.write(1, MV, b"a", mv([A2], (A2, b"a")))
     for now_ms, is_allowed in ((50_000, True), (0, False)):
         script = ScriptedHistory(NoUnseenLoss)
@@ -268,25 +255,18 @@ def test_an_equal_value_or_an_expiry_is_no_loss() -> None:
         operation.value = Value(b"a", "", 40_000)
         script.persist(1, {MV: mv([A1], (A1, b"a"))}, A1)
         script.ack(operation, A1, 1, seen(A1))
-        if is_allowed:
+        with expect_violation("NoUnseenLoss", unless=is_allowed):
             script.persist(2, {MV: mv([A1, B1], (B1, b"b"))}, A1, B1)
-        else:
-            with expect_violation("NoUnseenLoss"):
-                script.persist(2, {MV: mv([A1, B1], (B1, b"b"))}, A1, B1)
 
 
 def test_write_with_unknown_outcome_may_replace_only_observed_values() -> None:
     for observed, is_allowed in (([b"a"], True), ([b"x"], False)):
-        script = ScriptedHistory(NoUnseenLoss)
-        script.write(1, MV, b"a", mv([A1], (A1, b"a")))
+        script = with_mv_write(NoUnseenLoss)
         unknown = script.invoke(1, MV, b"b", context=seen(A1), observed=observed)
         script.history.mark_unknown(unknown)
         after = mv([A2, B1], (A2, b"b"))
-        if is_allowed:
+        with expect_violation("NoUnseenLoss", unless=is_allowed):
             script.persist(1, {MV: after}, A2)
-        else:
-            with expect_violation("NoUnseenLoss"):
-                script.persist(1, {MV: after}, A2)
 
 
 def test_delete_with_unknown_outcome_may_be_hidden_by_a_later_write_on_its_node() -> None:
@@ -296,16 +276,12 @@ def test_delete_with_unknown_outcome_may_be_hidden_by_a_later_write_on_its_node(
         script.write(1, MV, b"a", stored)
         script.history.mark_unknown(script.invoke(node, MV, None, before=stored))
         script.invoke(1, MV, b"b")
-        if is_allowed:
+        with expect_violation("NoUnseenLoss", unless=is_allowed):
             script.persist(1, {MV: mv([A3], (A3, b"b"))}, A2, A3)
-        else:
-            with expect_violation("NoUnseenLoss"):
-                script.persist(1, {MV: mv([A3], (A3, b"b"))}, A2, A3)
 
 
 def test_entry_that_covers_a_write_without_its_value_is_a_lost_update() -> None:
-    script = ScriptedHistory(NoUnseenLoss)
-    script.write(1, MV, b"a", mv([A1], (A1, b"a")))
+    script = with_mv_write(NoUnseenLoss)
     with expect_violation("NoUnseenLoss"):
         script.persist(2, {MV: mv([A1, B1], (B1, b"b"))}, B1)
 
@@ -333,8 +309,7 @@ def test_two_nodes_must_not_share_a_replica_id() -> None:
 
 
 def test_kv_write_supersedes_the_previous_entry() -> None:
-    script = ScriptedHistory(WritesSupersede)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(WritesSupersede)
     script.write(1, KV, b"b", kv(A2, 11, b"b"), before=kv(A1, 10, b"a"))
 
 
@@ -352,8 +327,7 @@ def test_local_kv_write_that_regresses_the_row_is_a_violation() -> None:
 
 
 def test_value_covered_by_a_context_must_not_remain_a_sibling() -> None:
-    script = ScriptedHistory(WritesSupersede)
-    script.write(1, MV, b"a", mv([A1], (A1, b"a")))
+    script = with_mv_write(WritesSupersede)
     script.write(1, MV, b"b", mv([A2], (A2, b"b")), context=seen(A1))
     with expect_violation("WritesSupersede"):
         script.persist(2, {MV: mv([A2], (A1, b"a"), (A2, b"b"))}, A1, A2)
@@ -374,11 +348,8 @@ def test_returned_context_covers_no_concurrent_sibling() -> None:
         script = ScriptedHistory(WritesSupersede)
         operation = script.invoke(1, MV, b"b")
         script.persist(1, {MV: mv([A2], (A1, b"a"), (A2, b"b"))}, A1, A2)
-        if is_allowed:
+        with expect_violation("WritesSupersede", unless=is_allowed):
             script.ack(operation, A2, 2, returned)
-        else:
-            with expect_violation("WritesSupersede"):
-                script.ack(operation, A2, 2, returned)
 
 
 def test_delete_without_a_context_covers_the_previous_entry() -> None:
@@ -392,8 +363,7 @@ def test_delete_without_a_context_covers_the_previous_entry() -> None:
 
 
 def test_acknowledgment_must_follow_the_commit() -> None:
-    script = ScriptedHistory(DurableBeforeSeen)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(DurableBeforeSeen)
     with expect_violation("DurableBeforeSeen"):
         script.ack(script.invoke(1, KV, b"b"), A2, 20)
 
@@ -466,8 +436,7 @@ def test_a_dot_names_one_write() -> None:
 
 
 def test_clock_may_cover_stored_or_superseded_writes() -> None:
-    script = ScriptedHistory(NodeClockIsHonest)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(NodeClockIsHonest)
     script.write(1, KV, b"b", kv(A2, 20, b"b"))
     script.persist(2, {KV: kv(A2, 20, b"b")}, A2)
     script.persist(2, {}, A1)
@@ -475,15 +444,13 @@ def test_clock_may_cover_stored_or_superseded_writes() -> None:
 
 
 def test_clock_must_not_cover_a_missing_write() -> None:
-    script = ScriptedHistory(NodeClockIsHonest)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(NodeClockIsHonest)
     with expect_violation("NodeClockIsHonest"):
         script.persist(2, {}, A1)
 
 
 def test_clock_must_not_cover_a_lost_sibling() -> None:
-    script = ScriptedHistory(NodeClockIsHonest)
-    script.write(1, MV, b"a", mv([A1], (A1, b"a")))
+    script = with_mv_write(NodeClockIsHonest)
     with expect_violation("NodeClockIsHonest"):
         script.persist(2, {MV: mv([A1, B1], (B1, b"b"))}, A1, B1)
 
@@ -505,8 +472,7 @@ def test_clock_must_not_drop_a_dot_or_omit_a_stored_one() -> None:
 
 
 def test_immediate_acknowledgment_satisfies_availability() -> None:
-    script = ScriptedHistory(AvailableAlone)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(AvailableAlone)
     script.settle(1)
 
 
@@ -516,11 +482,8 @@ def test_slow_write_is_a_violation_unless_excused() -> None:
         operation = script.invoke(1, KV, b"a")
         operation.is_excused = is_excused
         script.now_us = 1 * SECOND
-        if is_excused:
+        with expect_violation("AvailableAlone", unless=is_excused):
             script.ack(operation, A1, 10)
-        else:
-            with expect_violation("AvailableAlone"):
-                script.ack(operation, A1, 10)
 
 
 def test_rejection_by_a_healthy_node_is_a_violation() -> None:
@@ -548,8 +511,7 @@ def conditional(script: ScriptedHistory, body: bytes, condition: Condition) -> C
 
 
 def test_two_writes_that_both_replaced_one_version_break_a_precondition() -> None:
-    script = ScriptedHistory(PreconditionsHold)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(PreconditionsHold)
     condition = Condition(if_match=(f"{script.oracle.disks['n1'].row_digests[KV]:032x}",))
     first, second = conditional(script, b"b", condition), conditional(script, b"c", condition)
     script.persist(1, {KV: kv(A3, 12, b"c")}, A2, A3)
@@ -559,8 +521,7 @@ def test_two_writes_that_both_replaced_one_version_break_a_precondition() -> Non
 
 
 def test_rejecting_a_matching_etag_is_a_violation() -> None:
-    script = ScriptedHistory(PreconditionsHold)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(PreconditionsHold)
     stored = f"{script.oracle.disks['n1'].row_digests[KV]:032x}"
     script.reject(conditional(script, b"b", Condition(if_match=("0",))), RejectReason.PRECONDITION_FAILED)
     with expect_violation("PreconditionsHold"):
@@ -571,8 +532,7 @@ def test_rejecting_a_matching_etag_is_a_violation() -> None:
 
 def test_etag_that_arrived_after_the_request_may_be_rejected() -> None:
     """The rejection waits for a batch, and a merge adds the required version to that batch."""
-    script = ScriptedHistory(PreconditionsHold)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(PreconditionsHold)
     script.write(2, KV, b"b", kv(B1, 11, b"b"))
     elsewhere = f"{script.oracle.disks['n2'].row_digests[KV]:032x}"
     operation = conditional(script, b"c", Condition(if_match=(elsewhere,)))
@@ -662,11 +622,8 @@ def test_all_clocks_end_near_the_median() -> None:
         checker = ScriptedHistory(WrongClocksAreCorrected).checker
         correct = [clock_sample(f"n{i}", 20 * i, offset_ms=20 * i) for i in (1, 2)]
         checker.on_clocks_sampled([*correct, clock_sample("n3", corrected_offset_ms)])
-        if corrected_offset_ms == 0:
+        with expect_violation("WrongClocksAreCorrected", unless=corrected_offset_ms == 0):
             checker.on_settled([])
-        else:
-            with expect_violation("WrongClocksAreCorrected"):
-                checker.on_settled([])
 
 
 # -- WatchersSeeAll
@@ -774,8 +731,7 @@ def test_missing_own_write_violates_read_your_writes() -> None:
 
 
 def test_replica_reported_to_have_a_write_must_have_it_on_disk() -> None:
-    script = ScriptedHistory(CopiesAreReal)
-    script.write(1, KV, b"a", kv(A1, 10, b"a"))
+    script = with_kv_write(CopiesAreReal)
     copies = WriteAckReport(A1, ())
     script.checker.on_copies(copies, {ReplicaId(1): ["n1"], ReplicaId(9): []})
     with expect_violation("CopiesAreReal"):
@@ -791,7 +747,7 @@ def test_a_majority_must_count_a_stopped_member_but_not_one_that_was_removed(wil
     )
     checker.on_departure(gone.member, will_return=will_return)
     copies = WriteAckReport(A1, (MemberAckStatus(local.member.replica, "n1", "", "alive", True),), True)
-    with expect_violation("CopiesAreReal") if will_return else nullcontext():
+    with expect_violation("CopiesAreReal", unless=not will_return):
         checker.on_quorum(AckGoal(Quorum.MAJORITY), [local, gone], copies)
 
 
@@ -803,8 +759,7 @@ def test_bootstrapping_node_serves_all_data_or_reports_itself_incomplete(event: 
     script = ScriptedHistory(WholeBeforeServing)
     lww_entry, mv_entry = kv(A1, 10, b"a"), mv([A2], (A2, b"b"))
     script.persist(1, {KV: lww_entry, MV: mv_entry}, A1, A2)
-    script.checker.on_started("n2")
-    script.checker.on_event("n2", Event("catching-up", {}))
+    start_bootstrap(script, "n2")
     script.persist(2, {KV: lww_entry}, A1)
     if event == "catching-up":
         with expect_violation("WholeBeforeServing"):
@@ -819,8 +774,7 @@ def test_bootstrapping_node_serves_all_data_or_reports_itself_incomplete(event: 
 def test_keys_that_a_damaged_source_got_after_the_bootstrap_began_are_not_required() -> None:
     script = ScriptedHistory(WholeBeforeServing)
     script.persist(1, {KV: kv(A1, 10, b"a")}, A1)
-    script.checker.on_started("n2")
-    script.checker.on_event("n2", Event("catching-up", {}))
+    start_bootstrap(script, "n2")
     script.persist(1, {MV: mv([A2], (A2, b"b"))}, A2)
     script.checker.on_disk_replaced("n1")
     script.checker.on_disk_damaged("n1")
@@ -833,11 +787,9 @@ def test_baseline_that_a_peer_satisfied_is_inherited() -> None:
     script = ScriptedHistory(WholeBeforeServing)
     first = {KV: kv(A1, 10, b"a")}
     script.persist(1, first, A1)
-    script.checker.on_started("n3")
-    script.checker.on_event("n3", Event("catching-up", {}))
+    start_bootstrap(script, "n3")
     script.persist(1, {MV: mv([A2], (A2, b"b"))}, A2)
-    script.checker.on_started("n2")
-    script.checker.on_event("n2", Event("catching-up", {}))
+    start_bootstrap(script, "n2")
     for number in (2, 3):
         script.persist(number, first, A1)
     script.checker.on_serving("n3", {"n1"})
@@ -848,8 +800,7 @@ def test_empty_node_that_stops_bootstrapping_provides_no_baseline() -> None:
     script = ScriptedHistory(WholeBeforeServing)
     script.persist(1, {KV: kv(A1, 10, b"a")}, A1)
     for node in ("n2", "n3"):
-        script.checker.on_started(node)
-        script.checker.on_event(node, Event("catching-up", {}))
+        start_bootstrap(script, node)
     script.checker.on_serving("n3", {"n2"})
     with expect_violation("WholeBeforeServing"):
         script.checker.on_serving("n2", {"n1", "n3"})

@@ -7,9 +7,8 @@ import pytest
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.replica.interface.effects import Event
-from tests.sim.scripted_history import KV, MV, ScriptedHistory, clock, dot, kv, mv
-from tests.simulation.checkers.bootstrap import BOOTSTRAP_STARTED, WholeBeforeServing
+from tests.sim.scripted_history import KV, MV, ScriptedHistory, clock, dot, kv, mv, start_bootstrap
+from tests.simulation.checkers.bootstrap import WholeBeforeServing
 from tests.simulation.checkers.convergence import Convergence
 from tests.simulation.checkers.counter_semantics import ChangesAddUp
 from tests.simulation.checkers.deletes import NoResurrection
@@ -19,11 +18,6 @@ from tests.simulation.world.history import COUNTER_PREFIX, CounterOperation, Op
 
 A1, A2, B1, C1 = dot(1, 1), dot(1, 2), dot(2, 1), dot(3, 1)
 COUNTER = Key(COUNTER_PREFIX + b"c")
-
-
-def start_bootstrap(script: ScriptedHistory, node: str) -> None:
-    script.checker.on_started(node)
-    script.checker.on_event(node, Event(BOOTSTRAP_STARTED, {}))
 
 
 def test_restored_directory_is_a_bootstrap_source() -> None:

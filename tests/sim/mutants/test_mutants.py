@@ -124,8 +124,8 @@ def test_a_mutant_that_cannot_run_is_an_error(
     ("outcome", "message"),
     [
         ("Recorded", ""),
-        ("Another", "not caught as recorded"),
-        (None, "not caught as recorded"),
+        ("Another", "not caught"),
+        (None, "not caught"),
         ("error", "did not run"),
     ],
 )

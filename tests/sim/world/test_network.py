@@ -55,19 +55,13 @@ def test_lost_frames_are_counted() -> None:
     assert len(arrived) == 200 - harness.injected[Fault.LOSS] < 200
 
 
-def test_duplicated_frames_are_counted() -> None:
+@pytest.mark.parametrize(("fault", "share"), [(Fault.DUPLICATION, 0.5), (Fault.REPLAY, 0.3)])
+def test_duplicated_and_replayed_frames_are_counted(fault: Fault, share: float) -> None:
     harness = NetworkHarness()
-    harness.network.quality.duplication = 0.5
+    setattr(harness.network.quality, fault.name.lower(), share)
     arrived = harness.send_many()
-    assert len(arrived) == 200 + harness.injected[Fault.DUPLICATION] > 200
+    assert len(arrived) == 200 + harness.injected[fault] > 200
     assert set(arrived) == set(range(200))
-
-
-def test_replayed_frames_are_counted() -> None:
-    harness = NetworkHarness()
-    harness.network.quality.replay = 0.3
-    arrived = harness.send_many()
-    assert len(arrived) == 200 + harness.injected[Fault.REPLAY] > 200
 
 
 def test_throttled_link_limits_bandwidth_and_drops_on_overflow() -> None:
