@@ -7,20 +7,20 @@ faults, and advances the time when nothing is in transit.
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from random import Random
 
-from kvgossip.config import RumorTargets, Tuning
+from kvgossip.config import Tuning
 from kvgossip.errors import EncodingError, RemoteError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Timestamp
+from kvgossip.model.causality.hlc import Timestamp, timestamp_at
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.entry import Entry, merge_entries
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import bytes_digest, entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry, encode_clock, encode_entry
-from kvgossip.model.ids import Address, Key, Kind, ReplicaId, make_key
+from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.replica.flow_control.repair_limits import PeerLink
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.replica.repair.initiator import Exchange, ExchangePhase
@@ -30,9 +30,12 @@ from kvgossip.store.interface import CommitBatch, RowChange
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec, messages
 from tests.convergence import differing_keys, key_label
+from tests.replica.manual_replica import kv
 
 SEED = 42
 HashKey = Callable[[Key], int]
+Written = dict[Dot, tuple[Key, bytes]]
+"""Every write ever made: its key, and the entry as its writer first stored it."""
 
 
 def true_hash(key: Key) -> int:
@@ -378,18 +381,39 @@ def assert_converged(a: ExchangePeer, b: ExchangePeer) -> None:
     assert a.store.tree.root == b.store.tree.root
 
 
-def kv(name: str) -> Key:
-    return make_key(Kind.KV, name.encode())
-
-
-def mv(name: str) -> Key:
-    return make_key(Kind.MV, name.encode())
-
-
-def with_tuning(**changes: int | RumorTargets) -> Tuning:
-    return replace(Tuning(), **changes)  # type: ignore[arg-type, unused-ignore]
-
-
 def _offered(source: ExchangePeer, offer: messages.Offer) -> bytes | None:
     data = source.store.get(offer.key)
     return data if data is not None and entry_digest(SEED, offer.key, data) == offer.digest else None
+
+
+def assert_clock_is_sound(side: ExchangePeer, written: Written) -> None:
+    """The clock covers no dot whose effect the store lacks."""
+    for dot, (key, data) in written.items():
+        if side.clock.covers(dot):
+            stored = side.entry(key)
+            assert stored is not None, f"{side.address} covers {dot} and holds nothing at {key!r}"
+            assert stored.merge(decode_entry(key, data)) is stored, (
+                f"{side.address} covers {dot}, which it lacks"
+            )  # type: ignore[arg-type]
+
+
+def decoded(wire: Wire) -> list[messages.Message]:
+    return [codec.decode(frame) for frame in wire.frames]
+
+
+def write_numbered(side: ExchangePeer, numbers: Iterable[int], *, ms: int, body: bytes) -> None:
+    counters = enumerate(numbers, start=side.clock.max_counter(side.replica) + 1)
+    side.commit_entries(
+        {kv(f"k{n}"): LwwRegister(Dot(side.replica, c), timestamp_at(ms), Value(body)) for c, n in counters}
+    )
+
+
+def repair(a: ExchangePeer, b: ExchangePeer) -> Wire:
+    wire = exchange_once(a, b)
+    assert_converged(a, b)
+    assert a.clock == b.clock
+    return wire
+
+
+def compares(wire: Wire) -> list[messages.Compare]:
+    return [message for message in decoded(wire) if isinstance(message, messages.Compare)]

@@ -1,6 +1,9 @@
 """Builds scripted histories of client operations and disk contents, to test a single checker."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+
+import pytest
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Timestamp
@@ -14,9 +17,11 @@ from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_clock, encode_entry
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
+from kvgossip.replica.interface.effects import Event
 from kvgossip.replica.interface.results import Rejected, RejectReason, Written
 from kvgossip.store.interface import CommitBatch, RowChange
-from tests.simulation.world.checker import Checker, NodeState
+from tests.simulation.checkers.bootstrap import BOOTSTRAP_STARTED
+from tests.simulation.world.checker import Checker, NodeState, Violation
 from tests.simulation.world.history import ClientWrite, History
 from tests.simulation.world.oracle.disk_oracle import DiskOracle
 from tests.simulation.world.oracle.disk_view import CLOCK_RECORD, GC_HORIZON_RECORD
@@ -155,3 +160,18 @@ class ScriptedHistory:
         """Restart a node. If ``rows`` is given, it finds these instead of what it had."""
         disk = self.oracle.disks[f"n{node}"]
         self.checker.on_restarted(f"n{node}", disk.rows if rows is None else rows, disk.clock)
+
+
+@contextmanager
+def expect_violation(invariant: str, *, unless: bool = False) -> Iterator[None]:
+    if unless:
+        yield
+        return
+    with pytest.raises(Violation) as caught:
+        yield
+    assert caught.value.invariant == invariant
+
+
+def start_bootstrap(script: ScriptedHistory, node: str) -> None:
+    script.checker.on_started(node)
+    script.checker.on_event(node, Event(BOOTSTRAP_STARTED, {}))

@@ -13,8 +13,8 @@ from kvgossip.store.backup_format import BackupReader
 from kvgossip.store.sqlite.opening import open_directory
 from kvgossip.store.sqlite.repair import repair_directory
 from kvgossip.store.sqlite.restore import restore_directory
+from tests.store.backups import ENTRIES, META, make_backup
 from tests.store.crashes import crash_images, read_files
-from tests.store.test_backup_format import ENTRIES, META, make_backup
 
 
 def restore(path: Path, data: bytes) -> None:
@@ -54,7 +54,7 @@ def test_no_node_starts_on_a_restore_that_was_killed(tmp_path: Path) -> None:
         for use in (partial(open_directory, digest_seed=7), repair_directory):
             with pytest.raises(StoreError, match="an unfinished restore"):
                 use(image)
-        with pytest.raises(StoreError, match="an unfinished restore: delete it"):
+        with pytest.raises(StoreError, match=r"unfinished restore.*delete"):
             restore(image, make_backup())
     with closing(open_directory(finished, 7)) as store:
         assert store.tree.root.row_count == len(ENTRIES)

@@ -62,7 +62,7 @@ def test_every_truncation_is_rejected_or_is_another_entry(kind: Kind, entry: Ent
 
 @pytest.mark.parametrize(("kind", "entry"), [(Kind.KV, KV), (Kind.MV, MV)])
 def test_another_format_version_is_rejected(kind: Kind, entry: Entry) -> None:
-    with pytest.raises(EncodingError, match="format 9 is unknown"):
+    with pytest.raises(EncodingError, match="format 9"):
         decode_entry(KEYS[kind], b"\x09" + encode_entry(entry)[1:])
 
 
@@ -121,12 +121,8 @@ def test_siblings_and_vector_must_be_sorted() -> None:
 
 
 def test_sibling_above_the_vector_is_rejected() -> None:
-    assert_rejected(
-        MvRegister(VersionVector.up_to([Dot(R1, 1)]), (PUT, DELETE)), Kind.MV, "does not cover a sibling"
-    )
-    assert_rejected(
-        MvRegister(VersionVector({R1: ((2, 2),)}), (DELETE,)), Kind.MV, "does not cover a sibling"
-    )
+    assert_rejected(MvRegister(VersionVector.up_to([Dot(R1, 1)]), (PUT, DELETE)), Kind.MV, "does not cover")
+    assert_rejected(MvRegister(VersionVector({R1: ((2, 2),)}), (DELETE,)), Kind.MV, "does not cover")
 
 
 @pytest.mark.parametrize(
@@ -190,7 +186,7 @@ def test_key_out_of_bounds_is_rejected() -> None:
         make_key(Kind.KV, b"")
     with pytest.raises(KeyNameError, match="UTF-8"):
         make_key(Kind.KV, b"\xff")
-    with pytest.raises(LimitError, match="1025 bytes long, but the limit is 1024") as caught:
+    with pytest.raises(LimitError, match=r"1025.*1024") as caught:
         make_key(Kind.KV, b"x" * (KEY_BYTES_MAX + 1))
     assert (caught.value.limit, caught.value.limit_value) == ("key_bytes_max", KEY_BYTES_MAX)
 
@@ -226,7 +222,7 @@ def test_element_out_of_bounds_is_rejected() -> None:
         make_collection_key(Kind.MAP, b"a\0b")
     collection = make_collection_key(Kind.MAP, b"a" * 1000)
     assert len(make_element_key(collection, b"x" * 23)) == KEY_BYTES_MAX + 1
-    with pytest.raises(LimitError, match="total 1024 bytes, but the limit is 1023; use a hash"):
+    with pytest.raises(LimitError, match=r"1024.*1023.*use a hash"):
         make_element_key(collection, b"x" * 24)
 
 

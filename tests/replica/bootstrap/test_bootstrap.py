@@ -1,41 +1,33 @@
 """A restored node never serves deleted data, and an empty node never reports existing keys as absent."""
 
-from collections.abc import Callable
 from itertools import permutations
-from random import Random
-from typing import Any
 
 import pytest
 
-from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
 from kvgossip.model.member import DATA_INCOMPLETE
 from kvgossip.replica.bootstrap.bootstrap_peers import DISCOVERY_MS, SOURCE_TIMEOUT_MS
-from kvgossip.replica.bootstrap.phases import META_BOOTSTRAP, META_RESTORED
+from kvgossip.replica.bootstrap.phases import META_BOOTSTRAP
 from kvgossip.replica.interface.effects import Send
-from kvgossip.replica.membership.local_cluster import META_CLUSTER
-from kvgossip.runtime.backup import EXCLUDED_META_KEYS
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec, messages
-from tests.replica.manual_replica import SECRET, WALL_MS, ManualReplica, kv, mv, roots, run, with_tuning
+from tests.replica.bootstrap.scenarios import KEYS, SLOW, copy_partially, node_with_data, restore_backup
+from tests.replica.manual_replica import (
+    SECRET,
+    WALL_MS,
+    ManualReplica,
+    is_ready,
+    kv,
+    mv,
+    new_nodes,
+    roots,
+    run,
+    run_until,
+    start_cluster,
+    with_tuning,
+)
 from tests.suites import cases
 
 OTHER_SEED = 4_711
-SLOW = with_tuning(batch_rows_max=4, exchange_requests_max=1)
-"""Slows a bootstrap down, so that a test can interrupt it."""
-
-
-def restore_backup(backup: MemoryStore, *, lists_members: bool = True) -> MemoryStore:
-    """Return the store that ``kvgossip restore --into`` creates from ``backup``."""
-    record = backup.get_meta(META_CLUSTER)
-    assert record is not None
-    identity = ClusterIdentity.restored(ClusterRecord.decode(record).identity.id, Random(1))
-    store = backup.reopen(identity.digest_seed)
-    for name in list(store._meta):
-        if name in EXCLUDED_META_KEYS or (name.startswith("member/") and not lists_members):
-            del store._meta[name]
-    store._meta[META_CLUSTER] = ClusterRecord("test", identity).encode()
-    store._meta[META_RESTORED] = b"\x01"
-    return store
 
 
 def events(node: ManualReplica) -> list[str]:
@@ -76,8 +68,7 @@ def test_restored_node_serves_after_syncing_deletes_and_peers_keep_their_digest_
 
 @pytest.mark.slow
 def test_restored_node_keeps_waiting_while_all_other_members_are_down() -> None:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
-    run([n1, n2], 3_000)
+    n1, _n2 = start_cluster(2)
     alone = ManualReplica("n3", store=restore_backup(n1.store), start=3)
     run([alone], 2_000)
     assert alone.replica.bootstrap.is_unready
@@ -90,8 +81,7 @@ def test_restored_node_keeps_waiting_while_all_other_members_are_down() -> None:
 
 def test_restored_node_keeps_waiting_while_peers_reject_it() -> None:
     """It has a different secret, so no frame gets through. The peers may know of later deletes."""
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
-    run([n1, n2], 3_000)
+    n1, _n2 = start_cluster(2)
     alone = ManualReplica("n3", store=restore_backup(n1.store), start=3)
     for _ in range(20):
         alone.replica.bootstrap.handle_rejected(alone.now.monotonic_ms)
@@ -102,8 +92,7 @@ def test_restored_node_keeps_waiting_while_peers_reject_it() -> None:
 
 
 def test_backup_without_members_waits_for_its_seeds() -> None:
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
-    run([n1, n2], 3_000)
+    n1, n2 = start_cluster(2)
     store = restore_backup(n1.store, lists_members=False)
     assert not ManualReplica("n3", store=store.copy(), start=3).replica.bootstrap.is_unready, (
         "it has no peers"
@@ -115,40 +104,8 @@ def test_backup_without_members_waits_for_its_seeds() -> None:
     assert not n3.replica.bootstrap.is_unready
 
 
-KEYS = 600
-
-
-def is_ready(node: ManualReplica) -> bool:
-    return not node.replica.bootstrap.is_unready
-
-
 def is_complete(node: ManualReplica) -> bool:
     return node.replica.why_incomplete is None
-
-
-def node_with_data() -> ManualReplica:
-    """Return a long-established single-node cluster with ``KEYS`` keys."""
-    n1 = ManualReplica("n1", tuning=SLOW, wall_ms=WALL_MS - 1_000_000)
-    for i in range(KEYS):
-        n1.put(kv(f"k{i}"), b"%d" % i)
-    n1.commit()
-    return n1.crash_and_restart(start=2)
-
-
-def run_until(condition: Callable[[], bool], nodes: list[ManualReplica], ms_max: int, **faults: Any) -> int:
-    """Run until ``condition`` holds, and return the elapsed milliseconds."""
-    for ms in range(ms_max):
-        if condition():
-            return ms
-        run(nodes, 1, **faults)
-    raise AssertionError(f"not within {ms_max} ms")
-
-
-def copy_partially(n1: ManualReplica, n2: ManualReplica) -> None:
-    """Run until ``n2`` has part of the data."""
-    run_until(lambda: n2.store.tree.root.row_count > 0, [n1, n2], 5_000)
-    assert n2.store.tree.root.row_count < KEYS
-    assert not is_ready(n2)
 
 
 @pytest.mark.slow
@@ -435,8 +392,7 @@ def test_complete_node_is_ready_at_once_after_a_restart() -> None:
 @pytest.mark.parametrize("second_stops", [False, True])
 def test_founding_nodes_do_not_bootstrap_from_a_newcomer(second_stops: bool) -> None:
     """The newcomer announces that its cluster has data, but that data came from the founding nodes."""
-    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
-    run([n1, n2], 100)
+    n1, n2 = start_cluster(2, 100)
     n1.write(kv("a"), b"1")
     run([n1, n2], 100)
     n3 = ManualReplica("n3", seeds=("n1",), start=3)
@@ -467,9 +423,7 @@ def test_empty_nodes_wait_if_the_source_stalls_after_its_first_hello(
 def test_a_new_cluster_whose_rows_were_all_garbage_collected_serves_after_a_restart() -> None:
     """The two nodes with seeds were stopped before they had persisted that they are complete."""
     tuning = with_tuning(frontier_interval_ms=1_000)
-    nodes = [
-        ManualReplica(f"n{i}", seeds=("n1",) if i > 1 else (), start=i, tuning=tuning) for i in (1, 2, 3)
-    ]
+    nodes = new_nodes(3, tuning=tuning)
     run(nodes, 3_000)
     nodes[0].write(kv("a"), b"1")
     nodes[0].write(kv("a"), None)

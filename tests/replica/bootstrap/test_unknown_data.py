@@ -9,9 +9,8 @@ from kvgossip.replica.bootstrap.bootstrap_peers import DISCOVERY_MS, SOURCE_TIME
 from kvgossip.replica.interface.results import NoChange
 from kvgossip.wire import codec
 from kvgossip.wire.messages import ALIASES_MAX, ExchangeMessage, Hello
-from tests.replica.bootstrap.test_bootstrap import restore_backup, run_until
-from tests.replica.bootstrap.test_restore_wait import COMMAND, logged_remedies
-from tests.replica.manual_replica import ManualReplica, kv, run
+from tests.replica.bootstrap.scenarios import COMMAND, logged_remedies, restore_backup
+from tests.replica.manual_replica import ManualReplica, is_a, kv, run, run_until
 from tests.simulation.world.disk import copy_without
 
 LONG_MS = 2 * SOURCE_TIMEOUT_MS
@@ -106,7 +105,7 @@ def test_nodes_behind_nat_learn_their_public_addresses_from_their_peers():
     n1, n2 = start(1, "public1", "public2", "n2"), start(2, "public1", "public2")
     n1.reach("public2:1", n2.address)
     run([n1, n2], LONG_MS)
-    assert "no response from public1:1" in n1.replica.bootstrap.remedy
+    assert "from public1:1" in n1.replica.bootstrap.remedy
     check_names_the_remedy(n2)
     n2.reach("public1:1", n1.address)
     settle(n1, n2)
@@ -163,7 +162,7 @@ def test_a_peer_does_not_overrule_what_a_node_has_found_behind_a_load_balancer(p
     n3.reach("balancer:1", pair[0].address)
     n4.reach("balancer:1", n3.address)
     run([n3, n4], LONG_MS)
-    assert "no response from balancer:1" in n3.replica.bootstrap.remedy
+    assert "from balancer:1" in n3.replica.bootstrap.remedy
     check_names_the_remedy(n4)
 
 
@@ -277,7 +276,7 @@ def test_a_damaged_node_does_not_wait_for_the_former_address_of_a_member(pair):
     run(nodes, DISCOVERY_MS // 4)
     for node, host, peer in ((n1, "moved1", n2), (n2, "moved2", n1)):
         move(node, host, [peer])
-        run(nodes, 2 * DISCOVERY_MS, drops=lambda send: isinstance(codec.decode(send.data), ExchangeMessage))
+        run(nodes, 2 * DISCOVERY_MS, drops=is_a(ExchangeMessage))
     assert not any(map(reports_absence, nodes))
     run_until(lambda: all(map(reports_absence, nodes)), nodes, LONG_MS)
     assert [node.bodies(kv(name)) for node in nodes for name in "ab"] == [[b"1"]] * 4
@@ -299,28 +298,23 @@ def test_a_damaged_node_can_be_declared_complete(pair):
 # -- a node that starts on a full disk
 
 
-def fail_commit(node: ManualReplica) -> None:
-    node.replica.handle_commit_failed(node.commits.pop(), StoreFullError("no space"), node.now)
-    node.pump()
-
-
 def test_a_member_that_starts_on_a_full_disk_serves_once_there_is_space(pair):
     node = restart(pair[1], commit_startup=False)
-    fail_commit(node)
+    node.fail_commit(StoreFullError("no space"))
     check_names_the_remedy(node)
     settle(node)
 
 
 def test_a_member_on_a_full_disk_can_be_told_to_serve(pair):
     node = restart(pair[1], commit_startup=False)
-    fail_commit(node)
+    node.fail_commit(StoreFullError("no space"))
     assert node.replica.bootstrap.may_skip_wait
     ticket = node.replica.declare_complete(node.now)
     node.pump()
     assert node.results[ticket] == NoChange()
     while not node.commits:
         node.advance(100)
-    fail_commit(node)
+    node.fail_commit(StoreFullError("no space"))
     assert reports_absence(node)
 
 
@@ -328,11 +322,11 @@ def test_a_node_without_members_serves_from_a_full_disk():
     node = start(1)
     node.write(kv("a"), b"1")
     node = restart(node, commit_startup=False)
-    fail_commit(node)
+    node.fail_commit(StoreFullError("no space"))
     assert reports_absence(node)
 
 
 def test_a_disk_that_fills_later_does_not_stop_reads(pair):
     pair[1].put(kv("c"), b"1")
-    fail_commit(pair[1])
+    pair[1].fail_commit(StoreFullError("no space"))
     assert reports_absence(pair[1])

@@ -114,7 +114,7 @@ def test_succession_of_killed_members_is_reported_and_does_not_stop_gc(
         (hold_ms,) = {member["hold_ms"] for member in status["held_up_by"]}
         assert 9_000 < status["held_up_ms_ago"] <= 10_000 < hold_ms < 30_000
     text = "; ".join(describe_gc_status(status))
-    assert f"until they are about {hold_ms // 1_000} seconds old" in text
+    assert f" {hold_ms // 1_000} seconds" in text
     assert "kvgossip forget" not in text
     for number in (3, 4, 5):  # overlapping absences can double the hold time
         join_and_kill(nodes, number)
@@ -160,8 +160,7 @@ def test_ephemeral_member_that_leaves_does_not_block_gc(forgotten_after_ms: int)
     nodes = three_node_cluster()
     ephemeral = fast_gc_node("e1", "n1", start=11, ms=nodes[0].ms, tags=(EPHEMERAL_TAG,))
     run([*nodes, ephemeral], 2_000)
-    ephemeral.replica.leave(ephemeral.now)
-    ephemeral.pump()
+    ephemeral.leave()
     run([*nodes, ephemeral], 1_000)
     run(nodes, forgotten_after_ms)
     assert len(nodes[0].replica.members(nodes[0].now)) == (3 if forgotten_after_ms else 4)

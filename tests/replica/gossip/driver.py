@@ -8,11 +8,12 @@ from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.replica.gossip.rumor_mongering import RumorMonger
 from kvgossip.replica.interface.outbox import Outbox
 from kvgossip.wire.messages import InlineEntry, Offer, RumorAnswer, RumorPush
-from tests.replica.stores import kv
-from tests.replica.stores import with_tuning as with_any_tuning
+from tests.replica.manual_replica import kv
+from tests.replica.manual_replica import with_tuning as with_any_tuning
 
 A, B, C, D, E = (Address(f"{name}:1") for name in "abcde")
 WAS_NEW, WAS_KNOWN = b"\x01", b"\x00"
+PEERS = [Address(f"n{number}:1") for number in range(40)]
 
 
 def with_tuning(**changes: int | RumorTargets) -> Tuning:
@@ -63,3 +64,10 @@ class GossipDriver:
 
 def keys_of(push: RumorPush) -> list[Key]:
     return [entry.key for entry in push.entries] + [offer.key for offer in push.offers]
+
+
+def with_rumor(*targets: Address, **changes: int | RumorTargets) -> GossipDriver:
+    """Return a driver that has made the key "x" hot at time 0."""
+    driver = GossipDriver(*targets, tuning=with_tuning(**changes))
+    driver.make_hot("x")
+    return driver

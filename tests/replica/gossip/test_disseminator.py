@@ -1,7 +1,6 @@
 """The route of a write between replicas: a batch, a single-key rumor, or anti-entropy."""
 
 from collections.abc import Callable
-from dataclasses import replace
 
 import pytest
 from msgspec import structs
@@ -14,29 +13,11 @@ from kvgossip.replica.interface.results import LeaveResult
 from kvgossip.replica.writes.operations import Write
 from kvgossip.wire import codec, messages
 from kvgossip.wire.push_kinds import PushKind, push_kind
-from tests.replica.manual_replica import ManualReplica, kv, mv, roots, run, with_tuning
+from tests.replica.gossip.clusters import idle_cluster
+from tests.replica.manual_replica import ManualReplica, counter_values, kv, mv, roots, run
 from tests.suites import cases
 
 Drops = Callable[[Send], bool]
-
-
-def idle_cluster(count: int = 3, *, last_zone: str = "", **changes: int) -> list[ManualReplica]:
-    """Return a converged cluster in which periodic anti-entropy is effectively disabled."""
-    tuning = with_tuning(exchange_interval_ms=600_000, **changes)
-    nodes = [
-        ManualReplica(f"n{n}", seeds=("n1",) * (n > 1), tuning=tuning, start=n) for n in range(1, count + 1)
-    ]
-    if last_zone:
-        table = nodes[-1].replica.peers.membership.table
-        table.set_local_member(replace(table.local_member, zone=last_zone))
-    run(nodes, 3_000)
-    return nodes
-
-
-def counter_values(nodes: list[ManualReplica], name: str) -> list[int]:
-    for node in nodes:
-        node.replica.check_invariants()
-    return [node.replica.status().counters.get(name, 0) for node in nodes]
 
 
 def is_push_to(node: ManualReplica) -> Drops:
@@ -48,9 +29,7 @@ def is_push_to(node: ManualReplica) -> Drops:
 
 
 def write_many(node: ManualReplica, count: int) -> None:
-    node.replica.write([Write(kv(f"{node.address} {n}"), Value(b"1")) for n in range(count)], node.now)
-    node.pump()
-    node.commit()
+    node.apply_all([Write(kv(f"{node.address} {n}"), Value(b"1")) for n in range(count)])
 
 
 def take_down(nodes: list[ManualReplica]) -> None:
@@ -158,8 +137,7 @@ def test_leaving_node_waits_for_its_peers_to_acknowledge_its_writes(
 ) -> None:
     n1, n2, n3 = idle_cluster()
     n1.write(kv("a"), b"1")
-    ticket = n1.replica.leave(n1.now)
-    n1.pump()
+    ticket = n1.leave()
     assert ticket not in n1.results
     run([n1, n2, n3] if is_reachable else [n1], 20 if is_reachable else LEAVE_TIMEOUT_MS)
     assert n1.results[ticket] == LeaveResult(notified_count=2, unreplicated_count=unreplicated_count)
@@ -210,9 +188,7 @@ def test_a_held_burst_postpones_anti_entropy_for_a_limited_time() -> None:
     is_delivering = n1.replica.disseminator.is_delivering
     n1.write(kv("a"), b"1")
     assert not is_delivering(n2.address, 1, n1.ms), "a single push is no burst"
-    n1.replica.write([Write(kv(f"k{n}"), Value(bytes(2_000))) for n in range(200)], n1.now)
-    n1.pump()
-    n1.commit()
+    n1.apply_all([Write(kv(f"k{n}"), Value(bytes(2_000))) for n in range(200)])
     assert is_delivering(n2.address, 200, n1.ms)
     assert not is_delivering(n2.address, 1_000, n1.ms), "the peer lacks much more than the burst"
     assert is_delivering(n2.address, 200, n1.ms + BURST_MS_MAX - 1)

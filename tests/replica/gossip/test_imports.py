@@ -5,8 +5,7 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.replica.writes.operations import Write
-from tests.replica.gossip.test_disseminator import idle_cluster
-from tests.replica.gossip.test_medium_entries import NO_ANTI_ENTROPY, linked
+from tests.replica.gossip.clusters import NO_ANTI_ENTROPY, idle_cluster, linked
 from tests.replica.manual_replica import kv, roots, run
 from tests.suites import cases
 
@@ -15,9 +14,7 @@ IMPORT_BYTES = 900_000
 
 
 def commit(node, sizes):
-    node.replica.write([Write(kv(name), Value(bytes(size))) for name, size in sizes.items()], node.now)
-    node.pump()
-    node.commit()
+    node.apply_all([Write(kv(name), Value(bytes(size))) for name, size in sizes.items()])
 
 
 def check_overtaking(nodes, links, size, *, rows_per_commit=500):

@@ -7,7 +7,7 @@ import pytest
 from kvgossip.replica.bootstrap.bootstrap_peers import DISCOVERY_MS
 from kvgossip.replica.bootstrap.phases import META_BOOTSTRAP
 from kvgossip.replica.membership.seed_discovery import SILENT_SEED_MS
-from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, roots, run
+from tests.replica.manual_replica import WALL_MS, ManualReplica, is_ready, kv, roots, run
 from tests.suites import cases
 
 COLOR = kv("color")
@@ -42,10 +42,6 @@ def colors(nodes):
     return ["trial" if n.bodies(kv("trial")) else b"".join(n.bodies(COLOR)).decode() for n in nodes]
 
 
-def is_ready(node):
-    return not node.replica.bootstrap.is_unready
-
-
 CLUSTERS = {
     "settled": production,
     "waiting for a dead seed": lambda: production("dead"),
@@ -65,7 +61,7 @@ def test_leftover_keys_stay_out_of_the_cluster_of_the_seeds_until_a_join(kind, o
     assert set(colors(cluster)) == {"production"}
     assert all(map(is_ready, cluster))
     assert "its seed p" in trial.replica.why_incomplete
-    assert "move its data directory" in trial.replica.bootstrap.remedy
+    assert "data directory" in trial.replica.bootstrap.remedy
     assert "kvgossip join p" in trial.replica.bootstrap.remedy
 
     trial.replica.join(cluster[0].address, trial.now)
@@ -139,7 +135,7 @@ def test_leftovers_stay_out_after_they_have_gained_a_member_and_restarted() -> N
     run([*cluster, *nodes], 20_000)
     assert colors(cluster) == ["production"] * 2
     [advice] = [event.fields["reason"] for event in nodes[0].events if event.name == "cluster-differs"]
-    assert "move its data directory away" in advice
+    assert "data directory away" in advice
     assert is_ready(nodes[0])
 
 

@@ -18,20 +18,18 @@ from kvgossip.replica.flow_control.repair_limits import PeerLink
 from kvgossip.replica.repair.initiator import Exchange, ExchangePhase
 from kvgossip.replica.repair.repair_phase import RepairPhase
 from kvgossip.wire import codec, messages
+from tests.replica.manual_replica import kv, mv, with_tuning
 from tests.replica.stores import (
     ExchangePeer,
     Wire,
+    Written,
+    assert_clock_is_sound,
     assert_converged,
+    decoded,
     exchange_once,
-    kv,
-    mv,
     true_hash,
-    with_tuning,
 )
 from tests.suites import cases
-
-Written = dict[Dot, tuple[Key, bytes]]
-"""Every write ever made: its key, and the entry as its writer first stored it."""
 
 
 def diverged(seed: int, *, keys: int = 60, hash_count: int = 0) -> tuple[ExchangePeer, ExchangePeer]:
@@ -64,36 +62,21 @@ def written_by(*sides: ExchangePeer) -> Written:
     return stored
 
 
-def assert_clock_is_sound(side: ExchangePeer, written: Written) -> None:
-    """The clock covers no dot whose effect the store lacks."""
-    for dot, (key, data) in written.items():
-        if side.clock.covers(dot):
-            stored = side.entry(key)
-            assert stored is not None, f"{side.address} covers {dot} and holds nothing at {key!r}"
-            assert stored.merge(decode_entry(key, data)) is stored, (
-                f"{side.address} covers {dot}, which it lacks"
-            )  # type: ignore[arg-type]
-
-
 # -- cost --------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
-def test_equal_stores_cost_two_messages_and_at_most_200_bytes() -> None:
+@cases("count", [0, 1_000], quick=1)
+def test_equal_stores_cost_two_messages_and_at_most_200_bytes(count: int) -> None:
     a, b = ExchangePeer(1), ExchangePeer(2)
-    a.put_many(f"k{i}" for i in range(1_000))
-    exchange_once(a, b)
+    if count:
+        a.put_many(f"k{i}" for i in range(count))
+        exchange_once(a, b)
     wire = exchange_once(a, b, session=2)
     assert a.exchange is not None
     assert a.exchange.phase is ExchangePhase.COMPLETE
     assert not a.exchange.found_difference
     assert wire.message_count == 2
     assert wire.bytes_sent <= 200
-
-
-def test_two_empty_stores_are_equal() -> None:
-    a, b = ExchangePeer(1), ExchangePeer(2)
-    assert exchange_once(a, b).message_count == 2
 
 
 @pytest.mark.parametrize(("value_bytes", "reads_max", "rows_max"), [(10, 40, 300), (30_000, 75, 410)])
@@ -434,10 +417,10 @@ def test_a_timeout_sends_a_probe_and_a_request_is_repeated_only_if_that_overtake
     exchange.handle_timer(1_000)
     [(_, probe)] = a.outbox.take()
     assert probe == messages.Fetch(exchange.session, 2, b"", b"")
-    b.receive(a.address, encoded(probe), 1_000)
+    b.receive(a.address, codec.encode(probe), 1_000)
     [(_, response)] = b.outbox.take()
     for _ in range(2):
-        a.receive(b.address, encoded(response), 1_000)
+        a.receive(b.address, codec.encode(response), 1_000)
     assert [type(message) for _, message in a.outbox.take()] == [messages.Compare]
 
 
@@ -452,9 +435,9 @@ def test_a_give_is_not_repeated_because_a_probe_in_another_queue_has_overtaken_i
     exchange.handle_timer(1_000)
     repeats = []
     for _, probe in a.outbox.take():
-        b.receive(a.address, encoded(probe), 1_000)
+        b.receive(a.address, codec.encode(probe), 1_000)
         [(_, response)] = b.outbox.take()
-        a.receive(b.address, encoded(response), 1_000)
+        a.receive(b.address, codec.encode(response), 1_000)
         repeats.append((type(probe), [message for _, message in a.outbox.take()]))
     assert repeats == [(messages.Fetch, []), (messages.Give, [give])]
 
@@ -536,7 +519,7 @@ def test_fetched_entries_are_durable_before_clocks_are_shared() -> None:
     now_ms = 0
     while True:
         for _, request in a.outbox.take():
-            b.receive(a.address, encoded(request), now_ms)
+            b.receive(a.address, codec.encode(request), now_ms)
         responses = b.outbox.take()
         if not responses:
             break
@@ -600,11 +583,3 @@ def test_repair_queue_stays_bounded_when_everything_differs(monkeypatch: pytest.
     Wire(a, b, before_delivery=measure).run(exchange)
     assert_converged(a, b)
     assert longest < 6_000, "not one place for each of 12,000 differences"
-
-
-def encoded(message: messages.Message) -> bytes:
-    return codec.encode(message)
-
-
-def decoded(wire: Wire) -> list[messages.Message]:
-    return [codec.decode(frame) for frame in wire.frames]

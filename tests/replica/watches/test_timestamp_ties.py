@@ -8,10 +8,10 @@ from kvgossip.model.ids import Key, Kind, element_bounds, make_collection_key, m
 from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.replica.writes.datatypes import ttl_writes
 from kvgossip.replica.writes.operations import DropCollection, Touch
-from tests.replica.history.recorded import HOUR_MS, apply
+from tests.replica.history.recorded import HOUR_MS
 from tests.replica.manual_replica import run
-from tests.replica.membership.test_members import cluster
-from tests.replica.watches.test_resume import resume, take_token
+from tests.replica.membership.clusters import settled_cluster
+from tests.replica.watches.watch_client import resume, take_token
 
 SET = make_collection_key(Kind.SET, b"s")
 ONE_SET = WatchTarget((Key(element_bounds(SET)[0]),), collection=SET)
@@ -23,16 +23,18 @@ ALL_SETS = WatchTarget((Key(bytes([Kind.SET])),), spans_collections=True)
 def test_a_delete_that_ties_with_a_ttl_is_reported_once(
     target: WatchTarget, does_ttl_win: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    nodes = sorted(cluster(2), key=lambda node: node.replica.group_commit.writer.id, reverse=not does_ttl_win)
+    nodes = sorted(
+        settled_cluster(2), key=lambda node: node.replica.group_commit.writer.id, reverse=not does_ttl_win
+    )
     deleting, watched = nodes
     deleting.write(make_element_key(SET, b"a"), b"")
-    apply(deleting, Touch(SET, deleting.now.wall_ms + HOUR_MS))
+    deleting.apply(Touch(SET, deleting.now.wall_ms + HOUR_MS))
     run(nodes, 1_000)
-    apply(deleting, DropCollection(SET))
+    deleting.apply(DropCollection(SET))
     # A TTL that an earlier release has stored can have the odd timestamp of a delete.
     with monkeypatch.context() as patch:
         patch.setattr(ttl_writes, "_plan_write", partial(ttl_writes._plan_write, is_drop=True))
-        apply(watched, Touch(SET, watched.now.wall_ms + 2 * HOUR_MS))
+        watched.apply(Touch(SET, watched.now.wall_ms + 2 * HOUR_MS))
     token = take_token(watched, target)
     run(nodes, 1_000)
     expiry = watched.replica.rows.get(SET).expiry
@@ -46,14 +48,14 @@ def test_a_delete_that_ties_with_a_ttl_is_reported_once(
 @pytest.mark.parametrize("ttl_ms", [0, 2 * HOUR_MS], ids=["removed", "renewed"])
 def test_a_delete_never_ties_with_a_ttl(target: WatchTarget, is_deleter_first: bool, ttl_ms: int) -> None:
     nodes = sorted(
-        cluster(2), key=lambda node: node.replica.group_commit.writer.id, reverse=not is_deleter_first
+        settled_cluster(2), key=lambda node: node.replica.group_commit.writer.id, reverse=not is_deleter_first
     )
     deleting, watched = nodes
     deleting.write(make_element_key(SET, b"a"), b"")
-    apply(deleting, Touch(SET, deleting.now.wall_ms + HOUR_MS))
+    deleting.apply(Touch(SET, deleting.now.wall_ms + HOUR_MS))
     run(nodes, 1_000)
-    apply(deleting, DropCollection(SET))
-    apply(watched, Touch(SET, ttl_ms and watched.now.wall_ms + ttl_ms))
+    deleting.apply(DropCollection(SET))
+    watched.apply(Touch(SET, ttl_ms and watched.now.wall_ms + ttl_ms))
     assert deleting.replica.rows.get(SET).timestamp != watched.replica.rows.get(SET).timestamp
     token = take_token(watched, target)
     run(nodes, 1_000)

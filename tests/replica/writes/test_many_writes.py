@@ -9,8 +9,8 @@ from kvgossip.model.ids import Key
 from kvgossip.replica.interface.effects import Commit, Done
 from kvgossip.replica.interface.results import Rejected, RejectReason, Ticket, WriteOutcomes, Written
 from kvgossip.replica.writes.operations import Condition, Write
+from tests.replica.corrupting_store import CorruptingStore
 from tests.replica.manual_replica import ManualReplica, kv, mv
-from tests.replica.test_corrupt_rows import CorruptingStore
 
 
 class UndecodableStore(CorruptingStore):
@@ -21,9 +21,7 @@ class UndecodableStore(CorruptingStore):
 
 
 def submit(node: ManualReplica, *writes: Write) -> Ticket:
-    ticket = node.replica.write(writes, node.now)
-    node.pump()
-    return ticket
+    return node.submit(writes)
 
 
 def outcomes(node: ManualReplica, ticket: Ticket) -> tuple[object, ...]:
@@ -81,8 +79,7 @@ def test_failed_commit_rejects_every_write_of_the_batch(
 ) -> None:
     node = ManualReplica()
     ticket = submit(node, Write(kv("a"), Value(b"1")), Write(kv("b"), Value(b"1")))
-    node.replica.handle_commit_failed(node.commits.pop(), error, node.now)
-    node.pump()
+    node.fail_commit(error)
     assert [rejected.reason for rejected in outcomes(node, ticket) if isinstance(rejected, Rejected)] == [
         reason
     ] * 2

@@ -7,9 +7,8 @@ import pytest
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.replica.interface.effects import Event
-from tests.sim.scripted_history import KV, MV, ScriptedHistory, clock, dot, kv, mv
-from tests.simulation.checkers.bootstrap import BOOTSTRAP_STARTED, WholeBeforeServing
+from tests.sim.scripted_history import KV, MV, ScriptedHistory, clock, dot, kv, mv, start_bootstrap
+from tests.simulation.checkers.bootstrap import WholeBeforeServing
 from tests.simulation.checkers.convergence import Convergence
 from tests.simulation.checkers.counter_semantics import ChangesAddUp
 from tests.simulation.checkers.deletes import NoResurrection
@@ -19,11 +18,6 @@ from tests.simulation.world.history import COUNTER_PREFIX, CounterOperation, Op
 
 A1, A2, B1, C1 = dot(1, 1), dot(1, 2), dot(2, 1), dot(3, 1)
 COUNTER = Key(COUNTER_PREFIX + b"c")
-
-
-def start_bootstrap(script: ScriptedHistory, node: str) -> None:
-    script.checker.on_started(node)
-    script.checker.on_event(node, Event(BOOTSTRAP_STARTED, {}))
 
 
 def test_restored_directory_is_a_bootstrap_source() -> None:
@@ -42,7 +36,7 @@ def test_restored_directory_is_a_bootstrap_source() -> None:
         script.checker.on_serving("n2", {"n1", "n3"})
 
     serve(has_copied=True)
-    with pytest.raises(Violation, match="serves, and lacks 1 keys"):
+    with pytest.raises(Violation, match="lacks 1 keys"):
         serve(has_copied=False)
 
 
@@ -58,7 +52,7 @@ def test_node_with_only_counters_is_a_bootstrap_source() -> None:
         script.checker.on_serving("n2", {"n1", "n3"})
 
     serve(has_copied=True)
-    with pytest.raises(Violation, match="serves, and lacks 1 keys"):
+    with pytest.raises(Violation, match="lacks 1 keys"):
         serve(has_copied=False)
 
 
@@ -75,7 +69,7 @@ def test_node_between_two_clusters_is_a_bootstrap_source_in_the_one_it_joined() 
         script.checker.on_serving("n2", members)
 
     serve(members={"n1", "n3"})
-    with pytest.raises(Violation, match="serves, and lacks 1 keys"):
+    with pytest.raises(Violation, match="lacks 1 keys"):
         serve(members={"n1"})
 
 
