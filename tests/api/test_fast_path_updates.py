@@ -10,7 +10,7 @@ from kvgossip.api.router import Router
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.runtime.writes import write_batcher
 from tests.api.server import RunningServer, memory_node, serving
-from tests.api.test_fast_path import SimultaneousClients, node_with_keys
+from tests.api.simultaneous_clients import SimultaneousClients, node_with_keys
 from tests.waiting import until
 
 PROXY_HEADERS = {"X-Forwarded-For": "192.0.2.1", "X-Request-ID": "7", "Via": "1.1 proxy"}

@@ -19,10 +19,24 @@ from kvgossip.runtime.streams import stream_budget
 from kvgossip.service import ranges
 from kvgossip.service.caller import Caller
 from kvgossip.service.replica_wait import ReplicaWait
+from tests.api.large_transfers import (
+    BATCH,
+    HUGE,
+    LINE,
+    LISTING,
+    PUT,
+    UPLOAD_VALUE,
+    UPLOADS,
+    budget_of,
+    exhausted,
+    get,
+    head,
+    read,
+    request_huge,
+    start,
+    wait_for_waiters,
+)
 from tests.api.server import RunningServer, memory_node, serving
-from tests.api.test_large_responses import LISTING, exhausted, get, read, wait_for_waiters
-from tests.api.test_large_uploads import BATCH, LINE, PUT, UPLOADS, VALUE, budget_of, head, start
-from tests.api.test_slow_readers import HUGE, request_huge
 from tests.kernel import needs_unsent_limit
 from tests.waiting import until
 
@@ -40,7 +54,7 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
     monkeypatch.setattr(body, "BODY_TIMEOUT_S", 3_600.0)
     set_resident(monkeypatch, 100 << 20)
     with serving(memory_node()) as running:
-        running.put("/v1/kv/big/a", VALUE)
+        running.put("/v1/kv/big/a", UPLOAD_VALUE)
         yield running
 
 
@@ -70,11 +84,11 @@ def test_a_paused_upload_survives_and_delays_others_only_if_memory_is_short(
 def test_a_read_waits_only_while_memory_is_short(server, monkeypatch):
     with exhausted(server):
         assert server.in_loop(lambda: server.node.streams.has_room)
-        assert server.get("/v1/kv/big/a").body == VALUE
+        assert server.get("/v1/kv/big/a").body == UPLOAD_VALUE
         set_resident(monkeypatch, LIMIT_BYTES)
         client = server.open_with(get("/v1/kv/big/a"))
         wait_for_waiters(server, 1)
-    assert read(client) == (200, VALUE)
+    assert read(client) == (200, UPLOAD_VALUE)
 
 
 def test_responses_that_fitted_in_free_memory_are_no_overdraft():
@@ -117,9 +131,14 @@ def test_a_burst_of_uploads_waits_for_the_disk(monkeypatch, name):
     [
         (BATCH, LINE, stream_budget.TimeSlices, "take"),
         (BATCH, LINE[:-1], stream_budget.TimeSlices, "take"),
-        (BATCH, b'{"key": "k", "value": "%s"}\n' % VALUE[:5_000] * 16, stream_budget.TimeSlices, "take"),
-        ("PATCH /v1/map/m", b'{"field": "%s"}' % VALUE, bulk, "_yield_if_large"),
-        (f"{PUT}?copies=1", VALUE, ReplicaWait, "prepare_write"),
+        (
+            BATCH,
+            b'{"key": "k", "value": "%s"}\n' % UPLOAD_VALUE[:5_000] * 16,
+            stream_budget.TimeSlices,
+            "take",
+        ),
+        ("PATCH /v1/map/m", b'{"field": "%s"}' % UPLOAD_VALUE, bulk, "_yield_if_large"),
+        (f"{PUT}?copies=1", UPLOAD_VALUE, ReplicaWait, "prepare_write"),
     ],
     ids=["batch", "batch without a newline", "batch of short lines", "map", "put with copies"],
 )
@@ -161,8 +180,8 @@ def test_a_large_put_that_arrives_with_its_headers_waits_only_for_a_busy_disk(se
 @pytest.mark.parametrize(
     ("line", "data"),
     [
-        (f"{PUT}?ttl=60s", VALUE),
-        (BATCH, b'{"key": "big", "ttl": 60, "value": "%s"}\n' % VALUE),
+        (f"{PUT}?ttl=60s", UPLOAD_VALUE),
+        (BATCH, b'{"key": "big", "ttl": 60, "value": "%s"}\n' % UPLOAD_VALUE),
         (BATCH, b'{"key": "big", "ttl": 60, "value": "v"}\n' + b"\n" * 70_000),
     ],
     ids=["put", "batch", "short line of a large batch"],
@@ -207,7 +226,7 @@ def test_only_the_writes_of_a_large_body_wait_for_the_disk(server, monkeypatch, 
 @pytest.mark.parametrize(
     ("module", "timeout", "data", "reason"),
     [
-        (body, "BODY_TIMEOUT_S", head(PUT, len(VALUE)), "arrived too slowly"),
+        (body, "BODY_TIMEOUT_S", head(PUT, len(UPLOAD_VALUE)), "arrived too slowly"),
         (connection, "HEAD_TIMEOUT_S", b"GET /", "arrived too slowly"),
         pytest.param(response_writer, "WRITE_TIMEOUT_S", b"", "did not read", marks=needs_unsent_limit),
         pytest.param(

@@ -4,26 +4,18 @@ import asyncio
 import json
 import socket
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from http.client import HTTPResponse, IncompleteRead
+from http.client import IncompleteRead
 
 import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.runtime.streams import stream_budget, write_buffers
 from kvgossip.service import ranges
+from tests.api.large_transfers import JSON_LINES, LISTING, VALUE, exhausted, get, read, wait_for_waiters
 from tests.api.server import RunningServer, memory_node, serving
 from tests.kernel import needs_unsent_limit
 from tests.security.accounts import token, write_accounts
 from tests.waiting import DEADLINE_S, until
-
-VALUE = b"v" * 40_000
-JSON_LINES = "Accept: application/x-ndjson\r\n"
-LISTING = "/v1/kv?prefix=big/&values"
-
-
-def get(target: str, headers: str = "") -> bytes:
-    return f"GET {target} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n".encode()
 
 
 def batch_of(*keys: str) -> bytes:
@@ -59,28 +51,6 @@ def filled() -> Iterator[RunningServer]:
             assert server.put(target, VALUE).status < 300
         server.put("/v1/kv/small", b"s")
         yield server
-
-
-@contextmanager
-def exhausted(server: RunningServer) -> Iterator[None]:
-    budget, stack = server.node.streams, ExitStack()
-    server.in_loop(
-        lambda: stack.enter_context(budget.reserve((), lambda: None, copied_bytes=budget.bytes_max))
-    )
-    try:
-        yield
-    finally:
-        server.in_loop(stack.close)
-
-
-def wait_for_waiters(server: RunningServer, count: int) -> None:
-    until(lambda: len(server.node.streams._waiters) == count)
-
-
-def read(client: socket.socket) -> tuple[int, bytes]:
-    with client, HTTPResponse(client) as response:
-        response.begin()
-        return response.status, response.read()
 
 
 @pytest.mark.parametrize("name", LARGE)

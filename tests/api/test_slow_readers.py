@@ -11,12 +11,19 @@ from kvgossip.api.http_server.connection import Connection
 from kvgossip.config import Tuning
 from kvgossip.runtime.listeners import lingering_close
 from kvgossip.runtime.streams import stream_budget, write_buffers
+from tests.api.large_transfers import (
+    HUGE,
+    JSON_LINES,
+    VALUE,
+    exhausted,
+    get,
+    read,
+    request_huge,
+    wait_for_waiters,
+)
 from tests.api.server import RunningServer, memory_node, serving
-from tests.api.test_large_responses import JSON_LINES, VALUE, exhausted, get, read, wait_for_waiters
 from tests.kernel import needs_tcp_counters, needs_unsent_limit
-from tests.waiting import DEADLINE_S, until
-
-HUGE = b"h" * (1 << 20)
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -46,18 +53,6 @@ def connections(monkeypatch: pytest.MonkeyPatch, server: RunningServer) -> list[
 
     monkeypatch.setattr(Connection, "connection_made", record)
     return made
-
-
-def request_huge(server: RunningServer, stack: ExitStack, headers: str = "") -> socket.socket:
-    """Return a client whose response has been written, and which has read none of it."""
-    client = stack.enter_context(socket.socket())
-    client.settimeout(DEADLINE_S)
-    client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32 << 10)
-    client.connect(("127.0.0.1", server.port))
-    client.sendall(get("/v1/kv/huge", headers))
-    client.recv(1, socket.MSG_PEEK)
-    server.in_loop(lambda: None)
-    return client
 
 
 def skip(client: socket.socket, size: int) -> None:

@@ -1,6 +1,7 @@
 """A node with a Redis port in its own thread, and a minimal client that preserves the reply types."""
 
 import asyncio
+import json
 import socket
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -139,3 +140,17 @@ def cluster(count, data_dirs=(), zones=(), **settings):
 
         until(have_joined, "they have met")
         yield ports
+
+
+def partition(isolated, others):
+    names = [port.node.settings.node for port in others]
+    faults = json.dumps({"drop_to": names, "drop_from": names}).encode()
+    assert isolated.http.call("POST", "/v1/faults", faults).status == 200
+
+
+def heal(ports):
+    ports[0].http.call("DELETE", "/v1/faults")
+    until(lambda: len({port.http.get("/v1/status").json()["root"] for port in ports}) == 1, "converged")
+
+
+TOKEN = "t" * 40

@@ -1,23 +1,11 @@
 """Redis clients at several nodes, and beside HTTP clients."""
 
-import json
 import socket
 
 import pytest
 
-from tests.resp.port import cluster, redis_port
+from tests.resp.port import cluster, heal, partition, redis_port
 from tests.waiting import until
-
-
-def partition(isolated, others):
-    names = [port.node.settings.node for port in others]
-    faults = json.dumps({"drop_to": names, "drop_from": names}).encode()
-    assert isolated.http.call("POST", "/v1/faults", faults).status == 200
-
-
-def heal(ports):
-    ports[0].http.call("DELETE", "/v1/faults")
-    until(lambda: len({port.http.get("/v1/status").json()["root"] for port in ports}) == 1, "converged")
 
 
 def test_both_protocols_read_each_others_values():

@@ -15,13 +15,11 @@ from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.security.auth import authenticator
 from tests.docs.markdown import read, section
 from tests.other_host import from_another_host
-from tests.resp.port import Error, encode, redis_port
+from tests.resp.port import TOKEN, Error, encode, redis_port
 from tests.runtime.listeners.limits import limit_connections
-from tests.security.accounts import password, token, write_accounts
+from tests.security.accounts import token, write_accounts
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import until
-
-TOKEN = "t" * 40
 
 
 @pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
@@ -33,13 +31,6 @@ def make_loop(request):
 def port(make_loop):
     with redis_port(make_loop=make_loop) as port:
         yield port
-
-
-@pytest.fixture
-def accounts(tmp_path):
-    return write_accounts(
-        tmp_path / "accounts", app=[token(TOKEN), "write app/", "read flags/"], root=[password("pw"), "write"]
-    )
 
 
 def test_each_command_is_timed_once_whether_it_is_cached_pipelined_or_blocking(port):

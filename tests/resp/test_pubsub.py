@@ -5,9 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from kvgossip.errors import StoreError
-from tests.resp.port import cluster, encode, redis_port
-from tests.resp.test_cluster import partition
-from tests.resp.test_port import TOKEN, accounts  # noqa: F401
+from tests.resp.port import TOKEN, cluster, encode, partition, redis_port
 from tests.waiting import until
 
 
@@ -167,7 +165,7 @@ def test_publish_fails_beyond_its_limits(monkeypatch):
         until(lambda: client(*publish) == 0, "the queue has room again")
 
 
-def test_permissions_apply_to_channel_names(accounts):  # noqa: F811
+def test_permissions_apply_to_channel_names(accounts):
     with redis_port(accounts=accounts) as port:
         root, app, other = port.connect(), port.connect(), port.connect()
         for client in (root, other):
@@ -188,7 +186,7 @@ def test_permissions_apply_to_channel_names(accounts):  # noqa: F811
 
 
 @pytest.mark.parametrize("command", [b"subscribe", b"psubscribe", b"ssubscribe"])
-def test_a_forbidden_channel_can_be_subscribed_to_but_stays_silent(accounts, command):  # noqa: F811
+def test_a_forbidden_channel_can_be_subscribed_to_but_stays_silent(accounts, command):
     with redis_port(accounts=accounts) as port:
         root, app = port.connect(), port.connect()
         root("auth root pw")
@@ -199,7 +197,7 @@ def test_a_forbidden_channel_can_be_subscribed_to_but_stays_silent(accounts, com
         assert app.read() == [b"message", b"app/news", b"2"]
 
 
-def test_a_forbidden_channel_does_not_cost_a_subscriber_its_notifications(accounts):  # noqa: F811
+def test_a_forbidden_channel_does_not_cost_a_subscriber_its_notifications(accounts):
     with redis_port(accounts=accounts) as port:
         root, app = port.connect(), port.connect()
         root("auth root pw")

@@ -2,8 +2,7 @@
 
 import pytest
 
-from tests.resp.port import cluster, redis_port
-from tests.resp.test_cluster import heal, partition
+from tests.resp.port import cluster, heal, partition, redis_port
 from tests.suites import cases
 from tests.waiting import until
 

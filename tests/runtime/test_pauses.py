@@ -20,15 +20,11 @@ from tests.api.replicating_server import ADMIN, replicating_server
 from tests.api.server import read_to_end
 from tests.kernel import needs_tcp_counters
 from tests.resp.port import cluster, encode, redis_port
+from tests.runtime.waiting_writes import LONG_MS, dial, http, pause
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.linux
-
-
-def http(method, target, body=b"", headers=""):
-    head = f"{method} {target} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: {len(body)}\r\n\r\n"
-    return head.encode() + body
 
 
 PUT = http("PUT", "/v1/kv/k", b"stale")
@@ -47,18 +43,9 @@ WRITES = {
 }
 
 
-LONG_MS = 3_600_000
-
-
 @pytest.fixture(autouse=True)
 def short_settling(monkeypatch):
     monkeypatch.setattr(abandoned_writes, "SETTLE_S", 0.01)
-
-
-def pause(node, clock="monotonic_ms"):
-    """Make the next observation of the clock find a pause. Call this on the node's loop."""
-    now = read_now()
-    node.pauses._observed = now._replace(**{clock: getattr(now, clock) - LONG_MS})
 
 
 def during_pause(port, step):
@@ -70,16 +57,6 @@ def during_pause(port, step):
         return result
 
     return port.http.in_loop(run)
-
-
-def dial(port, request, *, is_accepted=True):
-    is_redis = request.startswith(b"*")
-    sock = socket.create_connection(("127.0.0.1", port.port if is_redis else port.http.port), DEADLINE_S)
-    port.clients.enter_context(sock)
-    if is_accepted:
-        sock.sendall(encode("PING") if is_redis else http("GET", "/v1/kv/none"))
-        assert sock.recv(65_536)
-    return sock
 
 
 def send_and_half_close(sock, request):

@@ -20,7 +20,7 @@ from kvgossip.runtime.accounts.enforcement import DAMAGED_REASON
 from kvgossip.security.auth.ledger import AccountChange, Edit
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
-from tests.api.history.test_history import time_between_writes
+from tests.api.history.times import time_between_writes
 from tests.resp.port import Port
 from tests.runtime.nodes import FAST_TUNING
 from tests.security.accounts import token

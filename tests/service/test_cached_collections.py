@@ -4,34 +4,24 @@ The node shares the test's event loop, and its reads use a clock that the test s
 """
 
 import asyncio
-import re
-from contextlib import asynccontextmanager
 from random import Random
 
 import pytest
 
-from kvgossip.api.server import Connections
-from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_element_key, make_key
 from kvgossip.model.tokens.session_token import decode_session
 from kvgossip.replica.bootstrap.phases import Bootstrap
-from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.writes.operations import Increment, Touch, Write
 from kvgossip.resp import pipeline
 from kvgossip.resp.cached_replies import CACHEABLE_COMMANDS
 from kvgossip.resp.pipeline import Execution
-from kvgossip.resp.server import RedisConnections
-from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.service import operations, ranges
-from kvgossip.service.caller import Caller
 from tests.api.fake_authenticator import TrustingAuthenticator
-from tests.api.fast_path_fuzzing import DATE, FakeTransport
-from tests.api.server import memory_node
+from tests.api.fast_path_fuzzing import FakeTransport
 from tests.resp.port import encode
+from tests.service.cached_reads import HOUR_MS, SESSION, front_ends
 from tests.suites import cases
 
-HOUR_MS = 3_600_000
 NAMES = ("a", "b", "large")
 COMMANDS = (
     *("get #", "GET #", "mget #", "mget a #", "MGET # b a", "strlen #", "getrange # 0 0", "substr # 0 1"),
@@ -42,66 +32,6 @@ TARGETS = (
     *("kv/#", "kv/#?max-wait=1", "map/#", "map/#?field=x", "map/#?count", "map/#?sum", "map/#?limit=1"),
     *("set/#", "set/#?member=x", "set/#?count", "set/#?prefix=y", "set/#?max-wait=1"),
 )
-SESSION = re.compile(rb"(?<=Kv-Session: )\S+")
-
-
-class FrontEnds:
-    """Sends each request on a new in-memory connection."""
-
-    def __init__(self, node):
-        self.node, self.start_ms = node, node.now().wall_ms
-        self.wall_ms = self.start_ms
-        self._http, self._redis = Connections(node), RedisConnections(node, Endpoint("127.0.0.1", 6379))
-        real_now = node.now
-        node.now = lambda: Now(real_now().monotonic_ms, self.wall_ms)
-
-    async def http(self, target, *headers):
-        transport, connection = FakeTransport(), self._http()
-        connection.connection_made(transport)
-        lines = [f"GET /v1/{target} HTTP/1.1", "Host: localhost", *headers, "", ""]
-        connection.data_received("\r\n".join(lines).encode())
-        while not transport.output:
-            await asyncio.sleep(0)
-        connection.connection_lost(None)
-        return DATE.sub(b"", bytes(transport.output))
-
-    async def redis(self, data, setup=b"ping\r\n"):
-        transport, connection = FakeTransport(), self._redis()
-        connection.connection_made(transport)
-        for chunk in (setup, data):
-            transport.output.clear()
-            connection.data_received(chunk)
-            while connection.is_busy:
-                await asyncio.sleep(0)
-        connection.connection_lost(None)
-        return bytes(transport.output)
-
-    async def embedded(self, kind, name):
-        """Call the service layer as an embedded node does."""
-        caller, key = Caller(self.node), make_key(kind, name.encode())
-        if kind is Kind.KV:
-            return operations.read(caller, key)
-        page = await ranges.read_page(caller, ranges.scan_elements(caller, key), 100, lambda view: view)
-        return operations.read(caller, make_element_key(key, b"x")), page
-
-    async def uncached(self, send, *arguments):
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(self.node.read_cache, "find", lambda _: None)
-            patch.setattr(self.node.read_cache, "record_misses", lambda _: ())
-            patch.setattr(self.node.read_cache, "record_miss", lambda _: False)
-            return await send(*arguments)
-
-
-@asynccontextmanager
-async def front_ends(guard=None, **settings):
-    tuning = Tuning(frontier_interval_ms=HOUR_MS)  # GC would change the tokens
-    node = memory_node(tuning=tuning, open_peers=True, **settings)
-    node.guard = guard
-    await node.start()
-    try:
-        yield FrontEnds(node)
-    finally:
-        await node.stop()
 
 
 def element(kind, name, element_name):

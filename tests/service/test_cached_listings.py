@@ -20,7 +20,16 @@ from kvgossip.runtime.read_cache import LISTING_BYTES_MAX, CachedResponse, Prefi
 from kvgossip.service import ranges, read_recorder
 from tests.api.fake_authenticator import TrustingAuthenticator
 from tests.api.server import memory_node
-from tests.service.test_cached_collections import HOUR_MS, SESSION, front_ends
+from tests.service.cached_reads import (
+    CONNECTIONS,
+    HOUR_MS,
+    SESSION,
+    body_of,
+    count_hits,
+    each_connection,
+    front_ends,
+    put,
+)
 from tests.suites import cases
 
 NAMES = ("a", "a/", "a/1", "a/2", "a/b/1", "a0", "b/1", "é +/1")
@@ -28,30 +37,12 @@ PREFIXES = ("", "a", "a/", "a%2Fb/", "b/", "%C3%A9+%2B")
 FORMATS = ("", "&values", "&keys", "&count", "&keys&separator=/", "&values&limit=1", "&limit=3")
 RANGES = ("", "", "&reverse", "&start=a/1&end=a0", "&end=b%00", "&start=a/2&reverse")
 GRANTS = ("read", "read", "read a/", "read a/1", "read b")
-CONNECTIONS = ("Connection: keep-alive", "Connection: close")
-each_connection = pytest.mark.parametrize("connection", CONNECTIONS)
-
-
-def put(name, body=b"v", expires_ms=0):
-    return Write(make_key(Kind.KV, name.encode()), None if body is None else Value(body, "", expires_ms))
-
-
-def body_of(response):
-    return json.loads(response.partition(b"\r\n\r\n")[2])
 
 
 async def wait_for(condition):
     async with asyncio.timeout(60):
         while not condition():
             await asyncio.sleep(0)
-
-
-async def count_hits(ends, *request):
-    """Send a request four times. If it can be cached, the last two are hits."""
-    before = ends.node.read_cache.hit_count
-    for _ in range(4):
-        assert (await ends.http(*request)).startswith(b"HTTP/1.1 200")
-    return ends.node.read_cache.hit_count - before
 
 
 def draw_change(rng, start_ms):

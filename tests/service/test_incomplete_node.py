@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, redirect_stderr
 from io import StringIO
@@ -14,7 +13,6 @@ from kvgossip import Client, Node, Unavailable
 from kvgossip.cli.main import main
 from kvgossip.client.retry import remove
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.replica.bootstrap import copy_progress, phases
 from kvgossip.replica.bootstrap.phases import Bootstrap
 from kvgossip.replica.writes.operations import Write
 from kvgossip.service.keyspace import staging
@@ -22,6 +20,7 @@ from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.remote.client import Client as CommandClient
 from kvgossip.tools.watch.event_stream import follow
 from tests.resp.port import Error, redis_port
+from tests.service.interrupted_node import interrupted
 from tests.waiting import DEADLINE_S, until
 
 REMEDY = "kvgossip declare-complete"
@@ -30,28 +29,6 @@ LINES = {"Accept": "application/x-ndjson"}
 
 def url_of(port):
     return f"http://127.0.0.1:{port.http.port}"
-
-
-@contextmanager
-def interrupted(data_dir, **settings):
-    """Run a node that was restarted while bootstrapping, and whose source is gone."""
-    with redis_port(data_dir=data_dir) as port:
-        port.http.call("PUT", "/v1/history/kv?prefix=&keep=1d")
-        stage_meta = port.node.replica.group_commit.stage_meta
-        redis = port.connect()
-        redis.pipeline("SET k 1", "HSET h f 1", "SADD s m")
-        port.http.loop.call_soon_threadsafe(stage_meta, phases.META_BOOTSTRAP, phases._STORED_COPYING)
-        assert redis("SET k 1") == "OK"
-    with socket.socket() as silent, pytest.MonkeyPatch.context() as patch:
-        silent.bind(("127.0.0.1", 0))
-        patch.setattr(copy_progress, "SOURCE_TIMEOUT_MS", 50)
-        with redis_port(
-            data_dir=data_dir, seeds=(f"127.0.0.1:{silent.getsockname()[1]}",), **settings
-        ) as port:
-            until(lambda: port.node.is_ready, "the node serves")
-            patch.undo()
-            assert port.node.replica.bootstrap.is_incomplete
-            yield port
 
 
 @pytest.fixture(scope="module")

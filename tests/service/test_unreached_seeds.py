@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.cli.main import main
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.tokens.watch_token import WatchToken, encode_token
 from kvgossip.terminal.exit_code import CommandError
 from kvgossip.tools.watch.file_sync import MANIFEST, DirectoryMirror
+from tests.api.admin.command_line import run
 from tests.api.server import memory_node, serving
 from tests.waiting import until
 
@@ -33,10 +33,6 @@ def new_site():
 def site():
     with new_site() as server:
         yield server
-
-
-def run(server, *words):
-    return main([*map(str, words), "--url", f"http://127.0.0.1:{server.port}"])
 
 
 @pytest.mark.parametrize("command", ["backup", "export --to"])

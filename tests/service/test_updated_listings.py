@@ -14,8 +14,7 @@ from kvgossip.model.tokens.session_token import decode_session
 from kvgossip.replica.writes.operations import Increment, Touch, Write
 from kvgossip.runtime import listing_index
 from kvgossip.runtime.listing_index import CHANGES_MAX, UPDATED_ROWS_MAX, ListingIndex
-from tests.service.test_cached_collections import HOUR_MS, SESSION, front_ends
-from tests.service.test_cached_listings import body_of, count_hits, each_connection, put
+from tests.service.cached_reads import HOUR_MS, SESSION, body_of, count_hits, each_connection, front_ends, put
 from tests.suites import cases
 
 NAMES = ("a", "a/", "a/1", "a/2", "a/3", 'a/", "]', "a/é[", "a0")

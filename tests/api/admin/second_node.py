@@ -1,9 +1,13 @@
-"""A second node that joins a running one, and the member list that shows it."""
+"""A second node that joins a running one or bootstraps from it, and the member list that shows it."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+import pytest
+
 from kvgossip.config import Tuning
+from kvgossip.model.ids import Address
+from kvgossip.replica.bootstrap.phases import Bootstrap
 from tests.api.server import RunningServer, memory_node, serving
 from tests.waiting import DEADLINE_S, until
 
@@ -36,3 +40,20 @@ def joined(
         until(lambda: members_of(server)[name]["is_fit"])
         until(lambda: server.node.settings.node in members_of(other))
         yield other
+
+
+@contextmanager
+def bootstrapping_node(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[RunningServer, Callable[[], None]]]:
+    """Yield a node whose bootstrap is paused, and a function that lets it finish."""
+    handle_equal, is_paused = Bootstrap.handle_synced, [True]
+
+    def handle_equal_unless_paused(bootstrap: Bootstrap, peer: Address, at_ms: int) -> None:
+        if not is_paused:
+            handle_equal(bootstrap, peer, at_ms)
+
+    monkeypatch.setattr(Bootstrap, "handle_synced", handle_equal_unless_paused)
+    with serving(memory_node("n1")) as source:
+        source.put("/v1/kv/k", b"real")
+        seed = source.node.replica.members(source.node.now())[0].member.peer
+        with serving(memory_node("n2", seeds=(seed,), tuning=Tuning(exchange_interval_ms=200))) as joiner:
+            yield joiner, is_paused.clear

@@ -1,7 +1,6 @@
 """Warnings about the accounts of members, in the HTTP API, the metrics, ``check`` and ``status``."""
 
 import json
-from dataclasses import replace
 from io import StringIO
 from pathlib import Path
 from typing import Any
@@ -11,15 +10,12 @@ import pytest
 from kvgossip.api.admin.account_warnings import account_warnings
 from kvgossip.cli.cluster import check
 from kvgossip.cli.main import main
-from kvgossip.config import FEATURES_MIN
-from kvgossip.model.ids import ReplicaId
-from kvgossip.model.member import AccountMode
-from kvgossip.replica.replica import Replica
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.terminal.exit_code import ExitCode
-from tests.api.admin.test_bootstrapping_nodes import Captured, run
+from tests.api.admin.command_line import Captured, run
+from tests.api.admin.reported_states import set_members
 from tests.api.server import RunningServer, memory_node, serving
 from tests.node_fixtures import server_per_module
 from tests.security.accounts import token, write_accounts
@@ -29,25 +25,6 @@ ADMIN = [token("sesame"), "write", "operate"]
 
 
 server = server_per_module
-
-
-def set_members(monkeypatch: pytest.MonkeyPatch, server: RunningServer, descriptions: str) -> None:
-    """Make the node see members n1, n2, ..., each described as ``MODE[:DIGEST[:STATE]]``."""
-    local = server.node.replica.members(server.node.now())[0]
-    statuses = []
-    for number, description in enumerate(descriptions.split(), start=1):
-        mode, digest, state = (*description.split(":"), "", "")[:3]
-        member = replace(
-            local.member,
-            name=f"n{number}",
-            account_mode=AccountMode.UNKNOWN if mode == "old" else AccountMode[mode.upper()],
-            accounts_digest=int(digest or 0),
-            features=FEATURES_MIN - 1 if mode == "old" else FEATURES_MIN,
-        )
-        successor = ReplicaId(1) if state == "replaced" else None
-        state = "down" if successor else state or "alive"
-        statuses.append(replace(local, member=member, state=state, replaced_by=successor))
-    monkeypatch.setattr(Replica, "members", lambda replica, now: statuses)
 
 
 @pytest.mark.parametrize(

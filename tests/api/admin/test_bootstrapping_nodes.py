@@ -1,43 +1,18 @@
 """A node that may be missing data reports this in readiness checks, responses and backups."""
 
 import socket
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
 from itertools import chain, repeat
 from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.main import main
-from kvgossip.config import Tuning
-from kvgossip.model.ids import Address
 from kvgossip.replica.bootstrap.phases import Bootstrap
 from kvgossip.terminal.exit_code import ExitCode
+from tests.api.admin.command_line import Captured, run
+from tests.api.admin.second_node import bootstrapping_node
 from tests.api.server import RunningServer, disk_node, memory_node, serving
 from tests.waiting import until
-
-Captured = pytest.CaptureFixture[str]
-
-
-def run(server: RunningServer, *argv: object) -> int:
-    return main([*map(str, argv), "--url", f"http://127.0.0.1:{server.port}"])
-
-
-@contextmanager
-def bootstrapping_node(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[RunningServer, Callable[[], None]]]:
-    """Yield a node whose bootstrap is paused, and a function that lets it finish."""
-    handle_equal, is_paused = Bootstrap.handle_synced, [True]
-
-    def handle_equal_unless_paused(bootstrap: Bootstrap, peer: Address, at_ms: int) -> None:
-        if not is_paused:
-            handle_equal(bootstrap, peer, at_ms)
-
-    monkeypatch.setattr(Bootstrap, "handle_synced", handle_equal_unless_paused)
-    with serving(memory_node("n1")) as source:
-        source.put("/v1/kv/k", b"real")
-        seed = source.node.replica.members(source.node.now())[0].member.peer
-        with serving(memory_node("n2", seeds=(seed,), tuning=Tuning(exchange_interval_ms=200))) as joiner:
-            yield joiner, is_paused.clear
 
 
 def test_bootstrapping_node_rejects_requests_with_reason(

@@ -1,7 +1,5 @@
 """Lag and stalls in ``/v1/status``, in the metrics and in the output of ``kvgossip status``."""
 
-from dataclasses import replace
-
 import pytest
 
 from kvgossip.api.admin.lag import lag_json
@@ -10,15 +8,13 @@ from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.replica.health.lag.meter import LagMeter
 from kvgossip.replica.interface.status import Lag, LagReason, Stall, StallCause
 from kvgossip.terminal.exit_code import ExitCode
-from tests.api.admin.test_bootstrapping_nodes import Captured, bootstrapping_node, run
+from tests.api.admin.command_line import Captured, run
+from tests.api.admin.reported_states import BEHIND, STALLED, UNKNOWN
+from tests.api.admin.second_node import bootstrapping_node
 from tests.api.server import RunningServer, memory_node, serving
-from tests.runtime.disk.hung_disk import hung_disk, recover, stall
-from tests.runtime.disk.test_stall import port  # noqa: F401
+from tests.resp.port import redis_port
+from tests.runtime.disk.hung_disk import NO_TIMEOUT, hung_disk, recover, stall
 from tests.waiting import until
-
-BEHIND = Lag(LagReason.REPLICATION, 14_237, 3_900_000, 5_000, 1_400_000, 447.3, 124_000.0, 31_450, 0)
-UNKNOWN = replace(BEHIND, missing_entries=None, missing_bytes=None, remaining_ms=None)
-STALLED = replace(BEHIND, entries_per_s=0.0, bytes_per_s=0.0, remaining_ms=None, stalled_ms=42_000)
 
 
 def gauges(server: RunningServer) -> dict[str, str]:
@@ -129,8 +125,8 @@ def test_a_stall_is_a_health_problem_that_names_the_peer_and_the_remedy(
         assert gauge + b"0.0" in server.get("/metrics").body
 
 
-def test_status_check_and_the_metrics_explain_a_stalled_disk(port, capsys: Captured) -> None:  # noqa: F811
-    with hung_disk(port.node) as disk:
+def test_status_check_and_the_metrics_explain_a_stalled_disk(capsys: Captured) -> None:
+    with redis_port(tuning=NO_TIMEOUT) as port, hung_disk(port.node) as disk:
         stall(port, disk)
         assert run(port.http, "status") == ExitCode.UNHEALTHY
         output = " ".join(capsys.readouterr().out.split())
@@ -140,4 +136,4 @@ def test_status_check_and_the_metrics_explain_a_stalled_disk(port, capsys: Captu
         assert f"does not respond: {DISK_STALLED_REMEDY}" in capsys.readouterr().out
         assert b'kvgossip_trouble{kind="disk-stalled"} 1.0' in port.http.get("/metrics").body
         recover(port, disk)
-    assert run(port.http, "status") == ExitCode.OK
+        assert run(port.http, "status") == ExitCode.OK

@@ -22,29 +22,11 @@ from kvgossip.model.ids import Key
 from kvgossip.replica.writes.operations import Write
 from kvgossip.runtime.writes.write_batcher import Reply
 from kvgossip.service import pipeline
-from tests.api.server import HttpResult, RunningServer, memory_node, read_to_end, serving
+from tests.api.batches.lines import Line, problem, send
+from tests.api.large_transfers import chunk
+from tests.api.server import RunningServer, memory_node, read_to_end, serving
 from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
-
-Line = dict[str, object]
-
-
-def send(server: RunningServer, *documents: object) -> list[Line]:
-    """Every element is a line: bytes as they are, anything else as JSON."""
-    raw = [line if isinstance(line, bytes) else json.dumps(line).encode() for line in documents]
-    return result_lines(server.call("POST", "/v1/batch", b"\n".join(raw)))
-
-
-def result_lines(response: HttpResult) -> list[Line]:
-    assert (response.status, response.headers["content-type"]) == (200, "application/x-ndjson")
-    assert "server" not in response.headers
-    return [cast(Line, json.loads(line)) for line in response.body.splitlines()]
-
-
-def problem(line: Line) -> tuple[object, str]:
-    document = cast(Line, line["problem"])
-    assert document["status"] == line["status"]
-    return line["status"], str(document["type"]).removeprefix("/problems/")
 
 
 def test_results_are_in_request_order_with_keys(server: RunningServer) -> None:
@@ -232,10 +214,6 @@ def test_read_error_does_not_affect_other_lines(
 
 
 HEAD = b"POST /v1/batch HTTP/1.1\r\nHost: n\r\nTransfer-Encoding: chunked\r\n"
-
-
-def chunk(data: bytes) -> bytes:
-    return b"%x\r\n%b\r\n" % (len(data), data)
 
 
 def receive_until(raw: socket.socket, marker: bytes) -> bytes:

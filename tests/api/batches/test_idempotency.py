@@ -7,7 +7,7 @@ from uuid import uuid4
 import pytest
 
 from kvgossip.service import validation
-from tests.api.batches.test_handler import Line, problem, result_lines
+from tests.api.batches.lines import Line, problem, result_lines
 from tests.api.server import RunningServer
 
 

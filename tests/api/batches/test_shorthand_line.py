@@ -1,21 +1,11 @@
 """The output of reads and listings can be resubmitted as batch lines."""
 
-import json
 from typing import Any, cast
 
 import pytest
 
-from tests.api.server import HttpResult, RunningServer
-
-
-def lines(response: HttpResult) -> list[dict[str, Any]]:
-    return [cast(dict[str, Any], json.loads(line)) for line in response.body.splitlines()]
-
-
-def send(server: RunningServer, *documents: object) -> list[dict[str, Any]]:
-    return lines(
-        server.call("POST", "/v1/batch", b"\n".join(json.dumps(line).encode() for line in documents))
-    )
+from tests.api.batches.lines import result_lines, send
+from tests.api.server import RunningServer
 
 
 def stored_value(server: RunningServer, kind: str, name: str) -> tuple[bytes, str, str | None]:
@@ -38,7 +28,7 @@ def test_read_output_round_trips_through_batch(server: RunningServer, kind: str,
         case "page":
             read = cast(list[dict[str, Any]], server.get(listed).json()["items"])
         case _:
-            read = lines(server.call("GET", listed, headers={"Accept": "application/x-ndjson"}))
+            read = result_lines(server.call("GET", listed, headers={"Accept": "application/x-ndjson"}))
     for name in names:
         server.call("DELETE", f"/v1/{kind}/{name}")
     assert [line["status"] for line in send(server, *read)] == [201, 201]

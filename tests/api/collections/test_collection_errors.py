@@ -9,12 +9,8 @@ from kvgossip.api.collections.bulk import exceeds_element_limit
 from kvgossip.errors import CorruptRowError
 from kvgossip.replica import write_dispatch
 from kvgossip.replica.reads import range_delete
-from tests.api.collections.test_collections import members, post
+from tests.api.collections.requests import fill_disk, members, post
 from tests.api.server import RunningServer
-
-
-def fill_disk(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server.node.replica.group_commit._store, "full_reason", "no room")
 
 
 def test_full_disk_rejects_entire_request_that_stores_a_value(

@@ -5,20 +5,9 @@ import json
 import pytest
 
 from kvgossip.replica.watches.changes import RecentChanges
+from tests.api.collections.requests import delete, members, post
 from tests.api.server import RunningServer
 from tests.waiting import until
-
-
-def delete(server: RunningServer, target: str):
-    return server.call("DELETE", target)
-
-
-def post(server: RunningServer, target: str, body: bytes = b"", method: str = "POST", **headers: str):
-    return server.call(method, target, body, headers={n.replace("_", "-"): v for n, v in headers.items()})
-
-
-def members(server: RunningServer, name: str) -> list[str]:
-    return json.loads(server.get(f"/v1/set/{name}").body)["members"]
 
 
 def test_set_members_can_be_added_and_removed(server: RunningServer) -> None:

@@ -8,8 +8,7 @@ from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.errors import CorruptRowError
 from kvgossip.replica import write_dispatch
 from kvgossip.service.operations import REPLACED_BYTES_MAX
-from tests.api.collections.test_collection_errors import fill_disk
-from tests.api.collections.test_collections import post
+from tests.api.collections.requests import fill_disk, post
 from tests.api.server import RunningServer
 
 LARGE = [f"{number:02}" for number in range(REPLACED_BYTES_MAX // VALUE_BYTES_MAX + 4)]

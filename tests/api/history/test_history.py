@@ -13,6 +13,7 @@ from kvgossip.service.history import policies, revert, revert_plan
 from kvgossip.service.history.parsing import format_time, parse_time_ms
 from tests.api.admin.second_node import QUICK, joined
 from tests.api.fake_authenticator import request_as, trusting_node
+from tests.api.history.times import time_between_writes
 from tests.api.server import memory_node, serving
 from tests.resp.port import redis_port
 from tests.waiting import until
@@ -27,14 +28,6 @@ def prefix(server):
     for kind in ("kv", "mv"):
         assert server.put(f"/v1/history/{kind}?prefix={name}&keep=1h", b"").status == 200
     return name
-
-
-def time_between_writes(server):
-    """A time after all writes so far, and before all that follow."""
-    node = server.node
-    at_ms = node.replica.wall_clock.wall_ms(node.now())
-    until(lambda: node.replica.wall_clock.wall_ms(node.now()) > at_ms, "the clock moves")
-    return format_time(at_ms)
 
 
 def versions(server, target):

@@ -4,15 +4,8 @@ import json
 
 import pytest
 
+from tests.api.collections.requests import delete, post
 from tests.api.server import RunningServer
-
-
-def delete(server: RunningServer, target: str):
-    return server.call("DELETE", target)
-
-
-def post(server: RunningServer, target: str, body: bytes = b"", **headers: str):
-    return server.call("POST", target, body, headers={n.replace("_", "-"): v for n, v in headers.items()})
 
 
 def test_increment_returns_new_value(server: RunningServer) -> None:

@@ -7,7 +7,7 @@ import pytest
 from kvgossip.replica.writes.operations import Change
 from kvgossip.service.replica_wait import ReplicaWait
 from tests.api.server import RunningServer, memory_node, read_to_end, serving
-from tests.api.test_fast_path import BlockableDisk
+from tests.runtime.disk.hung_disk import BlockableDisk
 from tests.waiting import until
 
 

@@ -9,7 +9,8 @@ import pytest
 from kvgossip.errors import CorruptRowError
 from kvgossip.replica.reads import scan
 from kvgossip.service import ranges
-from tests.api.server import HttpResult, RunningServer
+from tests.api.batches.lines import result_lines
+from tests.api.server import RunningServer
 from tests.suites import cases
 
 KINDS = ["kv", "mv"]
@@ -18,11 +19,6 @@ LINES = {"Accept": "application/x-ndjson"}
 
 def items(server: RunningServer, target: str) -> list[dict[str, Any]]:
     return cast(list[dict[str, Any]], server.get(target).json()["items"])
-
-
-def lines(response: HttpResult) -> list[Any]:
-    assert (response.status, response.headers["content-type"]) == (200, "application/x-ndjson")
-    return [json.loads(line) for line in response.body.splitlines()]
 
 
 def count(server: RunningServer, kind: str, prefix: str) -> object:
@@ -81,7 +77,7 @@ def test_a_stream_has_all_items_of_all_pages(
     target = f"/v1/{kind}?prefix=stream/{options}"
     page = server.get(target).json()
     assert page["cursor"] is None
-    assert lines(server.call("GET", target, headers=LINES)) == page.get("items", page.get("keys"))
+    assert result_lines(server.call("GET", target, headers=LINES)) == page.get("items", page.get("keys"))
     assert server.call("HEAD", target, headers=LINES).headers["content-type"] == "application/x-ndjson"
 
 
@@ -89,11 +85,11 @@ def test_stream_resumes_from_page_cursor(server: RunningServer) -> None:
     fill(server, "kv", "goes-on/", 5)
     target = "/v1/kv?prefix=goes-on/&keys&cursor="
     page = server.get(f"{target}&limit=3").json()
-    assert lines(server.call("GET", f"{target}{page['cursor']}", headers=LINES)) == [
+    assert result_lines(server.call("GET", f"{target}{page['cursor']}", headers=LINES)) == [
         "goes-on/003",
         "goes-on/004",
     ]
-    assert len(lines(server.call("GET", target, headers=LINES))) == 5
+    assert len(result_lines(server.call("GET", target, headers=LINES))) == 5
 
 
 def test_aborted_stream_ends_with_problem_and_no_final_chunk(

@@ -12,8 +12,7 @@ import pytest
 from kvgossip.replica.health.lag.meter import LagMeter
 from kvgossip.security.auth.password_hash import credential_id
 from kvgossip.service import key_browser
-from tests.api.admin.test_account_warnings import set_members
-from tests.api.admin.test_lag import BEHIND, STALLED, UNKNOWN
+from tests.api.admin.reported_states import BEHIND, STALLED, UNKNOWN, set_members
 from tests.api.server import RunningServer, memory_node, serving, stopped_wall_clock
 from tests.clients.tab import Tab, open_tab
 from tests.faults.conftest import MakeCluster, need

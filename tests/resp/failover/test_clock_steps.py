@@ -12,9 +12,9 @@ from kvgossip.replica.membership.swim.member_rows import NO_REPLICA
 from kvgossip.runtime.health import assess
 from kvgossip.wire import codec
 from kvgossip.wire.messages import Claim, MemberNews
+from tests.resp.failover.discovery import ASK, named_by, wait_for_roles
 from tests.resp.port import cluster, encode
-from tests.resp.test_failover import ASK, named_by, wait_for_roles
-from tests.runtime.test_pauses import LONG_MS, pause
+from tests.runtime.waiting_writes import LONG_MS, pause
 from tests.suites import cases
 from tests.waiting import until
 

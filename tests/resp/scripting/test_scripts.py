@@ -12,7 +12,7 @@ from kvgossip.resp.scripting import cache, interpreter
 from kvgossip.service.keyspace import generic
 from tests.resp.port import cluster, encode, redis_port
 from tests.security.accounts import token, write_accounts
-from tests.service.test_incomplete_node import interrupted
+from tests.service.interrupted_node import interrupted
 from tests.suites import cases, slow
 from tests.waiting import DEADLINE_S, until
 

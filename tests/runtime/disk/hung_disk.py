@@ -1,10 +1,14 @@
-"""A disk whose commits hang until the test releases them."""
+"""Disks whose commits a test can block."""
 
 import threading
 from contextlib import contextmanager
 from math import inf
 
+import pytest
+
 from kvgossip.config import Tuning
+from kvgossip.store.interface import CommitBatch
+from kvgossip.store.memory import MemoryStore
 from tests.resp.port import encode
 from tests.waiting import DEADLINE_S, until
 
@@ -57,3 +61,18 @@ def stall(port, disk):
 def recover(port, disk):
     disk.release()
     until(lambda: disk.engine.is_idle and not port.node.replica.health_problems, "the node recovers")
+
+
+class BlockableDisk:
+    """Blocks store writes while ``unblocked`` is cleared."""
+
+    def __init__(self, patch: pytest.MonkeyPatch) -> None:
+        self.unblocked = threading.Event()
+        self.unblocked.set()
+        write = MemoryStore.write
+
+        def write_when_unblocked(store: MemoryStore, batch: CommitBatch) -> None:
+            assert self.unblocked.wait(DEADLINE_S)
+            write(store, batch)
+
+        patch.setattr(MemoryStore, "write", write_when_unblocked)

@@ -16,9 +16,6 @@ from kvgossip.errors import StoreError
 from kvgossip.model.crdt.value import Value
 from kvgossip.replica.interface.results import RejectReason
 from kvgossip.replica.membership.member_views import read_zone_map
-from kvgossip.resp import pipeline
-from kvgossip.resp.client_state import CommandMode, RedisCommand
-from kvgossip.resp.commands.table import COMMANDS
 from kvgossip.runtime.disk import disk_writer
 from kvgossip.runtime.disk.disk_writer import PAUSE_S, StoreWriter
 from kvgossip.runtime.event_loop import run
@@ -28,8 +25,8 @@ from kvgossip.store.interface import CommitBatch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.sqlite import commits, database
 from tests.client.conftest import connect, loop  # noqa: F401
+from tests.resp.gate import gate_per_test
 from tests.resp.port import cluster, encode, redis_port
-from tests.resp.test_slices import Gate
 from tests.runtime.disk.hung_disk import NO_TIMEOUT, hung_disk, recover, stall
 from tests.runtime.nodes import FAST_TUNING, LoopbackNode, alive_count, converged, kv, start_nodes
 from tests.store.rows import put
@@ -43,12 +40,7 @@ def port():
         yield port
 
 
-@pytest.fixture
-def gate(monkeypatch):
-    gate = Gate()
-    monkeypatch.setitem(COMMANDS, b"gate", RedisCommand("gate", gate, -1, CommandMode.READ, (1, -1, 1)))
-    monkeypatch.setattr(pipeline, "RUN_S", 0.001)
-    return gate
+gate = gate_per_test
 
 
 def test_http_rejects_writes_and_serves_reads_until_the_disk_returns(port):

@@ -17,7 +17,7 @@ from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.peering.network import PeerNames
 from kvgossip.runtime.telemetry.log import Log
 from tests.replica.membership.swim.tables import member
-from tests.runtime.telemetry.test_log import Terminal
+from tests.runtime.telemetry.terminal import Terminal
 from tests.waiting import until_async
 
 

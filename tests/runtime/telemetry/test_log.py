@@ -16,12 +16,8 @@ from kvgossip.model.member import MemberState
 from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.telemetry.log import _LEVELS, BURST, QUEUED_LINES_MAX, Level, Log, LogHandler, level_of
 from tests.docs.markdown import read, rows, section
+from tests.runtime.telemetry.terminal import Terminal
 from tests.waiting import DEADLINE_S, until
-
-
-class Terminal(io.StringIO):
-    def isatty(self) -> bool:
-        return True
 
 
 class BlockedStream(io.StringIO):

@@ -1,0 +1,12 @@
+"""Runs the command line against a loopback node."""
+
+import pytest
+
+from kvgossip.cli.main import main
+from tests.api.server import RunningServer
+
+Captured = pytest.CaptureFixture[str]
+
+
+def run(server: RunningServer, *argv: object) -> int:
+    return main([*map(str, argv), "--url", f"http://127.0.0.1:{server.port}"])

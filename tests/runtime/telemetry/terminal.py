@@ -1,0 +1,8 @@
+"""A captured stream that claims to be a terminal."""
+
+import io
+
+
+class Terminal(io.StringIO):
+    def isatty(self) -> bool:
+        return True
