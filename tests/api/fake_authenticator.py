@@ -6,7 +6,6 @@ The permissions are percent-encoded. This lets tests generate accounts without a
 
 import asyncio
 from collections.abc import Callable
-from typing import TextIO
 from urllib.parse import quote, unquote
 
 from kvgossip.model.permissions import InvalidPermissionError, Permission, Permissions
@@ -18,24 +17,9 @@ from tests.api.server import HttpResult, RunningServer, memory_node
 SCHEME = "Bearer"
 
 
-def trusting_node(
-    *,
-    allow_faults: bool = False,
-    allow_origin: tuple[str, ...] = (),
-    allow_host: tuple[str, ...] = (),
-    open_metrics: bool = False,
-    log_to: TextIO | None = None,
-    **settings,
-) -> Node:
-    node = memory_node(
-        allow_faults=allow_faults,
-        allow_origin=allow_origin,
-        allow_host=allow_host,
-        open_metrics=open_metrics,
-        open_peers=True,  # a node with accounts and no secret would refuse its peers
-        log_to=log_to,
-        **settings,
-    )
+def trusting_node(**settings) -> Node:
+    # A node with accounts and no secret would refuse its peers.
+    node = memory_node(open_peers=True, **settings)
     node.guard = TrustingAuthenticator()
     return node
 

@@ -2,13 +2,9 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from io import StringIO
 from pathlib import Path
 
-from kvgossip.runtime.node import Node
-from kvgossip.runtime.settings import Settings
-from kvgossip.runtime.telemetry.log import Log
-from tests.api.server import RunningServer, serving
+from tests.api.server import RunningServer, memory_node, serving
 from tests.security.accounts import token, write_accounts
 from tests.waiting import until
 
@@ -19,15 +15,7 @@ ADMIN = "a" * 40
 @contextmanager
 def replicating_server(directory: Path) -> Iterator[RunningServer]:
     (directory / "secret").write_text("s" * 32)
-    settings = Settings(
-        node="n1",
-        listen="127.0.0.1:0",
-        peer_listen="127.0.0.1:0",
-        secret_file=directory / "secret",
-        accounts=write_accounts(
-            directory / "accounts", admin=[token(ADMIN), "write", "operate", "replicate"]
-        ),
-    )
-    with serving(Node(settings, log=Log(node="n1", cluster="kvgossip", stream=StringIO()))) as server:
+    accounts = write_accounts(directory / "accounts", admin=[token(ADMIN), "write", "operate", "replicate"])
+    with serving(memory_node(secret_file=directory / "secret", accounts=accounts)) as server:
         until(lambda: server.node.accounts.ledger, "the node has opted in", pause_s=0.005)
         yield server

@@ -16,6 +16,7 @@ from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.data import rollback
 from tests.api.fake_authenticator import request_as, trusting_node
 from tests.api.server import RunningServer, memory_node, serving
+from tests.runtime.nodes import peer_of
 from tests.suites import cases
 from tests.waiting import until
 
@@ -106,7 +107,7 @@ def test_a_forget_is_logged_with_the_members() -> None:
         return [member["state"] for member in members]
 
     with capture_log("operator-acted") as (server, lines):
-        seed = server.node.replica.members(server.node.now())[0].member.peer
+        seed = peer_of(server.node)
         with serving(memory_node("gone", seeds=(seed,))):
             until(lambda: states() == ["alive", "alive"])
         until(lambda: "left" in states())

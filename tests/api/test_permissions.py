@@ -16,6 +16,7 @@ from tests.api.fake_authenticator import TrustingAuthenticator, request_as, trus
 from tests.api.permission_table import APPLICATIONS, OPERATORS, endpoint_rows
 from tests.api.server import TRANSPORT_HEADERS, HttpResult, RunningServer, memory_node, resolved, serving
 from tests.docs.markdown import read, rows, section
+from tests.runtime.nodes import peer_of
 from tests.suites import cases
 
 EVERYTHING = "write,operate"
@@ -48,7 +49,7 @@ def server(request_path_mode: None) -> Iterator[RunningServer]:
 
 def request_of(server: RunningServer, method: str, path: str) -> tuple[str, bytes | None]:
     """A target and a body that change something, if the request is allowed."""
-    own_address = server.node.replica.members(server.node.now())[0].member.peer
+    own_address = peer_of(server.node)
     name = {"{key}": "held", "{account}": "held", "{dot}": f"{1:016x}-1"}.get(
         path.rpartition("/")[2], own_address
     )

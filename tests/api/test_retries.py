@@ -139,8 +139,7 @@ def test_amounts_in_map_fields_sum_exactly_with_retries_on_any_node(cluster) -> 
 
 def test_retry_on_partitioned_node_counts_twice(cluster) -> None:
     first, other, _ = cluster.nodes
-    others = [node.peer for node in cluster.nodes if node is not first]
-    request(first, "POST", "/v1/faults", json.dumps({"drop_to": others, "drop_from": others}).encode())
+    isolate(cluster, first)
     for node in (first, other):
         assert request(node, "POST", "/v1/kv/sold?add=1", **{"Idempotency-Key": "order-7"}) == (200, 1)
     request(first, "POST", "/v1/faults", b"{}")

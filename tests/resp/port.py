@@ -1,6 +1,5 @@
 """A node with a Redis port in its own thread, and a minimal client that preserves the reply types."""
 
-import asyncio
 import json
 import socket
 from contextlib import ExitStack, contextmanager
@@ -11,14 +10,12 @@ import uvloop
 
 from kvgossip.resp.server import start_redis
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.node import Node
-from kvgossip.runtime.settings import Settings
-from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport.websocket import bind
-from tests.api.server import RunningServer, serving
+from tests.api.server import LoopbackCluster, RunningServer, memory_node, run_on, serving
 from tests.waiting import DEADLINE_S, until
 
-"""It covers a whole ``sendall``, which takes seconds for a large pipeline under backpressure."""
+TOKEN = "t" * 40
+"""The token of the account ``app`` in the fixture ``accounts``."""
 
 
 class Error(str):
@@ -97,16 +94,16 @@ class Port:
         return client
 
     def run(self, work):
-        return asyncio.run_coroutine_threadsafe(work, self.http.loop).result(DEADLINE_S)
+        return run_on(self.http.loop, work)
+
+    def in_loop(self, step):
+        return self.http.in_loop(step)
 
 
 @contextmanager
 def redis_port(name="n1", *, make_loop=uvloop.new_event_loop, **settings):
     log = StringIO()
-    node = Node(
-        Settings(node=name, listen="127.0.0.1:0", peer_listen="127.0.0.1:0", **settings),
-        log=Log(node=name, cluster="kvgossip", stream=log),
-    )
+    node = memory_node(name, log_to=log, **settings)
     with serving(node, make_loop) as server:
         listening = bind(Endpoint("127.0.0.1", 0))
         port = Port(server, listening.getsockname()[1], None, log, ExitStack())
@@ -122,24 +119,12 @@ def redis_port(name="n1", *, make_loop=uvloop.new_event_loop, **settings):
 
 @contextmanager
 def cluster(count, data_dirs=(), zones=(), **settings):
-    with ExitStack() as stack:
-        ports = []
+    with LoopbackCluster(redis_port, allow_faults=True, **settings) as nodes:
         for index in range(count):
-            seeds = (str(ports[0].node.peer_bound),) if ports else ()
-            data_dir = data_dirs[index] if index < len(data_dirs) else None
-            settings |= {"zone": zones[index]} if zones else {}
-            port = redis_port(f"n{index}", seeds=seeds, allow_faults=True, data_dir=data_dir, **settings)
-            ports.append(stack.enter_context(port))
-
-        async def members_of(node):
-            return node.replica.members(node.now())
-
-        def have_joined():
-            states = [member.state for port in ports for member in port.run(members_of(port.node))]
-            return states == ["alive"] * count**2 and all(port.node.is_ready for port in ports)
-
-        until(have_joined, "they have met")
-        yield ports
+            own = {"zone": zones[index]} if zones else {}
+            nodes.join(f"n{index}", data_dir=data_dirs[index] if index < len(data_dirs) else None, **own)
+        nodes.wait_until_alive()
+        yield list(nodes.servers.values())
 
 
 def partition(isolated, others):
@@ -149,8 +134,5 @@ def partition(isolated, others):
 
 
 def heal(ports):
-    ports[0].http.call("DELETE", "/v1/faults")
+    ports[0].http.heal()
     until(lambda: len({port.http.get("/v1/status").json()["root"] for port in ports}) == 1, "converged")
-
-
-TOKEN = "t" * 40

@@ -1,7 +1,6 @@
 """Sentinel in a cluster: whom the nodes name, at which address, and how they move their clients."""
 
 import errno
-import json
 from contextlib import contextmanager
 from dataclasses import replace
 
@@ -21,7 +20,7 @@ from kvgossip.resp.failover.discoveries import find_address
 from kvgossip.runtime.transport.connector import connect_failure_reason
 from kvgossip.wire import codec, messages
 from tests.resp.failover.discovery import ASK, connect_from, named_by, wait_for_roles
-from tests.resp.port import cluster, encode, redis_port
+from tests.resp.port import cluster, encode, partition, redis_port
 from tests.waiting import until
 
 
@@ -104,13 +103,7 @@ def test_a_master_that_was_cut_off_sends_its_clients_to_its_successor():
         old = next(port for port in ports if port.port == named_by(ports[0]))
         others = [port for port in ports if port is not old]
         listener, pooled = listen(old), old.connect()
-        names = [port.node.settings.node for port in others]
-        assert (
-            old.http.call(
-                "POST", "/v1/faults", json.dumps({"drop_to": names, "drop_from": names}).encode()
-            ).status
-            == 200
-        )
+        partition(old, others)
         until(
             lambda: any(
                 port.node.replica.peers.membership.table.local_member.redis.role is RedisRole.MASTER

@@ -5,6 +5,7 @@ import json
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
+from typing import Any
 
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.entry import Entry
@@ -22,50 +23,20 @@ FAST_TUNING = Tuning(
 )
 
 
-class LoopbackNode(Node):
-    """A node on ephemeral ports, whose log is captured in ``lines``."""
+def loopback_settings(name: str, **settings: Any) -> Settings:
+    """Return the settings of a node on ephemeral loopback ports."""
+    return Settings(node=name, **{"listen": "127.0.0.1:0", "peer_listen": "127.0.0.1:0"} | settings)
 
-    def __init__(
-        self,
-        name: str,
-        *,
-        seeds: tuple[str, ...] = (),
-        data_dir: Path | None = None,
-        trace: Path | None = None,
-        peer_listen: str = "127.0.0.1:0",
-        cluster: str = "test",
-        tuning: Tuning = FAST_TUNING,
-        tag: tuple[str, ...] = (),
-        secret_file: Path | None = None,
-        listen: str = "127.0.0.1:0",
-        tls_cert: Path | None = None,
-        peer_tls_cert: Path | None = None,
-        wait_for_seeds: float | None = None,
-        zone: str = "",
-        peer_compression: str = "auto",
-    ) -> None:
-        settings = Settings(
-            node=name,
-            cluster=cluster,
-            listen=listen,
-            peer_listen=peer_listen,
-            seeds=seeds,
-            data_dir=data_dir,
-            trace=trace,
-            allow_faults=True,
-            tuning=tuning,
-            tag=tag,
-            secret_file=secret_file,
-            tls_cert=tls_cert,
-            peer_tls_cert=peer_tls_cert,
-            wait_for_seeds=wait_for_seeds,
-            zone=zone,
-            peer_compression=peer_compression,
-        )
+
+class LoopbackNode(Node):
+    """A node with short timers and fault injection, whose log is captured in ``lines``."""
+
+    def __init__(self, name: str, *, cluster: str = "test", **settings: Any) -> None:
+        settings = {"allow_faults": True, "tuning": FAST_TUNING} | settings
         self.name = name
         self.lines = io.StringIO()
         self.log = Log(node=name, cluster=cluster, stream=self.lines)
-        super().__init__(settings, log=self.log)
+        super().__init__(loopback_settings(name, cluster=cluster, **settings), log=self.log)
 
     def __repr__(self) -> str:
         if not self.is_ready:
@@ -74,7 +45,7 @@ class LoopbackNode(Node):
 
     @property
     def peer(self) -> Address:
-        return self.replica.members(self.now())[0].member.peer
+        return peer_of(self)
 
     @property
     def root(self) -> str:
@@ -145,5 +116,9 @@ def converged(*nodes: LoopbackNode) -> Convergence:
     return Convergence(len(roots) == 1, roots.explain)
 
 
-def alive_count(node: LoopbackNode) -> int:
+def states(node: Node) -> dict[str, str]:
+    return {status.member.name: status.state for status in node.replica.members(node.now())}
+
+
+def alive_count(node: Node) -> int:
     return sum(member.state == "alive" for member in node.replica.members(node.now()))

@@ -27,11 +27,10 @@ from kvgossip.resp.server import start_redis
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.health import assess
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry import resource_usage
 from kvgossip.runtime.telemetry.log import Log, LogHandler
 from kvgossip.store.sqlite.store import SqliteStore
-from tests.runtime.nodes import FAST_TUNING, kv
+from tests.runtime.nodes import FAST_TUNING, kv, loopback_settings
 from tests.security.certificates import write_certificate
 from tests.suites import cases
 from tests.waiting import DEADLINE_S, until, until_async
@@ -77,8 +76,9 @@ class Trial:
 
     async def start(self, **settings: Any) -> Node:
         tuning = replace(FAST_TUNING, vitals_interval_ms=100, seed_interval_ms=100)
-        defaults = {"listen": "127.0.0.1:0", "peer_listen": "127.0.0.1:0", "data_dir": None, "tuning": tuning}
-        self.node = Node(Settings(node="n1", cluster="test", **defaults | settings), log=self.log)
+        self.node = Node(
+            loopback_settings("n1", cluster="test", **{"tuning": tuning} | settings), log=self.log
+        )
         await self.node.start()
         self.stack.push_async_callback(self.node.stop)
         return self.node

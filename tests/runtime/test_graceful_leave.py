@@ -6,12 +6,8 @@ from contextlib import AsyncExitStack
 import pytest
 
 from kvgossip.runtime.event_loop import run
-from tests.runtime.nodes import LoopbackNode, converged, start_cluster
+from tests.runtime.nodes import converged, start_cluster, states
 from tests.waiting import until_async
-
-
-def states(node: LoopbackNode) -> dict[str, str]:
-    return {status.member.name: status.state for status in node.replica.members(node.now())}
 
 
 @pytest.mark.slow

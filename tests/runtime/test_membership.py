@@ -13,7 +13,7 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.settings import SettingsError
 from kvgossip.runtime.streams.member_feed import MemberEventKind
 from kvgossip.runtime.telemetry import resource_usage
-from tests.runtime.nodes import LoopbackNode, pair_on_disk, start_nodes
+from tests.runtime.nodes import LoopbackNode, pair_on_disk, start_nodes, states
 from tests.waiting import until_async
 
 HOUR_MS = 3_600_000
@@ -23,10 +23,6 @@ NO_PERIODIC_ROUNDS = Tuning(
     exchange_interval_ms=HOUR_MS,
     seed_interval_ms=HOUR_MS,
 )
-
-
-def states(node: LoopbackNode) -> dict[str, str]:
-    return {status.member.name: status.state for status in node.replica.members(node.now())}
 
 
 def health_problems_of_n2(node: LoopbackNode) -> tuple[str, ...]:

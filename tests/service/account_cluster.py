@@ -2,32 +2,30 @@
 
 import json
 import socket
-from contextlib import ExitStack
-from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from unittest.mock import patch
 
 from kvgossip.cli.data.restore_into import restore_into
 from kvgossip.model.member import AccountMode
-from kvgossip.runtime.settings import Settings
-from tests.api.server import HttpResult
+from tests.api.server import HttpResult, LoopbackCluster
 from tests.resp.port import Client, Port, redis_port
-from tests.runtime.nodes import FAST_TUNING
+from tests.runtime import nodes
 from tests.security.accounts import token, write_accounts
 from tests.waiting import DEADLINE_S, until
 
 ACCOUNTS = {"admin": [token("admin"), "write", "operate"], "app": [token("app"), "write app/"]}
 
 
-class AccountCluster(ExitStack):
+class AccountCluster(LoopbackCluster):
     """Each account of ``ACCOUNTS`` has its name as its token. Leaving the context stops all nodes."""
 
     def __init__(self, directory: Path) -> None:
-        super().__init__()
-        self.directory = directory
-        self._running: dict[str, ExitStack] = {}
-        (directory / "secret").write_text("x" * 32)
+        secret_file = directory / "secret"
+        super().__init__(
+            redis_port, directory, secret_file=secret_file, allow_faults=True, tuning=nodes.FAST_TUNING
+        )
+        secret_file.write_text("x" * 32)
 
     def __exit__(self, *details) -> bool:
         # A node that cannot hand over its writes would wait for seconds, and no test looks at it any more.
@@ -39,23 +37,6 @@ class AccountCluster(ExitStack):
         path.write_text(path.read_text() + "replicate\n" * replicates)
         return path
 
-    def start(self, name: str, *seeds: Port, is_on_disk: bool = False, **settings: object) -> Port:
-        settings = {
-            "seeds": tuple(str(seed.node.peer_bound) for seed in seeds),
-            "data_dir": self.directory / name if is_on_disk else None,
-            "secret_file": self.directory / "secret",
-            "allow_faults": True,
-            "tuning": FAST_TUNING,
-            **settings,
-        }
-        self._running[name] = self.enter_context(ExitStack())
-        make_settings = partial(_settings_with, settings)
-        with patch("tests.resp.port.Settings", make_settings):
-            return self._running[name].enter_context(redis_port(name))
-
-    def stop(self, port: Port) -> None:
-        self._running.pop(port.node.settings.node).close()
-
     def replicating(self, count: int) -> list[Port]:
         """Start a node whose file opts in, and further nodes without a file."""
         ports = [self.start("n0", accounts=self.file("n0", replicates=True))]
@@ -63,10 +44,6 @@ class AccountCluster(ExitStack):
         ports += [self.start(f"n{index}", ports[0]) for index in range(1, count)]
         wait_replicating(*ports)
         return ports
-
-
-def _settings_with(overrides: dict[str, object], **defaults: object) -> Settings:
-    return Settings(**{**defaults, **overrides})
 
 
 def wait_replicating(*ports: Port) -> None:
@@ -77,16 +54,8 @@ def wait_replicating(*ports: Port) -> None:
     until(lambda: all(map(is_done, ports)), "all nodes accept the replicated accounts")
 
 
-def on_loop(port: Port, function):
-    async def run():
-        return function()
-
-    return port.run(run())
-
-
 def states(port: Port) -> dict[str, str]:
-    members = on_loop(port, lambda: port.node.replica.members(port.node.now()))
-    return {status.member.name: status.state for status in members}
+    return port.in_loop(lambda: nodes.states(port.node))
 
 
 def call(port: Port, method: str, target: str, body: object = None, *, secret: str = "admin") -> HttpResult:

@@ -23,7 +23,6 @@ from tests.service.account_cluster import (
     AccountCluster,
     call,
     login_statuses,
-    on_loop,
     restore,
     states,
     status_of,
@@ -61,12 +60,12 @@ def marked_file_with_rescue(cluster: AccountCluster, name: str) -> Path:
 
 
 def join(port: Port, target: Port) -> None:
-    on_loop(port, lambda: port.node.join(target.node.peer_bound.address))
+    port.in_loop(lambda: port.node.join(target.node.peer_bound.address))
 
 
 def declare_complete(port: Port) -> None:
     """Tell a restored node that its old members are lost, without needing an account for that."""
-    on_loop(port, lambda: asyncio.ensure_future(port.node.declare_complete()))
+    port.in_loop(lambda: asyncio.ensure_future(port.node.declare_complete()))
     until(lambda: port.node.is_ready, "the restored node serves")
 
 
@@ -111,7 +110,7 @@ def test_a_merge_with_an_unconfirmed_backup_keeps_the_two_sides_accounts_apart(
 def receive_foreign_grant(port: Port) -> None:
     change = AccountChange("foreign", 1, {token("foreign"): 1}, 1)
     body = port.node.accounts.rows.body_for(change, "admin", b"another cluster")
-    on_loop(port, lambda: port.node.ledger_sync.hold([body]))
+    port.in_loop(lambda: port.node.ledger_sync.hold([body]))
 
 
 @pytest.mark.parametrize("remedy", ["heal", "confirm"])
@@ -192,7 +191,7 @@ def test_a_restored_node_does_not_suspend_a_cluster_that_has_yet_to_opt_in(clust
 def test_a_wiped_node_refuses_its_old_file_while_it_waits_for_seeds(cluster: AccountCluster) -> None:
     first = start_alone(cluster, "n0", "edited")
     (address,) = free_addresses(1)
-    on_loop(first, lambda: first.node.faults.replace(to=[address], from_=[address]))
+    first.in_loop(lambda: first.node.faults.replace(to=[address], from_=[address]))
     file = cluster.file("n1", replicates=True)
     wiped = cluster.start("n1", first, accounts=file, peer_listen=address, wait_for_seeds=3_600)
     assert login_statuses("app", wiped) == [503]

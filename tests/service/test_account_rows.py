@@ -28,7 +28,6 @@ from tests.service.account_cluster import (
     AccountCluster,
     call,
     login_statuses,
-    on_loop,
     open_request,
     redis_as,
     wait_replicating,
@@ -58,8 +57,8 @@ def port(cluster: AccountCluster) -> Port:
 def rows_of(port: Port) -> dict[bytes, bytes]:
     end = Key(ROW_PREFIX + b"\xff")
     return dict(
-        on_loop(
-            port, lambda: port.node.replica.rows.scan_bytes(ROW_PREFIX, end, rows_max=99, bytes_max=1 << 20)
+        port.in_loop(
+            lambda: port.node.replica.rows.scan_bytes(ROW_PREFIX, end, rows_max=99, bytes_max=1 << 20)
         )
     )
 
@@ -178,7 +177,7 @@ def test_an_undecodable_row_suspends_the_node_and_hides_no_revocation(cluster: A
             port = cluster.start("n0", accounts=file, is_on_disk=True)
         assert port.node.accounts.problem == DAMAGED_REASON
         assert login_statuses("admin", port) + login_statuses("app", port) == [503, 503]
-        on_loop(port, port.node.accounts.confirm)
+        port.in_loop(port.node.accounts.confirm)
         assert [login_statuses(name, port)[0] for name in ("admin", "app", "odd")] == [200, 401, 401]
 
 

@@ -19,7 +19,7 @@ from kvgossip.replica.interface.effects import Now
 from kvgossip.replica.writes.operations import Increment, Touch, Write
 from tests.api.fake_authenticator import TrustingAuthenticator
 from tests.api.fast_path_fuzzing import DATE, FakeTransport
-from tests.api.server import memory_node, serving
+from tests.api.server import memory_node, serving, serving_cluster
 from tests.suites import cases
 from tests.waiting import DEADLINE_S, until, until_async
 
@@ -163,14 +163,7 @@ def warm(server, target, **headers):
 
 def test_a_read_right_after_any_change_returns_that_change():
     tuning = Tuning(expired_kept_ms=1_000, frontier_interval_ms=100, clock_drift_ms_max=200)
-    with (
-        serving(memory_node("a", allow_faults=True, tuning=tuning)) as node_a,
-        serving(memory_node("b", seeds=(str(node_a.node.peer_bound),), tuning=tuning)) as other,
-    ):
-        until(
-            lambda: len(node_a.node.replica.members(node_a.node.now())) == 2 and other.node.is_ready,
-            "they have met",
-        )
+    with serving_cluster("ab", tuning=tuning) as (node_a, other):
         path = "/v1/kv/k"
         changes = [
             ("PUT", path, b"x", (200, b"x", False)),

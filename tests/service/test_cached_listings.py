@@ -20,6 +20,7 @@ from kvgossip.runtime.read_cache import LISTING_BYTES_MAX, CachedResponse, Prefi
 from kvgossip.service import ranges, read_recorder
 from tests.api.fake_authenticator import TrustingAuthenticator
 from tests.api.server import memory_node
+from tests.runtime.nodes import peer_of
 from tests.service.cached_reads import (
     CONNECTIONS,
     HOUR_MS,
@@ -70,7 +71,7 @@ async def compare(seed):
     rng, guard = Random(seed), TrustingAuthenticator()
     async with front_ends(guard) as ends:
         node, requests = ends.node, draw_requests(rng)
-        seeds = (node.replica.members(node.now())[0].member.peer,)
+        seeds = (peer_of(node),)
         peer = memory_node("n2", seeds=seeds, tuning=Tuning(frontier_interval_ms=HOUR_MS))
         await peer.start()
         try:

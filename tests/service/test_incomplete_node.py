@@ -19,16 +19,13 @@ from kvgossip.service.keyspace import staging
 from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.remote.client import Client as CommandClient
 from kvgossip.tools.watch.event_stream import follow
+from tests.api.server import url_of
 from tests.resp.port import Error, redis_port
 from tests.service.interrupted_node import interrupted
 from tests.waiting import DEADLINE_S, until
 
 REMEDY = "kvgossip declare-complete"
 LINES = {"Accept": "application/x-ndjson"}
-
-
-def url_of(port):
-    return f"http://127.0.0.1:{port.http.port}"
 
 
 @pytest.fixture(scope="module")
@@ -90,7 +87,7 @@ def test_http_requests_that_depend_on_absence_fail(port, method, path, body, hea
 
 
 def test_http_serves_values_and_unconditional_writes(port):
-    with Client(url_of(port)) as kv:
+    with Client(url_of(port.http)) as kv:
         written = kv.set("http", "a")
         kv.set("http", "b", if_match=written)
         assert (kv.touch("http", 600), kv.get("http"), kv.counter("visits").add(2)) == (True, "b", 2)
@@ -244,7 +241,7 @@ def test_an_embedded_node_follows_the_rule(incomplete):
 
 
 def test_becoming_incomplete_ends_watches_and_drops_cached_misses(incomplete):
-    with redis_port() as port, urlopen(f"{url_of(port)}/v1/kv?watch", timeout=DEADLINE_S) as stream:
+    with redis_port() as port, urlopen(f"{url_of(port.http)}/v1/kv?watch", timeout=DEADLINE_S) as stream:
         assert json.loads(stream.readline())["event"] == "present"
         until(lambda: port.http.get("/v1/kv/x") and port.node.read_cache.hit_count, "the miss is cached")
         incomplete.append(port.node.replica)
@@ -260,7 +257,7 @@ def test_clients_fail_over_to_a_complete_node(port, tmp_path):
             return values["x"]
 
     with redis_port("n2") as complete:
-        urls = f"{url_of(port)},{url_of(complete)}"
+        urls = f"{url_of(port.http)},{url_of(complete.http)}"
         complete.http.put("/v1/kv/x", b"1", Content_Type="application/json")
         assert main(["export", "--to", str(tmp_path / "keys"), "--url", urls]) == ExitCode.OK
         assert json.loads((tmp_path / "keys").read_text())["key"] == "x"
@@ -279,12 +276,12 @@ def test_clients_fail_over_to_a_complete_node(port, tmp_path):
     "command", ["get x", "get --prefix k", "list", "history k", "delete --prefix k/ --yes"]
 )
 def test_commands_name_the_remedy(port, command, capsys):
-    assert main([*command.split(), "--url", url_of(port)]) == ExitCode.UNHEALTHY
+    assert main([*command.split(), "--url", url_of(port.http)]) == ExitCode.UNHEALTHY
     assert REMEDY in capsys.readouterr().err
 
 
 def test_status_says_what_fails_and_names_the_remedy(port, capsys):
-    assert main(["status", "--url", url_of(port)]) == ExitCode.UNHEALTHY
+    assert main(["status", "--url", url_of(port.http)]) == ExitCode.UNHEALTHY
     output = capsys.readouterr().out
     assert "reads of other keys fail" in output
     assert REMEDY in output
@@ -293,7 +290,7 @@ def test_status_says_what_fails_and_names_the_remedy(port, capsys):
 def test_check_fails_although_the_roots_match(port, capsys, monkeypatch):
     monkeypatch.setattr(type(port.node), "has_joined", True)  # as after forgetting the source
     assert port.http.get("/v1/cluster/check").json()["converged"] is False
-    assert main(["check", "--url", url_of(port)]) == ExitCode.UNHEALTHY
+    assert main(["check", "--url", url_of(port.http)]) == ExitCode.UNHEALTHY
     output = capsys.readouterr()
     assert "not converged: the data is incomplete on 1 node" in output.out
     assert REMEDY in output.err
@@ -301,7 +298,7 @@ def test_check_fails_although_the_roots_match(port, capsys, monkeypatch):
 
 def test_saving_needs_allow_partial_and_comparing_fails(port, tmp_path):
     def run(*words):
-        return main([*map(str, words), "--url", url_of(port)])
+        return main([*map(str, words), "--url", url_of(port.http)])
 
     backup, export = tmp_path / "backup", tmp_path / "export"
     for command in (("backup", backup), ("export", "--to", export)):
@@ -315,13 +312,13 @@ def test_saving_needs_allow_partial_and_comparing_fails(port, tmp_path):
 @pytest.mark.slow
 def test_a_watch_command_waits_until_the_copy_is_declared_complete(tmp_path):
     with redirect_stderr(StringIO()) as stderr, interrupted(tmp_path) as port, ThreadPoolExecutor(1) as pool:
-        events = follow(CommandClient(url_of(port)), "/v1/kv?watch")
+        events = follow(CommandClient(url_of(port.http)), "/v1/kv?watch")
         first = pool.submit(next, events)
         try:
             until(lambda: REMEDY in stderr.getvalue(), "the watch reports the cause")
             assert not first.done()
         finally:
-            assert main(["declare-complete", "--url", url_of(port)]) == ExitCode.OK
+            assert main(["declare-complete", "--url", url_of(port.http)]) == ExitCode.OK
         assert first.result(DEADLINE_S)["key"] == "k"
         events.close()
         assert port.http.call("POST", "/v1/cluster/declare-complete").json()["was_incomplete"] is False

@@ -18,7 +18,6 @@ from tests.service.account_cluster import (
     AccountCluster,
     call,
     login_statuses,
-    on_loop,
     open_request,
     redis_as,
     restore,
@@ -67,7 +66,7 @@ def test_an_open_node_closes_for_good_when_its_cluster_opts_in(cluster: AccountC
 
 def test_the_handshake_alone_closes_a_new_node(cluster: AccountCluster) -> None:
     first = cluster.start("n0", accounts=cluster.file("n0"))
-    on_loop(first, first.node.accounts.confirm)  # as after a crash before the first row
+    first.in_loop(first.node.accounts.confirm)  # as after a crash before the first row
     second = cluster.start("n1", first, is_on_disk=True)
     until(lambda: len(states(second)) == 2, "the nodes have met")
     assert second.http.get("/v1/kv/a").status == 401
@@ -109,7 +108,7 @@ def test_a_node_that_opted_in_again_from_its_old_file_is_no_survivor(cluster: Ac
     cluster.stop(first)
     (first,) = cluster.replicating(1)
     restored = cluster.start("n1", is_on_disk=True)
-    on_loop(first, lambda: first.node.join(restored.node.peer_bound.address))
+    first.in_loop(lambda: first.node.join(restored.node.peer_bound.address))
     until(lambda: "leaked" in first.node.accounts.ledger, "the empty node has the rows of the backup")
     assert [port.node.accounts.mode for port in (first, restored)] == [AccountMode.SUSPENDED] * 2
     assert login_statuses(secret, first, restored) == [503, 503]
@@ -168,7 +167,7 @@ def test_the_digest_of_many_accounts_is_published(
         member = port.node.replica.members(port.node.now())[0].member
         return member.accounts_digest == port.node.guard.accounts.digest
 
-    until(lambda: on_loop(port, is_published), "the member record has the digest")
+    until(lambda: port.in_loop(is_published), "the member record has the digest")
 
 
 @cases("has_survivor", [True, False], quick=1)
@@ -180,7 +179,7 @@ def test_a_restored_node_waits_for_a_survivor_or_an_operator(
     call(first, "DELETE", "/v1/accounts/app")
     (address,) = free_addresses(1)
     if has_survivor:
-        on_loop(first, lambda: first.node.faults.replace(to=[address], from_=[address]))
+        first.in_loop(lambda: first.node.faults.replace(to=[address], from_=[address]))
     else:
         cluster.stop(first)
     file = cluster.file("n1", replicates=True, rescue=RESCUE)

@@ -12,7 +12,7 @@ from kvgossip.runtime import startup
 from kvgossip.runtime.accounts.ledger_rows import other_members
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.transport.wan.tuning import SlowPathDetector
-from tests.service.account_cluster import AccountCluster, call, login_statuses, on_loop, wait_replicating
+from tests.service.account_cluster import AccountCluster, call, login_statuses, wait_replicating
 from tests.waiting import until
 
 
@@ -45,9 +45,9 @@ def test_a_revoked_account_is_never_accepted(tmp_path: Path, monkeypatch: pytest
             assert call(port, "GET", "/v1/kv/key").body == b"value"
             assert port.http.call("GET", "/v1/kv/key").status == 401
             assert call(port, "PUT", "/v1/kv/other", b"value").status < 300
-            counters = on_loop(port, port.node.counters)
+            counters = port.in_loop(port.node.counters)
             assert (counters["snapshots_ingested"], counters["internal_errors"]) == (1, 0)
-        local = on_loop(bare, lambda: bare.node.replica.members(bare.node.now()))[0].member
+        local = bare.in_loop(lambda: bare.node.replica.members(bare.node.now()))[0].member
         assert (local.generation, local.tags) == (2, (("rack", "1"),))
         assert local.redis is not None
 
@@ -68,7 +68,7 @@ def test_a_joining_node_confirms_a_revocation_before_its_copy_ends(
             stalled.setattr(AntiEntropy, "receive", lambda *args: None)
             joining = pool.submit(cluster.start, "new", source, is_on_disk=True)
             until(lambda: blocks, "the snapshot has begun")
-            until(lambda: on_loop(source, lambda: other_members(source.node.replica)), "the node is a member")
+            until(lambda: source.in_loop(lambda: other_members(source.node.replica)), "the node is a member")
             response = call(source, "DELETE", "/v1/accounts/app?max-wait=20")
         assert response.status == 200, response.body
         wait_replicating(source, joining.result())
@@ -87,4 +87,4 @@ def test_a_link_that_the_transport_finds_slow_gets_no_snapshot(
         until(lambda: source.node.accounts.ledger, "the first node has opted in")
         new = cluster.start("new", source, is_on_disk=True)
         wait_replicating(source, new)
-        assert not on_loop(new, new.node.counters).get("snapshots_ingested")
+        assert not new.in_loop(new.node.counters).get("snapshots_ingested")

@@ -1,14 +1,13 @@
 """Three in-memory nodes on loopback, which a test can partition."""
 
-import json
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
 import pytest
 
-from tests.api.server import RunningServer, memory_node, serving
-from tests.waiting import until
+from tests.api.server import RunningServer, serving_cluster
+from tests.runtime.nodes import peer_of
 
 MAJORITY = "copies=majority&max-wait=30"
 
@@ -21,11 +20,11 @@ class ThreeNodes:
 
     @contextmanager
     def cutting_off_c(self) -> Iterator[None]:
-        assert self.c.call("POST", "/v1/faults", json.dumps({"block": ["a", "b"]}).encode()).status < 300
+        self.c.block("a", "b")
         try:
             yield
         finally:
-            self.c.call("DELETE", "/v1/faults")
+            self.c.heal()
 
     def write_without_c(self, *writes: tuple[str, str, bytes]) -> None:
         """Send each method, target and body to ``a``. Only ``a`` and ``b`` have them when this returns."""
@@ -38,15 +37,8 @@ class ThreeNodes:
 
 @contextmanager
 def three_nodes() -> Iterator[ThreeNodes]:
-    with ExitStack() as stack:
-        first = stack.enter_context(serving(memory_node("a")))
-        seeds = (peer_address(first),)
-        others = [
-            stack.enter_context(serving(memory_node(name, seeds=seeds, allow_faults=True))) for name in "bc"
-        ]
-        for server in (first, *others):
-            until(lambda: _is_ready(server), "the nodes know each other")  # noqa: B023
-        yield ThreeNodes(first, *others)
+    with serving_cluster("abc") as servers:
+        yield ThreeNodes(*servers)
 
 
 def lose_acknowledgments(server: RunningServer, monkeypatch: pytest.MonkeyPatch, *, members: int = 1) -> None:
@@ -60,13 +52,8 @@ def lose_acknowledgments(server: RunningServer, monkeypatch: pytest.MonkeyPatch,
 
 
 def peer_address(server: RunningServer) -> str:
-    members = server.in_loop(lambda: server.node.replica.members(server.node.now()))
-    return next(status.member.peer for status in members if status.is_self)
+    return server.in_loop(lambda: peer_of(server.node))
 
 
 def with_query(target: str, query: str) -> str:
     return f"{target}{'&' if '?' in target else '?'}{query}"
-
-
-def _is_ready(server: RunningServer) -> bool:
-    return server.get("/v1/kv?copies=all").headers.get("kv-copies") == "3/3"

@@ -3,10 +3,10 @@
 import pytest
 
 from kvgossip.cli.main import main
-from tests.api.server import RunningServer
+from tests.api.server import RunningServer, url_of
 
 Captured = pytest.CaptureFixture[str]
 
 
 def run(server: RunningServer, *argv: object) -> int:
-    return main([*map(str, argv), "--url", f"http://127.0.0.1:{server.port}"])
+    return main([*map(str, argv), "--url", url_of(server)])

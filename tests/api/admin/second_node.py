@@ -9,6 +9,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
 from kvgossip.replica.bootstrap.phases import Bootstrap
 from tests.api.server import RunningServer, memory_node, serving
+from tests.runtime.nodes import peer_of
 from tests.waiting import DEADLINE_S, until
 
 QUICK = Tuning(
@@ -54,6 +55,6 @@ def bootstrapping_node(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Runnin
     monkeypatch.setattr(Bootstrap, "handle_synced", handle_equal_unless_paused)
     with serving(memory_node("n1")) as source:
         source.put("/v1/kv/k", b"real")
-        seed = source.node.replica.members(source.node.now())[0].member.peer
+        seed = peer_of(source.node)
         with serving(memory_node("n2", seeds=(seed,), tuning=Tuning(exchange_interval_ms=200))) as joiner:
             yield joiner, is_paused.clear

@@ -1,7 +1,6 @@
 """Warnings about the accounts of members, in the HTTP API, the metrics, ``check`` and ``status``."""
 
 import json
-from io import StringIO
 from pathlib import Path
 from typing import Any
 
@@ -10,14 +9,12 @@ import pytest
 from kvgossip.api.admin.account_warnings import account_warnings
 from kvgossip.cli.cluster import check
 from kvgossip.cli.main import main
-from kvgossip.runtime.node import Node
-from kvgossip.runtime.settings import Settings
-from kvgossip.runtime.telemetry.log import Log
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.admin.command_line import Captured, run
 from tests.api.admin.reported_states import set_members
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer, disk_node, memory_node, serving
 from tests.node_fixtures import server_per_module
+from tests.runtime.nodes import peer_of
 from tests.security.accounts import token, write_accounts
 from tests.waiting import until
 
@@ -67,7 +64,7 @@ def test_an_open_member_is_reported_everywhere_and_changes_no_exit_code(
 ) -> None:
     accounts = write_accounts(tmp_path / "accounts", ada=ADMIN)
     with serving(memory_node("n1", accounts=accounts, open_peers=True)) as first:
-        seed = first.node.replica.members(first.node.now())[0].member.peer
+        seed = peer_of(first.node)
         with serving(memory_node("n2", seeds=(seed,))) as second:
             until(lambda: second.get("/v1/cluster/check").json()["converged"] is True)
             for command in ("status", "check"):
@@ -110,14 +107,7 @@ def test_invite_and_restore_explain_replicated_accounts(tmp_path: Path, capsys: 
     (tmp_path / "token").write_text("sesame")
     (tmp_path / "secret").write_text("x" * 32)
     login = ("--token-file", tmp_path / "token")
-    settings = Settings(
-        node="n1",
-        listen="127.0.0.1:0",
-        peer_listen="127.0.0.1:0",
-        data_dir=tmp_path / "n1",
-        secret_file=tmp_path / "secret",
-        accounts=write_accounts(tmp_path / "accounts", ada=ADMIN),
-    )
+    accounts = write_accounts(tmp_path / "accounts", ada=ADMIN)
 
     def restore(server: RunningServer, name: str, *flags: str) -> str:
         backup = tmp_path / f"{name}.kvgossip"
@@ -125,7 +115,7 @@ def test_invite_and_restore_explain_replicated_accounts(tmp_path: Path, capsys: 
         assert main(["restore", str(backup), "--into", str(tmp_path / name), "--yes", *flags]) == ExitCode.OK
         return capsys.readouterr().out
 
-    with serving(Node(settings, log=Log(node="n1", cluster="kvgossip", stream=StringIO()))) as server:
+    with serving(disk_node(tmp_path / "n1", secret_file=tmp_path / "secret", accounts=accounts)) as server:
         assert "account confirm" not in restore(server, "before")
         write_accounts(tmp_path / "accounts", ada=[*ADMIN, "replicate"])
         until(lambda: bool(server.node.accounts.ledger))

@@ -8,6 +8,7 @@ import pytest
 
 from kvgossip.api.admin import faults
 from tests.api.server import HttpResult, RunningServer, memory_node, serving
+from tests.runtime.nodes import peer_of
 
 PEER = "127.0.0.1:9"
 
@@ -151,7 +152,7 @@ def test_faults_endpoint_reports_how_writes_arrived() -> None:
         assert reported["arrivals"][1]["member"] == "ada"
         last = reported["arrivals"][-1]["number"]
         assert server.get(f"/v1/faults?after={last}").json()["arrivals"] == []
-        assert first["peer"] == server.node.replica.members(server.node.now())[0].member.peer
+        assert first["peer"] == peer_of(server.node)
         assert server.get("/v1/faults?after=x").problem == "bad-parameter"
 
 

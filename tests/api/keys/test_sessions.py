@@ -15,7 +15,7 @@ from kvgossip.model.causality.dot import parse_dot
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.tokens.session_token import decode_session
 from kvgossip.replica.gc import coordinator
-from tests.api.server import memory_node, serving
+from tests.api.server import memory_node, serving, serving_cluster
 from tests.waiting import DEADLINE_S, until
 
 
@@ -26,12 +26,8 @@ def session_of(response):
 @pytest.fixture(scope="module")
 def pair(request_path_mode):
     """Two nodes that know each other. They run no GC round, which would change the tokens."""
-    tuning = Tuning(frontier_interval_ms=3_600_000)
-    with serving(memory_node("a", tuning=tuning)) as node_a:
-        peer = node_a.node.replica.members(node_a.node.now())[0].member.peer
-        with serving(memory_node("b", seeds=(peer,), tuning=tuning)) as other:
-            until(lambda: len(other.node.replica.members(other.node.now())) == 2, "they know each other")
-            yield node_a, other
+    with serving_cluster("ab", tuning=Tuning(frontier_interval_ms=3_600_000)) as nodes:
+        yield nodes
 
 
 @pytest.mark.slow

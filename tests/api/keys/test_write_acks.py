@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.config import Tuning
-from tests.api.server import memory_node, serving
+from tests.api.server import serving_cluster
 from tests.suites import cases
 from tests.waiting import until
 
@@ -11,19 +11,8 @@ from tests.waiting import until
 @pytest.fixture(scope="module")
 def cluster():
     """A cluster of three nodes, the last of which is in another zone."""
-    with serving(memory_node("a")) as node_a:
-        peer = node_a.node.replica.members(node_a.node.now())[0].member.peer
-        with (
-            serving(memory_node("b", seeds=(peer,))) as node_b,
-            serving(memory_node("c", seeds=(peer,), zone="far")) as node_c,
-        ):
-            nodes = node_a, node_b, node_c
-            until(lambda: all(knows_all(server) for server in nodes), "they know each other")
-            yield nodes
-
-
-def knows_all(server):
-    return len([m for m in server.node.replica.members(server.node.now()) if m.state == "alive"]) == 3
+    with serving_cluster("abc", zones={"c": "far"}) as nodes:
+        yield nodes
 
 
 @cases("path", ["/v1/kv/k", "/v1/mv/k"], quick=1)
@@ -105,23 +94,18 @@ def test_max_staleness_triggers_anti_entropy(cluster):
 
 
 def test_partitioned_node_rejects_stale_reads():
-    tuning = Tuning(exchange_interval_ms=200)
-    with serving(memory_node("a", allow_faults=True, tuning=tuning)) as node_a:
-        peer = node_a.node.replica.members(node_a.node.now())[0].member.peer
-        with serving(memory_node("b", seeds=(peer,), tuning=tuning)) as node_b:
-            until(lambda: node_b.node.has_joined and node_b.node.is_ready, "it has joined")
-            for node in (node_a.node, node_b.node):
-                until(lambda n=node: n.replica.staleness_ms(n.now()) is not None, "they have compared")
-            node_a.put("/v1/kv/a", b"1")
-            assert node_a.call("POST", "/v1/faults", b'{"drop_to": ["b"], "drop_from": ["b"]}').status == 200
-            until(lambda: node_a.node.replica.staleness_ms(node_a.node.now()) > 200, "it has grown older")
-            rejected = node_a.get("/v1/kv/a?max-staleness=0.1&max-wait=0.3")
-            assert (rejected.status, rejected.problem) == (503, "stale")
-            assert "increase max-staleness" in str(rejected.json()["detail"])
-            assert node_a.get("/v1/kv/a?max-staleness=25h").status == 400
-            assert node_a.get("/v1/kv/a?max-staleness=1h").body == b"1"
-            # heal, or b delays its shutdown
-            node_a.call("POST", "/v1/faults", b'{"drop_to": [], "drop_from": []}')
+    with serving_cluster("ab", tuning=Tuning(exchange_interval_ms=200)) as (node_a, node_b):
+        for node in (node_a.node, node_b.node):
+            until(lambda n=node: n.replica.staleness_ms(n.now()) is not None, "they have compared")
+        node_a.put("/v1/kv/a", b"1")
+        node_a.block("b")
+        until(lambda: node_a.node.replica.staleness_ms(node_a.node.now()) > 200, "it has grown older")
+        rejected = node_a.get("/v1/kv/a?max-staleness=0.1&max-wait=0.3")
+        assert (rejected.status, rejected.problem) == (503, "stale")
+        assert "increase max-staleness" in str(rejected.json()["detail"])
+        assert node_a.get("/v1/kv/a?max-staleness=25h").status == 400
+        assert node_a.get("/v1/kv/a?max-staleness=1h").body == b"1"
+        node_a.heal()  # or b delays its shutdown
 
 
 def test_siblings_from_several_nodes_are_oldest_first_everywhere(cluster):

@@ -1,24 +1,22 @@
 """Embedded nodes with HTTP ports on one event loop, whose incoming messages a test can hold back or delay."""
 
 import asyncio
-import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from functools import partial
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
 from kvgossip import Node
 from kvgossip.config import Tuning
-from kvgossip.runtime import node as runtime
 from kvgossip.runtime.event_loop import _loop_factory
 from kvgossip.runtime.peering.network import PeerNetwork
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import Message
-from tests.api.server import HttpResult, RunningServer
-from tests.runtime.nodes import alive_count, peer_of
+from tests.api.server import HttpResult, LoopbackCluster, RunningServer, loop_in_thread, run_on, url_of
 from tests.waiting import DEADLINE_S, until
 
 NAMES = ("a", "b", "own")
@@ -54,68 +52,48 @@ class Inbox:
             deliver()
 
 
-class Cluster:
-    def __init__(self, directory: Path) -> None:
-        self.loop = _loop_factory()()
+class Cluster(LoopbackCluster):
+    def __init__(self, directory: Path, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(self._serve_embedded, directory, listen="127.0.0.1:0", zone="near", tuning=TUNING)
+        self.loop = loop
         self.inboxes = {name: Inbox() for name in (*NAMES, "joiner")}
         self.embedded: dict[str, Node] = {}
-        self.servers: dict[str, RunningServer] = {}
-        """The nodes that serve requests."""
-        self._directory = directory
         self._addresses: dict[str, str] = {}
         """A node restarts at its old address, or it would take a new writer ID."""
 
-    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
-        return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(DEADLINE_S)
+    @contextmanager
+    def _serve_embedded(self, name: str, **settings: Any) -> Iterator[RunningServer]:
+        """Yield once the node has copied the data."""
+        embedded = Node(node=name, peer_listen=self._addresses.get(name, "127.0.0.1:0"), **settings)
+        self.embedded[name] = self.run(embedded.__aenter__())
+        node, engine = embedded._node, embedded._node._engine
+        self._addresses[name] = str(node.peer_bound)
+        try:
+            yield RunningServer(node, node._api_bound.port, None, self.loop)
+        finally:
+            self.run(embedded.close())
+        assert engine.internal_errors == 0
 
-    def start(self, *, on_disk: str = "", own_zone: str = "near") -> None:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
+        return run_on(self.loop, coroutine)
+
+    def start_three(self, *, on_disk: str = "", own_zone: str = "near") -> None:
         """Start three nodes, of which the one named ``on_disk`` gets a data directory."""
         for name in NAMES:
-            self.start_node(name, is_on_disk=name == on_disk, zone=own_zone if name == "own" else "near")
+            self.join(name, is_on_disk=name == on_disk, zone=own_zone if name == "own" else "near")
         self.wait_until_connected()
-
-    def start_node(self, name: str, *, is_on_disk: bool = False, zone: str = "near") -> None:
-        """Return once the node has copied the data."""
-        embedded = Node(
-            node=name,
-            seeds=[self.inspect("a", peer_of)] if self.servers else [],
-            listen="127.0.0.1:0",
-            peer_listen=self._addresses.get(name, "127.0.0.1:0"),
-            data_dir=self._directory / name if is_on_disk else None,
-            zone=zone,
-            tuning=TUNING,
-        )
-        self.embedded[name] = self.run(embedded.__aenter__())
-        node = embedded._node
-        self.servers[name] = RunningServer(node, node._api_bound.port, None, self.loop)
-        self._addresses[name] = self.inspect(name, peer_of)
-
-    def stop_node(self, name: str) -> None:
-        self.servers.pop(name, None)
-        embedded = self.embedded.pop(name)
-        engine = embedded._node._engine
-        self.run(embedded.close())
-        assert engine.internal_errors == 0
 
     def stop_with_open_port(self, name: str) -> None:
         """Stop a node before its HTTP port, so that it responds to its requests, as with ``serve``."""
         self.run(self.servers.pop(name).node.stop())
 
     def wait_until_connected(self) -> None:
-        def is_connected(name: str) -> bool:
-            copies = self.call(name, "GET", "/v1/kv?count&copies=all").headers.get("kv-copies")
-            is_complete = self.inspect(name, lambda node: node.why_incomplete is None)
-            return copies == "3/3" and is_complete and self.inspect(name, alive_count) == 3
-
-        until(lambda: all(map(is_connected, NAMES)), "the nodes know each other")
+        super().wait_until_connected()
+        until(lambda: not any(self.inspect(name, attrgetter("why_incomplete")) for name in NAMES))
 
     def release(self) -> None:
         for inbox in self.inboxes.values():
             self.run(inbox.release())
-
-    def inspect[T](self, name: str, query: Callable[[runtime.Node], T]) -> T:
-        server = self.servers[name]
-        return server.in_loop(lambda: query(server.node))
 
     def call(
         self, name: str, method: str, target: str, body: str = "", headers: dict[str, str] | None = None
@@ -124,7 +102,7 @@ class Cluster:
 
     @property
     def url(self) -> str:
-        return f"http://127.0.0.1:{self.servers['own'].port}"
+        return url_of(self.servers["own"])
 
     @property
     def wait_count(self) -> int:
@@ -134,23 +112,18 @@ class Cluster:
 
 @contextmanager
 def empty_cluster(directory: Path) -> Iterator[Cluster]:
-    cluster, deliver = Cluster(directory), PeerNetwork._receive
+    deliver = PeerNetwork._receive
 
     def receive(network, sender, frame):
         cluster.inboxes[network._settings.node].receive(frame, partial(deliver, network, sender, frame))
 
-    thread = threading.Thread(target=cluster.loop.run_forever, daemon=True)
-    thread.start()
-    try:
-        with (
-            patch.object(PeerNetwork, "_receive", receive),
-            patch("kvgossip.replica.quorums.write_acks.RETRY_MS", ACK_RETRY_MS),
-        ):
+    with (
+        loop_in_thread(_loop_factory()) as loop,
+        patch.object(PeerNetwork, "_receive", receive),
+        patch("kvgossip.replica.quorums.write_acks.RETRY_MS", ACK_RETRY_MS),
+        Cluster(directory, loop) as cluster,
+    ):
+        try:
             yield cluster
-    finally:
-        cluster.release()
-        for name in reversed(list(cluster.embedded)):
-            cluster.stop_node(name)
-        cluster.loop.call_soon_threadsafe(cluster.loop.stop)
-        thread.join(DEADLINE_S)
-        cluster.loop.close()
+        finally:
+            cluster.release()

@@ -58,7 +58,7 @@ def add_node(cluster, pool, application, name):
         return isinstance(message, COPY_MESSAGES)
 
     inbox.holds = holds
-    started = pool.submit(cluster.start_node, name, is_on_disk=True)
+    started = pool.submit(cluster.join, name, is_on_disk=True)
     try:
         until(lambda: inbox.held, "the copy has begun")
         for member in ("a", "own"):
@@ -90,22 +90,22 @@ def test_no_write_is_lost_and_no_request_waits_for_a_copy(tmp_path, monkeypatch)
     monkeypatch.setattr("tests.service.copies.cluster.TUNING", replace(TUNING, exchange_tries_max=1_000))
     with empty_cluster(tmp_path) as cluster, ThreadPoolExecutor(2) as pool:
         for name in NAMES:
-            cluster.start_node(name, is_on_disk=True)
+            cluster.join(name, is_on_disk=True)
         lines = (json.dumps({"key": f"old/{number}", "value": "v"}) for number in range(SNAPSHOT_ROWS_MIN))
         assert cluster.call("a", "POST", "/v1/batch", "\n".join(lines)).status == 200
         cluster.wait_until_connected()
         application = Application(cluster, pool)
         try:
             assert add_node(cluster, pool, application, "added"), "no snapshot was tried"
-            cluster.stop_node("b")
+            cluster.stop(cluster.servers["b"])
             application.wait_for_requests()
-            cluster.start_node("b", is_on_disk=True)
+            cluster.join("b", is_on_disk=True)
             application.wait_for_requests()
-            cluster.stop_node("added")
+            cluster.stop(cluster.servers["added"])
             forget(cluster, "added")
             application.wait_for_requests()
             # Until its predecessor is forgotten, the replacement is the third member of a majority of four.
-            cluster.stop_node("b")
+            cluster.stop(cluster.servers["b"])
             add_node(cluster, pool, application, "replacement")
             forget(cluster, "b")
             application.wait_for_requests()

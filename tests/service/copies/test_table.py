@@ -82,7 +82,7 @@ def is_acknowledgment(message):
 
 
 def start_with_data(cluster, select=every_cell, **options):
-    cluster.start(**options)
+    cluster.start_three(**options)
     cells = Cells(cluster, select)
     cells.write_data()
     return cells
@@ -90,7 +90,7 @@ def start_with_data(cluster, select=every_cell, **options):
 
 def start_behind(cluster, select):
     """Keep the latest writes and an unrelated one from ``own``, as a backlog on a slow link does."""
-    cluster.start()
+    cluster.start_three()
     cells = Cells(cluster, select)
     cells.write_old()
     cluster.inboxes["own"].holds = is_replication
@@ -109,7 +109,7 @@ def current_writer_id(cluster, name):
 
 
 def stop_peer(cluster):
-    cluster.stop_node("b")
+    cluster.stop(cluster.servers["b"])
     until(lambda: cluster.inspect("own", alive_count) == 2, "the peer is known to be gone")
     assert cluster.call("own", "PUT", f"/v1/kv/unrelated?{MAJORITY.query}").headers["kv-copies"] == "2/3"
 
@@ -136,12 +136,12 @@ def test_a_healthy_cluster_meets_the_goal(cluster, copies, stored_on):
 @pytest.mark.slow
 @pytest.mark.parametrize("writer", ["own", pytest.param("b", marks=pytest.mark.nightly)])
 def test_the_goal_is_met_after_the_writer_has_restarted(cluster, writer):
-    cluster.start(on_disk=writer)
+    cluster.start_three(on_disk=writer)
     cells = Cells(cluster)
     cells.write_old(writer)
     writer_id = current_writer_id(cluster, writer)
-    cluster.stop_node(writer)
-    cluster.start_node(writer, is_on_disk=True)
+    cluster.stop(cluster.servers[writer])
+    cluster.join(writer, is_on_disk=True)
     cluster.wait_until_connected()
     until(lambda: current_writer_id(cluster, writer) == writer_id, "the node reuses its writer ID")
     ranges = cluster.inspect(writer, lambda node: node.replica.group_commit.committed_clock.ranges[writer_id])
@@ -224,7 +224,7 @@ def test_the_goal_is_met_while_a_node_joins(cluster, goal, ends_during_copy):
     cells, inbox = start_with_data(cluster), cluster.inboxes["joiner"]
     inbox.holds = is_anti_entropy
     with ThreadPoolExecutor(1) as thread:
-        joined = thread.submit(cluster.start_node, "joiner")
+        joined = thread.submit(cluster.join, "joiner")
         until(lambda: inbox.held and cluster.inspect("own", alive_count) == 4, "the copy has begun")
         with cells.sending(goal):
             cells.wait_for_results(ends_during_copy)

@@ -23,7 +23,7 @@ SKEW_MS = 600_000
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     with empty_cluster(tmp_path_factory.mktemp("order")) as started:
-        started.start()
+        started.start_three()
         yield started
 
 
