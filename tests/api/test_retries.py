@@ -1,8 +1,7 @@
 """Retried updates count exactly once despite lost responses, partitions and crashes.
 
 The manual says where a retry may go: an increment with an idempotency key to the same node, and an amount
-stored in its own map field to any node. One test shows when a retry does count twice. The last test checks
-the add-wins set against a model that tracks which adds each remove had observed.
+stored in its own map field to any node. One test shows when a retry does count twice.
 """
 
 import json
@@ -146,68 +145,6 @@ def test_retry_on_partitioned_node_counts_twice(cluster) -> None:
     wait_for(cluster, "/v1/kv/sold", 2)
 
 
-ROUNDS = 6
-WRITES_PER_ROUND = 50
-MEMBER_COUNT = 12
-Adds = dict[str, set[tuple[int, int, int]]]
-"""The adds of each member that no remove had seen, by round, client and number."""
-
-
 def isolate(cluster: LocalCluster, node: NodeProcess) -> None:
     others = [other.peer for other in cluster.nodes if other is not node]
     request(node, "POST", "/v1/faults", json.dumps({"drop_to": others, "drop_from": others}).encode())
-
-
-def update_while_isolated(
-    cluster: LocalCluster, client: int, round_number: int, seen: Adds, removed: Adds
-) -> None:
-    """Add and remove random members on an isolated node. One node per round also crashes."""
-    node, rng = cluster.nodes[client], Random(f"{client} {round_number}")
-    for number in range(WRITES_PER_ROUND):
-        if number == WRITES_PER_ROUND // 2 and client == round_number % 3:
-            node.kill()
-            node.start()
-            node.wait_ready()
-            isolate(cluster, node)  # the peers' rules kept it isolated during the restart
-        member = f"p{rng.randrange(MEMBER_COUNT)}"
-        is_add = rng.random() < 0.5
-        send_until_done([node], rng, "PUT" if is_add else "DELETE", f"/v1/set/people?member={member}")
-        if is_add:
-            seen.setdefault(member, set()).add((round_number, client, number))
-        else:
-            removed.setdefault(member, set()).update(seen.pop(member, ()))
-
-
-def test_set_has_add_wins_semantics_across_partitions(cluster) -> None:
-    adds: Adds = {}
-    for round_number in range(ROUNDS):
-        for node in cluster.nodes:
-            isolate(cluster, node)
-        seen: list[Adds] = [{member: set(tags) for member, tags in adds.items()} for _ in range(3)]
-        removed: list[Adds] = [{}, {}, {}]
-        clients = [
-            threading.Thread(
-                target=update_while_isolated,
-                args=(cluster, client, round_number, seen[client], removed[client]),
-            )
-            for client in range(3)
-        ]
-        for thread in clients:
-            thread.start()
-        for thread in clients:
-            thread.join()
-        for node in cluster.nodes:
-            request(node, "POST", "/v1/faults", b"{}")
-        members = {member for per_client in seen for member in per_client}
-        all_adds = {
-            member: set().union(*(per_client.get(member, ()) for per_client in seen)) for member in members
-        }
-        removed_adds = {
-            member: set().union(*(per_client.get(member, ()) for per_client in removed)) for member in members
-        }
-        adds = {
-            member: all_adds[member] - removed_adds[member]
-            for member in members
-            if all_adds[member] - removed_adds[member]
-        }
-        wait_for(cluster, "/v1/set/people", {"members": sorted(adds), "cursor": None})

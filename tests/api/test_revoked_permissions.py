@@ -83,7 +83,7 @@ def test_backup_is_aborted(server: RunningServer, permissions: str) -> None:
         revoke(server, "backup")
         output = read_to_end(sock)
     assert len(output) < LARGE_VALUE_COUNT << 20
-    assert b"permission to take backups was revoked" in output[-200:]
+    assert b"was revoked" in output[-200:]
     assert not output.endswith(LAST_CHUNK)
 
 

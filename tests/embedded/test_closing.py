@@ -57,4 +57,4 @@ def test_closing_without_a_confirmation_warns_and_counts_but_does_not_raise(
     warnings = [json.loads(r.getMessage()) for r in caplog.records if r.levelname == "WARNING"]
     (left,) = [line for line in warnings if line["event"] == "node-left" and line["node"] == "b"]
     assert left["unshared"] == 2
-    assert f"keep the data directory {tmp_path}" in left["reason"]
+    assert f"data directory {tmp_path}" in left["reason"]

@@ -85,7 +85,7 @@ def test_calls_complete_while_the_loop_of_the_node_runs(home, node):
             assert (await anext(changes)).key == "flags/b"
         assert await node.delete_prefix("flags/") == 2
         await node.close()
-        with pytest.raises(RuntimeError, match="the node is not running"):
+        with pytest.raises(RuntimeError, match="not running"):
             await node.set("b", 3)
 
     with running(home):
@@ -159,7 +159,7 @@ def test_a_running_node_cannot_be_entered_again(home, node):
     ids=["set", "batch", "keep_alive", "close", "replicas", "delete_prefix", "get", "count"],
 )
 def test_a_call_that_needs_a_stalled_loop_raises(node, stall, short_timeouts, call):
-    with pytest.raises(UnreachableError, match=f"the event loop that started this node is {stall}") as caught:
+    with pytest.raises(UnreachableError, match=f"this node is {stall}") as caught:
         run(call(node))
     assert not caught.value.maybe_applied
 
@@ -184,7 +184,7 @@ def test_a_write_raises_if_the_loop_stops_in_the_middle(home, node, monkeypatch)
 
 
 def test_a_watch_raises_at_a_stalled_loop(node, stall, short_timeouts):
-    with pytest.raises(RuntimeError, match=f"started this node is {stall}"):
+    with pytest.raises(RuntimeError, match=f"this node is {stall}"):
         run(anext(node.watch("flags/")))
 
 

@@ -32,63 +32,54 @@ def test_reads_and_deletes_involve_the_other_node():
         asyncio.run(main(server))
 
 
-def test_a_missed_goal_raises_as_it_does_in_a_client():
-    async def main():
-        async with Node(node="e", peer_listen="127.0.0.1:0") as node:
-            both = node.with_replicas(2)
-            await node.set("k", 1)
-            for read in (
-                lambda: node.get("k", replicas=2),
-                lambda: both.get("k"),
-                lambda: both.count(),
-                lambda: both.sets["s"].has("m"),
-                lambda: both.batch().get("k").run(),
-                lambda: both.history.versions("k"),
-            ):
-                with pytest.raises(Unavailable) as caught:
-                    await read()
-                assert (caught.value.status, caught.value.problem) == (503, "too-few-replicas")
-            assert await node.get("k", replicas="majority") == 1
-            for write in (
-                lambda: both.sets["s"].discard("m"),
-                lambda: both.batch().set("k", 2).run(),
-                lambda: both.delete_prefix("k", partial_prefix=True),
-            ):
-                with pytest.raises(Unavailable, match="nothing was stored"):
-                    await write()
-            assert await node.get("k") == 1
-
-    asyncio.run(main())
+async def test_a_missed_goal_raises_as_it_does_in_a_client():
+    async with Node(node="e", peer_listen="127.0.0.1:0") as node:
+        both = node.with_replicas(2)
+        await node.set("k", 1)
+        for read in (
+            lambda: node.get("k", replicas=2),
+            lambda: both.get("k"),
+            lambda: both.count(),
+            lambda: both.sets["s"].has("m"),
+            lambda: both.batch().get("k").run(),
+            lambda: both.history.versions("k"),
+        ):
+            with pytest.raises(Unavailable) as caught:
+                await read()
+            assert (caught.value.status, caught.value.problem) == (503, "too-few-replicas")
+        assert await node.get("k", replicas="majority") == 1
+        for write in (
+            lambda: both.sets["s"].discard("m"),
+            lambda: both.batch().set("k", 2).run(),
+            lambda: both.delete_prefix("k", partial_prefix=True),
+        ):
+            with pytest.raises(Unavailable, match="nothing was stored"):
+                await write()
+        assert await node.get("k") == 1
 
 
 @pytest.mark.parametrize("is_batch", [False, True])
-def test_a_write_fails_if_the_node_stops_during_its_wait(monkeypatch, is_batch):
-    async def main():
-        async with Node(node="e", peer_listen="127.0.0.1:0") as node:
-            find_copies, held = node._node.begin_find_copies, []
-            monkeypatch.setattr(node._node, "begin_find_copies", lambda *query: held.append(query))
-            view = node.with_replicas("majority", max_wait=30)
-            write = asyncio.ensure_future(view.batch().set("k", 1).run() if is_batch else view.set("k", 1))
-            await until_async(lambda: held)
-        find_copies(*held[0])
-        with pytest.raises(TooFewReplicasError, match="stopped during the wait"):
-            await asyncio.wait_for(write, 60)
-
-    asyncio.run(main())
+async def test_a_write_fails_if_the_node_stops_during_its_wait(monkeypatch, is_batch):
+    async with Node(node="e", peer_listen="127.0.0.1:0") as node:
+        find_copies, held = node._node.begin_find_copies, []
+        monkeypatch.setattr(node._node, "begin_find_copies", lambda *query: held.append(query))
+        view = node.with_replicas("majority", max_wait=30)
+        write = asyncio.ensure_future(view.batch().set("k", 1).run() if is_batch else view.set("k", 1))
+        await until_async(lambda: held)
+    find_copies(*held[0])
+    with pytest.raises(TooFewReplicasError, match="stopped during"):
+        await asyncio.wait_for(write, 60)
 
 
-def test_a_rejection_says_that_the_node_has_not_caught_up(monkeypatch):
+async def test_a_rejection_says_that_the_node_has_not_caught_up(monkeypatch):
     async def catch_up_with(goal, **options):
         return ReadQuorumReport(False, 3, 2, 1, 1, ("b", "c"))
 
-    async def main():
-        async with Node(node="e", peer_listen="127.0.0.1:0") as node:
-            view = node.with_replicas("majority")
-            assert await view.touch("k", 60) is False
-            monkeypatch.setattr(node._node, "catch_up_with", catch_up_with)
-            with pytest.raises(Unavailable, match="nothing was stored"):
-                await view.touch("k", 60)
-            with pytest.raises(Unavailable, match="nothing was stored"):
-                await view.set("k", 1, if_match='"old"')
-
-    asyncio.run(main())
+    async with Node(node="e", peer_listen="127.0.0.1:0") as node:
+        view = node.with_replicas("majority")
+        assert await view.touch("k", 60) is False
+        monkeypatch.setattr(node._node, "catch_up_with", catch_up_with)
+        with pytest.raises(Unavailable, match="nothing was stored"):
+            await view.touch("k", 60)
+        with pytest.raises(Unavailable, match="nothing was stored"):
+            await view.set("k", 1, if_match='"old"')

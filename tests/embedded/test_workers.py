@@ -48,7 +48,7 @@ def levels(records: pytest.LogCaptureFixture, event: str) -> list[int]:
 
 
 @pytest.mark.slow
-def test_nodes_that_have_all_chosen_a_port_before_any_starts_form_one_cluster(
+async def test_nodes_that_have_all_chosen_a_port_before_any_starts_form_one_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """There is one node more than there are ports."""
@@ -59,14 +59,10 @@ def test_nodes_that_have_all_chosen_a_port_before_any_starts_form_one_cluster(
         await start(node, *arguments)
 
     monkeypatch.setattr(runtime.Node, "start", start_together)
-
-    async def main() -> None:
-        nodes = [Node(node=name, cluster="app", seeds="127.0.0.1") for name in "abcde"]
-        async with AsyncExitStack() as stack:
-            await asyncio.gather(*map(stack.enter_async_context, nodes))
-            await until_async(lambda: all(node.members.keys() == set("abcde") for node in nodes))
-
-    asyncio.run(main())
+    nodes = [Node(node=name, cluster="app", seeds="127.0.0.1") for name in "abcde"]
+    async with AsyncExitStack() as stack:
+        await asyncio.gather(*map(stack.enter_async_context, nodes))
+        await until_async(lambda: all(node.members.keys() == set("abcde") for node in nodes))
 
 
 def test_a_start_that_fails_releases_its_port(ports: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -119,28 +115,22 @@ def test_an_unreachable_seed_is_a_warning_and_an_unused_port_of_the_range_is_not
 
 @pytest.mark.slow
 @pytest.mark.parametrize("other_seed", ["", "127.0.0.1:{port}", "seed.invalid"], ids=["none", "port", "name"])
-def test_a_lone_worker_waits_only_if_it_has_a_seed_besides_the_local_ports(
+async def test_a_lone_worker_waits_only_if_it_has_a_seed_besides_the_local_ports(
     other_seed: str, ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(DnsResolver, "resolve", AsyncMock(side_effect=LookupFailedError("no such name")))
     seeds = ["127.0.0.1", *filter(None, [other_seed.format(port=ports[-1])])]
-
-    async def scenario() -> None:
-        wait_s, is_remote = 0 if other_seed else None, other_seed == "seed.invalid"
-        async with Node(cluster="app", seeds=seeds, wait_for_seeds=wait_s, open_peers=is_remote) as worker:
-            node = worker._node
-            assert node is not None
-            await until_async(
-                lambda: all(seed.result.state is not SeedState.UNTRIED for seed in node.seeds())
-            )
-            if other_seed:
-                assert not node.has_joined
-                assert node.replica.awaited_contacts().seeds
-            else:
-                await until_async(lambda: not any(node.replica.awaited_contacts()))
-                assert assess(node).find(Reaction.FAILS_STATUS) is None
-
-    asyncio.run(scenario())
+    wait_s, is_remote = 0 if other_seed else None, other_seed == "seed.invalid"
+    async with Node(cluster="app", seeds=seeds, wait_for_seeds=wait_s, open_peers=is_remote) as worker:
+        node = worker._node
+        assert node is not None
+        await until_async(lambda: all(seed.result.state is not SeedState.UNTRIED for seed in node.seeds()))
+        if other_seed:
+            assert not node.has_joined
+            assert node.replica.awaited_contacts().seeds
+        else:
+            await until_async(lambda: not any(node.replica.awaited_contacts()))
+            assert assess(node).find(Reaction.FAILS_STATUS) is None
 
 
 @pytest.mark.parametrize("seeds", ["127.0.0.1", "localhost", "[::1]", "192.0.2.1,127.0.0.1"])

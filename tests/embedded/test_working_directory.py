@@ -40,16 +40,13 @@ def test_a_node_keeps_its_data_directory_and_a_follower_its_file(
     assert not list(elsewhere.iterdir())
 
 
-def test_paths_refer_to_the_working_directory_at_the_start(
+async def test_paths_refer_to_the_working_directory_at_the_start(
     elsewhere: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def run() -> None:
-        node = Node(data_dir="data", peer_listen="127.0.0.1:0")
-        monkeypatch.chdir(elsewhere)
-        async with node:
-            assert (elsewhere / "data" / "rows.sqlite").exists()
-
-    asyncio.run(run())
+    node = Node(data_dir="data", peer_listen="127.0.0.1:0")
+    monkeypatch.chdir(elsewhere)
+    async with node:
+        assert (elsewhere / "data" / "rows.sqlite").exists()
 
 
 def test_every_path_becomes_absolute_without_following_links(elsewhere: Path) -> None:
@@ -60,19 +57,17 @@ def test_every_path_becomes_absolute_without_following_links(elsewhere: Path) ->
     assert [getattr(settings, name) for name in names] == [Path.cwd() / "link" / name for name in names]
 
 
-def test_a_client_finds_its_ca_at_its_first_request(elsewhere: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_finds_its_ca_at_its_first_request(
+    elsewhere: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert main(["certs", "tls", "localhost"]) == 0
     (listen,) = free_addresses(1)
-
-    async def run() -> None:
-        tls = {"tls_cert": Path("tls/localhost.pem"), "tls_key": Path("tls/localhost.key")}
-        async with Node(listen=listen, peer_listen="127.0.0.1:0", **tls):
-            client = AsyncClient(f"localhost:{listen.rpartition(':')[2]}", ca_file="tls/ca.pem")
-            monkeypatch.chdir(elsewhere)
-            async with client:
-                assert await client.get("a") is None
-
-    asyncio.run(run())
+    tls = {"tls_cert": Path("tls/localhost.pem"), "tls_key": Path("tls/localhost.key")}
+    async with Node(listen=listen, peer_listen="127.0.0.1:0", **tls):
+        client = AsyncClient(f"localhost:{listen.rpartition(':')[2]}", ca_file="tls/ca.pem")
+        monkeypatch.chdir(elsewhere)
+        async with client:
+            assert await client.get("a") is None
 
 
 def test_a_cache_file_yields_to_the_keys_of_another_cluster_before_the_first_read(
@@ -91,25 +86,21 @@ def test_a_cache_file_yields_to_the_keys_of_another_cluster_before_the_first_rea
     assert [asyncio.run(cached_keys(cluster)) for cluster in ("a", "a", "b")] == [[], ["a"], ["b"]]
 
 
-def test_a_node_in_the_wrong_directory_does_not_empty_a_cache_file(
+async def test_a_node_in_the_wrong_directory_does_not_empty_a_cache_file(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     cache = tmp_path / "cache"
-
-    async def run() -> None:
-        async with Node(data_dir=tmp_path / "right", peer_listen="127.0.0.1:0") as node:
-            await node.set("flags/a", 1)
-            async with node.follow("flags/", cache_file=cache):
-                pass
-        content = cache.read_text()
-        async with (
-            Node(data_dir=tmp_path / "wrong", peer_listen="127.0.0.1:0") as node,
-            node.follow("flags/", cache_file=cache) as flags,
-        ):
-            assert flags.copy() == {"a": 1}
-            await until_async(lambda: "keeping the last keys" in caplog.text)
-            assert (flags.copy(), cache.read_text()) == ({"a": 1}, content)
-            await node.set("flags/b", 2)
-            await until_async(lambda: flags.copy() == {"b": 2})
-
-    asyncio.run(run())
+    async with Node(data_dir=tmp_path / "right", peer_listen="127.0.0.1:0") as node:
+        await node.set("flags/a", 1)
+        async with node.follow("flags/", cache_file=cache):
+            pass
+    content = cache.read_text()
+    async with (
+        Node(data_dir=tmp_path / "wrong", peer_listen="127.0.0.1:0") as node,
+        node.follow("flags/", cache_file=cache) as flags,
+    ):
+        assert flags.copy() == {"a": 1}
+        await until_async(lambda: "keeping the last keys" in caplog.text)
+        assert (flags.copy(), cache.read_text()) == ({"a": 1}, content)
+        await node.set("flags/b", 2)
+        await until_async(lambda: flags.copy() == {"b": 2})

@@ -87,7 +87,7 @@ def test_a_session_token_makes_another_node_wait():
         client, peer_client = (port.connect() for port in ports)
         partition(ports[0], ports[1:])
         _, token = client.pipeline("set k v", "kvgossip session")
-        assert peer_client("kvgossip session", token).startswith("LOADING this node is missing")
+        assert peer_client("kvgossip session", token).startswith("LOADING ")
         heal(ports)
         assert peer_client.pipeline(("kvgossip", "session", token), "get k")[1] == b"v"
 

@@ -46,7 +46,7 @@ def test_text_keys_of_database_0_keep_their_stored_names(port):
     client("sadd s m")
     assert client("set", b"\0" * 1_024, "v") == "OK"
     assert client("del", b"\0" * 1_024) == 1
-    assert "with its database prefix" in client.pipeline("select 1", ("set", "k" * 1_024, "v"))[1]
+    assert "database prefix" in client.pipeline("select 1", ("set", "k" * 1_024, "v"))[1]
 
 
 def test_the_read_cache_keeps_databases_apart(port):

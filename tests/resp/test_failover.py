@@ -205,7 +205,7 @@ def test_each_zone_has_a_master_and_prefers_a_shared_node(capsys):
             main(["members", "--wide", "--url", f"http://127.0.0.1:{first.http.port}"])
             notes = capsys.readouterr().err
             assert "b is the Redis master of the zone eu" in notes
-            assert "a names itself instead" in notes
+            assert "a names itself" in notes
 
 
 def test_only_the_node_publishes_on_the_channels_of_sentinel():

@@ -122,10 +122,10 @@ def test_a_command_over_a_limit_is_rejected_and_skipped(large):
         (b"x" * INLINE_BYTES_MAX, "too big inline request"),
         (b"*3000000000\r\n", "invalid multibulk length"),
         (b"*1\r\n$2000000000\r\n", "invalid bulk length"),
-        (b"*1\r\n$1\r\nab\r\n", "longer than its declared length"),
+        (b"*1\r\n$1\r\nab\r\n", "declared length"),
         (b"*1\r\n:1\r\n", "expected '$', got ':'"),
-        (b"PUT /v1/kv/a HTTP/1.1\r\n\r\nflushall\r\n", "send HTTP requests to the API port"),
-        (b"Host: a\r\n", "send HTTP requests to the API port"),
+        (b"PUT /v1/kv/a HTTP/1.1\r\n\r\nflushall\r\n", "API port"),
+        (b"Host: a\r\n", "API port"),
     ],
     ids=lambda value: repr(value)[:30],
 )

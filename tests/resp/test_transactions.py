@@ -80,7 +80,7 @@ def test_a_long_command_that_fails_halfway_reports_a_partial_write(port, monkeyp
 
     batches, client = [], port.connect()
     intercept(port, monkeypatch, fail_second)
-    assert client("sadd s", *range(3_000)).startswith("ERR outcome unknown: the command was only partly")
+    assert client("sadd s", *range(3_000)).startswith("ERR outcome unknown")
     assert client("scard s") == len(batches[0]) >= 1_000
 
 

@@ -1,6 +1,18 @@
+from contextlib import AsyncExitStack
+
 import pytest
 
+from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import connector, dial_scheduler
+from tests.runtime.coroutine_tests import running_with
+
+pytest_pyfunc_call = running_with(run)
+
+
+@pytest.fixture
+def stack() -> AsyncExitStack:
+    """What an ``async def`` test starts on it is stopped when the test ends."""
+    return AsyncExitStack()
 
 
 @pytest.fixture

@@ -338,35 +338,30 @@ def test_an_activity_outlives_a_passing_error(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("activity", ["logging", "measuring-resources", "compacting"])
-def test_a_lasting_error_is_a_health_problem(
+async def test_a_lasting_error_is_a_health_problem(
     activity: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
-    async def main() -> None:
-        trial = Trial(tmp_path, monkeypatch, errno.EIO)
-        async with trial.running():
-            node = await trial.start(data_dir=tmp_path / "data" if activity == "compacting" else None)
+    trial = Trial(tmp_path, monkeypatch, errno.EIO)
+    async with trial.running():
+        node = await trial.start(data_dir=tmp_path / "data" if activity == "compacting" else None)
 
-            def details() -> list[str]:
-                node.compactor.request()  # which also logs a line
-                return [
-                    found.detail for found in assess(node).findings if found.problem == "activity-failing"
-                ]
+        def details() -> list[str]:
+            node.compactor.request()  # which also logs a line
+            return [found.detail for found in assess(node).findings if found.problem == "activity-failing"]
 
-            owner, name = {
-                "logging": (trial.lines, "write"),
-                "measuring-resources": (node.resource_meter, "measure_disk"),
-                "compacting": (SqliteStore, "compact"),
-            }[activity]
-            with monkeypatch.context() as patch:
-                patch.setattr(owner, name, fail)
-                cause = " ([Errno 5] Input/output error)" if activity == "logging" else ""
-                assert (await until_async(details))[0].endswith(f": {activity}{cause}")
-            await until_async(lambda: not details())
-
-    run(main())
+        owner, name = {
+            "logging": (trial.lines, "write"),
+            "measuring-resources": (node.resource_meter, "measure_disk"),
+            "compacting": (SqliteStore, "compact"),
+        }[activity]
+        with monkeypatch.context() as patch:
+            patch.setattr(owner, name, fail)
+            cause = " ([Errno 5] Input/output error)" if activity == "logging" else ""
+            assert (await until_async(details))[0].endswith(f": {activity}{cause}")
+        await until_async(lambda: not details())
 
 
 @pytest.mark.slow

@@ -9,7 +9,6 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.runtime.disk.compactor import Compactor
-from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.streams.member_feed import EndReason, MemberSubscription
 from kvgossip.store.memory import MemoryStore
 from tests.runtime.nodes import FAST_TUNING, LoopbackNode, start_nodes
@@ -34,59 +33,45 @@ async def assert_cancelable(task: asyncio.Task, wake: Callable[[], object], dela
         assert task.cancelled(), delay
 
 
-def test_compactor() -> None:
-    async def main() -> None:
-        for delay in DELAYS:
-            compactor = Compactor(MemoryStore(SEED), lambda _: None, Tuning())
-            await assert_cancelable(asyncio.create_task(compactor.run()), compactor.request, delay)
-
-    run(main())
+async def test_compactor() -> None:
+    for delay in DELAYS:
+        compactor = Compactor(MemoryStore(SEED), lambda _: None, Tuning())
+        await assert_cancelable(asyncio.create_task(compactor.run()), compactor.request, delay)
 
 
-def test_member_subscription() -> None:
-    async def main() -> None:
-        for delay in DELAYS:
-            subscription = MemberSubscription(frozenset())
-            task = asyncio.create_task(subscription.next(DEADLINE_S))
-            await assert_cancelable(task, lambda s=subscription: s.end(EndReason.SLOW), delay)
-
-    run(main())
+async def test_member_subscription() -> None:
+    for delay in DELAYS:
+        subscription = MemberSubscription(frozenset())
+        task = asyncio.create_task(subscription.next(DEADLINE_S))
+        await assert_cancelable(task, lambda s=subscription: s.end(EndReason.SLOW), delay)
 
 
-def test_resource_reports(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            node = LoopbackNode(
-                "a", tuning=replace(FAST_TUNING, vitals_interval_ms=round(1_000 * DEADLINE_S))
-            )
-            await start_nodes(stack, node)
-            engine = node._require_engine()
-            monkeypatch.setattr(node.resource_meter, "measure_disk", lambda: iterate(1))
-            for delay in DELAYS:
-                task = asyncio.create_task(node._report_resource_usage(engine))
-                await assert_cancelable(task, engine.disk_changed.set, delay)
-
-    run(main())
+async def test_resource_reports(stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = LoopbackNode("a", tuning=replace(FAST_TUNING, vitals_interval_ms=round(1_000 * DEADLINE_S)))
+    await start_nodes(stack, node)
+    engine = node._require_engine()
+    monkeypatch.setattr(node.resource_meter, "measure_disk", lambda: iterate(1))
+    for delay in DELAYS:
+        task = asyncio.create_task(node._report_resource_usage(engine))
+        await assert_cancelable(task, engine.disk_changed.set, delay)
 
 
-def test_canceled_backup_releases_its_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            node = LoopbackNode("a")
-            await start_nodes(stack, node)
-            callbacks, closed = [], []
-            snapshot = node._store.take_snapshot()
-            monkeypatch.setattr(node._require_engine(), "call_between_commits", callbacks.append)
-            monkeypatch.setattr(node._store, "take_snapshot", lambda: snapshot)
-            monkeypatch.setattr(type(snapshot), "close", lambda self: closed.append(self))
+async def test_canceled_backup_releases_its_snapshot(
+    stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = LoopbackNode("a")
+    await start_nodes(stack, node)
+    callbacks, closed = [], []
+    snapshot = node._store.take_snapshot()
+    monkeypatch.setattr(node._require_engine(), "call_between_commits", callbacks.append)
+    monkeypatch.setattr(node._store, "take_snapshot", lambda: snapshot)
+    monkeypatch.setattr(type(snapshot), "close", lambda self: closed.append(self))
 
-            async def back_up() -> None:
-                async with node.backups.take():
-                    pass
+    async def back_up() -> None:
+        async with node.backups.take():
+            pass
 
-            task = asyncio.create_task(back_up())
-            await until_async(lambda: callbacks)
-            await assert_cancelable(task, callbacks.pop(), 0)
-            assert closed == [snapshot]
-
-    run(main())
+    task = asyncio.create_task(back_up())
+    await until_async(lambda: callbacks)
+    await assert_cancelable(task, callbacks.pop(), 0)
+    assert closed == [snapshot]

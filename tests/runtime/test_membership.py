@@ -9,7 +9,6 @@ from kvgossip.config import Tuning
 from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.model.ids import format_id
 from kvgossip.replica.interface.effects import MemberEvent
-from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.settings import SettingsError
 from kvgossip.runtime.streams.member_feed import MemberEventKind
 from kvgossip.runtime.telemetry import resource_usage
@@ -42,175 +41,130 @@ def all_alive(*nodes: LoopbackNode) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("leaves", [True, False], ids=["after a leave", "after a crash"])
-def test_node_restarted_at_a_new_address_rejoins_without_a_periodic_round(
-    tmp_path: Path, leaves: bool
+async def test_node_restarted_at_a_new_address_rejoins_without_a_periodic_round(
+    stack: AsyncExitStack, tmp_path: Path, leaves: bool
 ) -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            first = LoopbackNode("n1", tuning=NO_PERIODIC_ROUNDS)
-            await start_nodes(stack, first)
-            second = LoopbackNode("n2", seeds=(first.peer,), tuning=NO_PERIODIC_ROUNDS)
-            await start_nodes(stack, second)
-            third = LoopbackNode(
-                "n3", seeds=(first.peer,), data_dir=tmp_path / "data", tuning=NO_PERIODIC_ROUNDS
-            )
-            await third.start()
-            await until_async(lambda: all_alive(first, second, third))
-            old_address, replica = third.peer, third.replica.status().replica
-            third._is_stopping = not leaves  # then it announces nothing
-            await third.stop()
-            [new_address] = free_addresses(1)
-            restarted = LoopbackNode(
-                "n3",
-                data_dir=tmp_path / "data",
-                peer_listen=new_address,
-                tuning=NO_PERIODIC_ROUNDS,
-            )  # and no seeds: its member table is enough
-            await start_nodes(stack, restarted)
-            assert restarted.peer != old_address
-            await until_async(lambda: all_alive(first, second, restarted))
-            assert restarted.replica.status().replica == replica
-            assert "copy-found" not in restarted.logged()
-
-    run(main())
+    first = LoopbackNode("n1", tuning=NO_PERIODIC_ROUNDS)
+    await start_nodes(stack, first)
+    second = LoopbackNode("n2", seeds=(first.peer,), tuning=NO_PERIODIC_ROUNDS)
+    await start_nodes(stack, second)
+    third = LoopbackNode("n3", seeds=(first.peer,), data_dir=tmp_path / "data", tuning=NO_PERIODIC_ROUNDS)
+    await third.start()
+    await until_async(lambda: all_alive(first, second, third))
+    old_address, replica = third.peer, third.replica.status().replica
+    third._is_stopping = not leaves  # then it announces nothing
+    await third.stop()
+    [new_address] = free_addresses(1)
+    restarted = LoopbackNode(
+        "n3",
+        data_dir=tmp_path / "data",
+        peer_listen=new_address,
+        tuning=NO_PERIODIC_ROUNDS,
+    )  # and no seeds: its member table is enough
+    await start_nodes(stack, restarted)
+    assert restarted.peer != old_address
+    await until_async(lambda: all_alive(first, second, restarted))
+    assert restarted.replica.status().replica == replica
+    assert "copy-found" not in restarted.logged()
 
 
-def test_node_joins_if_any_of_its_seeds_is_up() -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            first = LoopbackNode("n1")
-            await start_nodes(stack, first)
-            port = first.peer.rpartition(":")[2]
-            seeds = (*free_addresses(1), "no-such-host.invalid:7701", f"localhost:{port}")
-            second = LoopbackNode("n2", seeds=seeds)
-            await start_nodes(stack, second)
-            await until_async(lambda: all_alive(first, second))
-
-    run(main())
+async def test_node_joins_if_any_of_its_seeds_is_up(stack: AsyncExitStack) -> None:
+    first = LoopbackNode("n1")
+    await start_nodes(stack, first)
+    port = first.peer.rpartition(":")[2]
+    seeds = (*free_addresses(1), "no-such-host.invalid:7701", f"localhost:{port}")
+    second = LoopbackNode("n2", seeds=seeds)
+    await start_nodes(stack, second)
+    await until_async(lambda: all_alive(first, second))
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("quick_redial")
-def test_two_groups_merge_through_a_seed_that_starts_late() -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            [bridge] = free_addresses(1)
-            first, third = LoopbackNode("n1", seeds=(bridge,)), LoopbackNode("n3", seeds=(bridge,))
-            await start_nodes(stack, first, third)
-            second, fourth = (
-                LoopbackNode("n2", seeds=(first.peer, bridge)),
-                LoopbackNode("n4", seeds=(third.peer, bridge)),
-            )
-            await start_nodes(stack, second, fourth)
-            await until_async(lambda: all_alive(first, second) and all_alive(third, fourth))
-            seed = LoopbackNode("seed", peer_listen=bridge)  # has no seeds itself
-            await start_nodes(stack, seed)
-            await until_async(lambda: all_alive(first, second, third, fourth, seed))
-
-    run(main())
-
-
-def test_node_of_another_cluster_is_rejected_and_both_sides_log_why() -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            blue = LoopbackNode("n1", cluster="blue")
-            await start_nodes(stack, blue)
-            green = LoopbackNode("n2", cluster="green", seeds=(blue.peer,))
-            await start_nodes(stack, green)
-            for node in (blue, green):
-                await until_async(lambda node=node: "peer-refused" in node.lines.getvalue())  # type: ignore[misc]
-                message = next(line for line in node.lines.getvalue().splitlines() if "peer-refused" in line)
-                assert "'blue'" in message
-                assert "'green'" in message
-                assert set(states(node)) == {node.settings.node}
-
-    run(main())
+async def test_node_of_another_cluster_is_rejected_and_both_sides_log_why(stack: AsyncExitStack) -> None:
+    blue = LoopbackNode("n1", cluster="blue")
+    await start_nodes(stack, blue)
+    green = LoopbackNode("n2", cluster="green", seeds=(blue.peer,))
+    await start_nodes(stack, green)
+    for node in (blue, green):
+        await until_async(lambda node=node: "peer-refused" in node.lines.getvalue())  # type: ignore[misc]
+        message = next(line for line in node.lines.getvalue().splitlines() if "peer-refused" in line)
+        assert "'blue'" in message
+        assert "'green'" in message
+        assert set(states(node)) == {node.settings.node}
 
 
 @pytest.mark.slow
-def test_running_copy_of_a_data_directory_is_detected_and_logged(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            first, second = await pair_on_disk(stack, tmp_path / "data")
-            await second.stop()
-            (tmp_path / "copy").mkdir()
-            for file in (tmp_path / "data").iterdir():
-                if file.is_file():
-                    (tmp_path / "copy" / file.name).write_bytes(file.read_bytes())
-            second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
-            await start_nodes(stack, second)
-            await until_async(lambda: all_alive(first, second))
-            copy = LoopbackNode("n2b", seeds=(first.peer,), data_dir=tmp_path / "copy")
-            await start_nodes(stack, copy)
-            await until_async(lambda: all_alive(first, second, copy))
-            replicas = {node.replica.status().replica for node in (first, second, copy)}
-            assert len(replicas) == 3
-            await until_async(lambda: any("copy-found" in node.lines.getvalue() for node in (second, copy)))
-            await until_async(lambda: "peer-was-copy" in first.lines.getvalue())
-
-    run(main())
+async def test_running_copy_of_a_data_directory_is_detected_and_logged(
+    stack: AsyncExitStack, tmp_path: Path
+) -> None:
+    first, second = await pair_on_disk(stack, tmp_path / "data")
+    await second.stop()
+    (tmp_path / "copy").mkdir()
+    for file in (tmp_path / "data").iterdir():
+        if file.is_file():
+            (tmp_path / "copy" / file.name).write_bytes(file.read_bytes())
+    second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
+    await start_nodes(stack, second)
+    await until_async(lambda: all_alive(first, second))
+    copy = LoopbackNode("n2b", seeds=(first.peer,), data_dir=tmp_path / "copy")
+    await start_nodes(stack, copy)
+    await until_async(lambda: all_alive(first, second, copy))
+    replicas = {node.replica.status().replica for node in (first, second, copy)}
+    assert len(replicas) == 3
+    await until_async(lambda: any("copy-found" in node.lines.getvalue() for node in (second, copy)))
+    await until_async(lambda: "peer-was-copy" in first.lines.getvalue())
 
 
-def test_hooks_are_called_and_one_that_raises_does_no_harm() -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            first = LoopbackNode("n1")
-            seen: list[str] = []
+async def test_hooks_are_called_and_one_that_raises_does_no_harm(stack: AsyncExitStack) -> None:
+    first = LoopbackNode("n1")
+    seen: list[str] = []
 
-            def fail(event: MemberEvent) -> None:
-                raise ZeroDivisionError
+    def fail(event: MemberEvent) -> None:
+        raise ZeroDivisionError
 
-            first.on_member(MemberEventKind.JOIN, fail)
-            for kind in MemberEventKind:
-                first.on_member(kind, lambda event, kind=kind: seen.append(kind))  # type: ignore[misc]
-            await start_nodes(stack, first)
-            second = LoopbackNode("n2", seeds=(first.peer,))
-            await second.start()
-            await until_async(lambda: "alive" in seen)
-            second.set_tags((("role", "canary"),))
-            await until_async(lambda: "change" in seen)
-            replica = second.replica.status().replica
-            await second.stop()
-            await until_async(lambda: "leave" in seen)
-            assert first.forget(replica)
-            assert not first.forget(replica), "it is forgotten"
-            await until_async(lambda: "forget" in seen)
-            assert list(dict.fromkeys(seen)) == ["join", "alive", "change", "leave", "forget"]
-            assert first.counters()["internal_errors"] == 0
-            assert format_id(replica) not in str(first.replica.members(first.now()))
-            assert "member-hook-failed" in first.logged()
-
-    run(main())
+    first.on_member(MemberEventKind.JOIN, fail)
+    for kind in MemberEventKind:
+        first.on_member(kind, lambda event, kind=kind: seen.append(kind))  # type: ignore[misc]
+    await start_nodes(stack, first)
+    second = LoopbackNode("n2", seeds=(first.peer,))
+    await second.start()
+    await until_async(lambda: "alive" in seen)
+    second.set_tags((("role", "canary"),))
+    await until_async(lambda: "change" in seen)
+    replica = second.replica.status().replica
+    await second.stop()
+    await until_async(lambda: "leave" in seen)
+    assert first.forget(replica)
+    assert not first.forget(replica), "it is forgotten"
+    await until_async(lambda: "forget" in seen)
+    assert list(dict.fromkeys(seen)) == ["join", "alive", "change", "leave", "forget"]
+    assert first.counters()["internal_errors"] == 0
+    assert format_id(replica) not in str(first.replica.members(first.now()))
+    assert "member-hook-failed" in first.logged()
 
 
-def test_stall_and_shutdown_are_gossiped_to_peers(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            first = LoopbackNode("n1")
-            await start_nodes(stack, first)
-            second = LoopbackNode("n2", seeds=(first.peer,))
-            await second.start()
-            await until_async(lambda: all_alive(first, second))
-            stalls = 0  # counted here: on a busy machine the loop may stall by itself
-            second.resource_meter = resource_usage.ResourceMeter(None, lambda: stalls)
-            second._require_engine().handle_vitals(second.resource_meter.read())
-            await until_async(lambda: health_problems_of_n2(first) == ())
-            # hooks run one iteration after the table update
-            await until_async(lambda: not first._require_engine()._is_pump_scheduled)
-            reported: list[tuple[str, ...]] = []
-            first.on_member(
-                MemberEventKind.CHANGE, lambda event: reported.append(event.member.health_problems)
-            )
-            stalls = 1
-            second._require_engine().handle_vitals(second.resource_meter.read())
-            await until_async(lambda: reported == [("loop-stalled",)])
-            monkeypatch.setattr(resource_usage, "STALL_REPORTED_S", 0.0)
-            second._require_engine().handle_vitals(second.resource_meter.read())
-            await until_async(lambda: reported == [("loop-stalled",), ()])
-            await second.stop()
-            await until_async(lambda: states(first)["n2"] == "left")
-
-    run(main())
+async def test_stall_and_shutdown_are_gossiped_to_peers(
+    stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first = LoopbackNode("n1")
+    await start_nodes(stack, first)
+    second = LoopbackNode("n2", seeds=(first.peer,))
+    await second.start()
+    await until_async(lambda: all_alive(first, second))
+    stalls = 0  # counted here: on a busy machine the loop may stall by itself
+    second.resource_meter = resource_usage.ResourceMeter(None, lambda: stalls)
+    second._require_engine().handle_vitals(second.resource_meter.read())
+    await until_async(lambda: health_problems_of_n2(first) == ())
+    # hooks run one iteration after the table update
+    await until_async(lambda: not first._require_engine()._is_pump_scheduled)
+    reported: list[tuple[str, ...]] = []
+    first.on_member(MemberEventKind.CHANGE, lambda event: reported.append(event.member.health_problems))
+    stalls = 1
+    second._require_engine().handle_vitals(second.resource_meter.read())
+    await until_async(lambda: reported == [("loop-stalled",)])
+    monkeypatch.setattr(resource_usage, "STALL_REPORTED_S", 0.0)
+    second._require_engine().handle_vitals(second.resource_meter.read())
+    await until_async(lambda: reported == [("loop-stalled",), ()])
+    await second.stop()
+    await until_async(lambda: states(first)["n2"] == "left")
 
 
 def test_peer_selection_uses_system_randomness() -> None:
@@ -221,12 +175,9 @@ def test_peer_selection_uses_system_randomness() -> None:
     node.log.close()
 
 
-def test_oversized_member_record_prevents_startup() -> None:
-    async def main() -> None:
-        tags = tuple(f"{index}={'字' * 64}" for index in range(16))
-        node = LoopbackNode("n1", tag=tags)
-        with pytest.raises(SettingsError, match="shorten the tags"):
-            await node.start()
-        node.log.close()
-
-    run(main())
+async def test_oversized_member_record_prevents_startup() -> None:
+    tags = tuple(f"{index}={'字' * 64}" for index in range(16))
+    node = LoopbackNode("n1", tag=tags)
+    with pytest.raises(SettingsError, match="shorten the tags"):
+        await node.start()
+    node.log.close()

@@ -6,7 +6,6 @@ from pathlib import Path
 
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.crdt.value import Value
-from kvgossip.runtime.event_loop import run
 from kvgossip.store.directory.files import DATABASE
 from kvgossip.store.sqlite.checksums import SUMS
 from kvgossip.store.sqlite.repair import repair_directory
@@ -41,33 +40,29 @@ def read_all(node: LoopbackNode) -> tuple[set[int], set[int]]:
     return readable, corrupt
 
 
-def test_corrupt_rows_are_reported_and_restored_from_a_peer_after_repair(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            first, second = await pair_on_disk(stack, tmp_path / "data")
-            await asyncio.gather(
-                *(second.put(kv(f"k{index}"), Value(value_of(index))) for index in range(ROWS))
-            )
-            await until_async(lambda: converged(first, second))
-            clock = second.replica.status().clock
-            await second.stop()
-            flip_bit_in(tmp_path / "data" / DATABASE, value_of(123))
-            (tmp_path / "data" / SUMS).unlink()  # with page checksums, the node would refuse to start
+async def test_corrupt_rows_are_reported_and_restored_from_a_peer_after_repair(
+    stack: AsyncExitStack, tmp_path: Path
+) -> None:
+    first, second = await pair_on_disk(stack, tmp_path / "data")
+    await asyncio.gather(*(second.put(kv(f"k{index}"), Value(value_of(index))) for index in range(ROWS)))
+    await until_async(lambda: converged(first, second))
+    clock = second.replica.status().clock
+    await second.stop()
+    flip_bit_in(tmp_path / "data" / DATABASE, value_of(123))
+    (tmp_path / "data" / SUMS).unlink()  # with page checksums, the node would refuse to start
 
-            second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
-            await second.start()
-            readable, corrupt = read_all(second)
-            assert corrupt
-            assert readable | corrupt == set(range(ROWS))
-            await second.stop()
+    second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
+    await second.start()
+    readable, corrupt = read_all(second)
+    assert corrupt
+    assert readable | corrupt == set(range(ROWS))
+    await second.stop()
 
-            repaired = repair_directory(tmp_path / "data")
-            assert {key[1:].decode() for key in repaired.lost} == {f"k{index}" for index in corrupt}
-            second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
-            await start_nodes(stack, second)
-            await until_async(lambda: converged(first, second))
-            await until_async(lambda: second.replica.status().clock.ranges == clock.ranges)
-            assert read_all(second) == (set(range(ROWS)), set())
-            assert second.replica.status().entry_count == ROWS
-
-    run(main())
+    repaired = repair_directory(tmp_path / "data")
+    assert {key[1:].decode() for key in repaired.lost} == {f"k{index}" for index in corrupt}
+    second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
+    await start_nodes(stack, second)
+    await until_async(lambda: converged(first, second))
+    await until_async(lambda: second.replica.status().clock.ranges == clock.ranges)
+    assert read_all(second) == (set(range(ROWS)), set())
+    assert second.replica.status().entry_count == ROWS

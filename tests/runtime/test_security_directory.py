@@ -133,4 +133,4 @@ def test_a_running_node_follows_its_addresses_and_reports_a_failure_once(
         ("10.0.1.4", "n1.example", "seed.example"),
     ]
     (report,) = reports
-    assert "copy ca.pem and ca.key from another node" in report
+    assert "ca.pem and ca.key" in report

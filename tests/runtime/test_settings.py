@@ -109,7 +109,7 @@ def test_name_with_several_addresses_binds_the_local_one(
     with closing(bind(Endpoint("nodes.example", 0))) as listener:
         assert Endpoint.from_socket(listener).host == "127.0.0.1"
     addresses.remove("127.0.0.1")
-    with pytest.raises(OSError, match="does not resolve to an address of this host"):
+    with pytest.raises(OSError, match="does not resolve"):
         bind(Endpoint("nodes.example", 0))
 
 
@@ -131,10 +131,10 @@ def test_name_with_several_addresses_binds_the_local_one(
         ({"tag": tuple(f"{index}=x" for index in range(17))}, "the limit is 16"),
         ({"seeds": ("s:1",) * 257}, "at most 256"),
         ({"allow_origin": ("https://good.example", "*")}, "every web page .* list each origin"),
-        ({"allow_host": ("kv.example", "https://kv.example")}, "without scheme and port, such as kv.example"),
+        ({"allow_host": ("kv.example", "https://kv.example")}, "such as kv.example"),
         ({"allow_host": ("kv.example:7700",)}, "without scheme and port"),
         ({"allow_host": ("",)}, "is not a host name"),
-        ({"allow_origin": ("null",)}, "serve the page from a host, and allow that origin"),
+        ({"allow_origin": ("null",)}, "allow that origin"),
         ({"allow_origin": ("app.example",)}, "write scheme://host or scheme://host:port"),
         ({"allow_origin": ("https://",)}, "not an origin"),
         ({"allow_origin": ("https://user@app.example",)}, "not an origin"),

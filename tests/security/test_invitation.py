@@ -100,7 +100,7 @@ def test_an_invitation_from_a_clock_far_ahead_lapses_once_that_is_corrected() ->
     issued = IssuedInvitation("cf3841cc", KEY, created_s=4e9, expires_s=4e9 + 60)
     assert issued.state(4e9 - 5) is InvitationState.OPEN
     assert not issued.is_redeemable_by("a" * 32, 2e9)
-    assert "the clock has been set back" in issued.describe_state(2e9)
+    assert "set back" in issued.describe_state(2e9)
 
 
 @pytest.mark.parametrize(

@@ -2,12 +2,16 @@
 
 import json
 import socket
+from collections.abc import Iterator
 from http.client import HTTPConnection
 from pathlib import Path
 from unittest.mock import patch
 
+import pytest
+
 from kvgossip.cli.data.restore_into import restore_into
 from kvgossip.model.member import AccountMode
+from kvgossip.security.auth import authenticator
 from tests.api.server import HttpResult, LoopbackCluster
 from tests.resp.port import Client, Port, redis_port
 from tests.runtime import nodes
@@ -96,3 +100,11 @@ def redis_as(port: Port, name: str) -> Client:
     client = port.connect()
     assert client("AUTH", name, name) == "OK"
     return client
+
+
+@pytest.fixture
+def cluster_per_test(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[AccountCluster]:
+    """Its nodes notice a changed accounts file at once."""
+    monkeypatch.setattr(authenticator, "POLL_INTERVAL_S", 0.02)
+    with AccountCluster(tmp_path) as cluster:
+        yield cluster

@@ -3,7 +3,6 @@
 import asyncio
 import socket
 import threading
-from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
@@ -14,7 +13,6 @@ from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.model.member import AccountMode
 from kvgossip.replica.membership import cluster_check
 from kvgossip.runtime.accounts import enforcement as runtime_accounts
-from kvgossip.security.auth import authenticator
 from kvgossip.security.auth.ledger import AccountChange
 from tests.api.server import read_to_end
 from tests.resp.port import Port, encode
@@ -22,6 +20,7 @@ from tests.security.accounts import token
 from tests.service.account_cluster import (
     AccountCluster,
     call,
+    cluster_per_test,
     login_statuses,
     restore,
     states,
@@ -34,11 +33,7 @@ pytestmark = pytest.mark.slow
 RESCUE = f"account rescue\n{token('rescue')}\nwrite\noperate\n"
 
 
-@pytest.fixture
-def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[AccountCluster]:
-    monkeypatch.setattr(authenticator, "POLL_INTERVAL_S", 0.02)
-    with AccountCluster(tmp_path) as cluster:
-        yield cluster
+cluster = cluster_per_test
 
 
 def start_alone(cluster: AccountCluster, name: str, ledger: str, /, **settings: object) -> Port:

@@ -49,78 +49,57 @@ async def run_callbacks():
         await asyncio.sleep(0)
 
 
-def test_queries_overlap_up_to_a_limit():
-    async def main():
-        assert len(ScriptedNode(*range(1, 1_000)).queries) == RANGES_IN_FLIGHT_MAX
-
-    asyncio.run(main())
+async def test_queries_overlap_up_to_a_limit():
+    assert len(ScriptedNode(*range(1, 1_000)).queries) == RANGES_IN_FLIGHT_MAX
 
 
-def test_the_wait_restarts_after_each_confirmation():
-    async def main():
-        node = ScriptedNode(1, 2, 3)
-        await node.finish(1, is_reached=True)
-        for is_reached in (False, True):
-            await node.finish(2, is_reached=is_reached)
-            await node.finish(3, is_reached=is_reached)
-        assert node.results == [True] * 3
-
-    asyncio.run(main())
+async def test_the_wait_restarts_after_each_confirmation():
+    node = ScriptedNode(1, 2, 3)
+    await node.finish(1, is_reached=True)
+    for is_reached in (False, True):
+        await node.finish(2, is_reached=is_reached)
+        await node.finish(3, is_reached=is_reached)
+    assert node.results == [True] * 3
 
 
-def test_queries_still_overlap_when_the_backlog_outlasts_the_wait():
-    async def main():
-        node = ScriptedNode(1, 2, 3)
-        await node.finish(3, is_reached=False)
-        assert [counter for counter, _ in node.queries] == [1, 2, 3]
-
-    asyncio.run(main())
+async def test_queries_still_overlap_when_the_backlog_outlasts_the_wait():
+    node = ScriptedNode(1, 2, 3)
+    await node.finish(3, is_reached=False)
+    assert [counter for counter, _ in node.queries] == [1, 2, 3]
 
 
-def test_a_confirmation_of_later_writes_restarts_the_wait_too():
-    async def main():
-        node = ScriptedNode(1, 2)
-        await node.finish(2, is_reached=True)
+async def test_a_confirmation_of_later_writes_restarts_the_wait_too():
+    node = ScriptedNode(1, 2)
+    await node.finish(2, is_reached=True)
+    await node.finish(1, is_reached=False)
+    assert not node.results
+    await node.finish(1, is_reached=True)
+    assert node.results == [True, True]
+
+
+async def test_a_dead_peer_is_awaited_once_and_again_after_it_returns():
+    node = ScriptedNode(1, 2)
+    await node.finish(1, is_reached=False)
+    node.write(3, 4)
+    await run_callbacks()
+    assert node.results == [False] * 4
+    await node.finish(1, is_reached=True)
+    node.write(5)
+    await node.finish(5, is_reached=True)
+    assert node.results[4:] == [True]
+
+
+async def test_a_group_fails_with_any_of_its_ranges():
+    node = ScriptedNode()
+    node.queue.add([DotRange(1, 1, 1), DotRange(1, 5, 5)], node.record)
+    await node.finish(5, is_reached=True)
+    for _ in range(2):
         await node.finish(1, is_reached=False)
-        assert not node.results
-        await node.finish(1, is_reached=True)
-        assert node.results == [True, True]
-
-    asyncio.run(main())
+    assert node.results == [False]
 
 
-def test_a_dead_peer_is_awaited_once_and_again_after_it_returns():
-    async def main():
-        node = ScriptedNode(1, 2)
-        await node.finish(1, is_reached=False)
-        node.write(3, 4)
-        await run_callbacks()
-        assert node.results == [False] * 4
-        await node.finish(1, is_reached=True)
-        node.write(5)
-        await node.finish(5, is_reached=True)
-        assert node.results[4:] == [True]
-
-    asyncio.run(main())
-
-
-def test_a_group_fails_with_any_of_its_ranges():
-    async def main():
-        node = ScriptedNode()
-        node.queue.add([DotRange(1, 1, 1), DotRange(1, 5, 5)], node.record)
-        await node.finish(5, is_reached=True)
-        for _ in range(2):
-            await node.finish(1, is_reached=False)
-        assert node.results == [False]
-
-    asyncio.run(main())
-
-
-def test_a_late_confirmation_starts_anti_entropy():
-    async def main():
-        await asyncio.wait_for(ScriptedNode(1).has_refreshed.wait(), 60)
-
-    asyncio.run(main())
+async def test_a_late_confirmation_starts_anti_entropy():
+    await asyncio.wait_for(ScriptedNode(1).has_refreshed.wait(), 60)
 
 
 def test_no_range_includes_the_counters_that_a_restart_skipped():

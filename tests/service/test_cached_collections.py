@@ -124,100 +124,85 @@ def test_that_comparison_catches_a_skipped_step(monkeypatch, name):
         asyncio.run(compare(1))
 
 
-def test_hot_reads_touch_no_rows(monkeypatch):
-    async def main():
-        async with front_ends() as ends:
-            await ends.redis(b"hset h x 1 y 2\r\nexpire h 3600\r\nset k v\r\n")
-            await ends.node.change(members("s", range(100)))
-            commands = (
-                "hgetall h",
-                "hget h x",
-                "hlen h",
-                "sismember s 1",
-                "scard s",
-                "get no",
-                "mget k no h",
-            )
-            reads = [(ends.redis, encode(*command.split())) for command in commands]
-            reads += [(ends.http, path) for path in ("map/h", "set/s?member=no", "set/s?count", "kv/no")]
-            reads += [(ends.embedded, Kind.MAP, "h"), (ends.embedded, Kind.KV, "no")]
-            for _ in range(3):
-                expected = [await send(*arguments) for send, *arguments in reads]
-            with monkeypatch.context() as patch:
-                for method in ("get", "read", "read_many", "scan", "scan_bytes", "element_index"):
-                    patch.setattr(type(ends.node.replica.rows), method, None)
-                assert [await send(*arguments) for send, *arguments in reads] == expected
-                assert await ends.redis(encode("mget", "no", "k")) == b"*2\r\n$-1\r\n$1\r\nv\r\n"
-
-    asyncio.run(main())
+async def test_hot_reads_touch_no_rows(monkeypatch):
+    async with front_ends() as ends:
+        await ends.redis(b"hset h x 1 y 2\r\nexpire h 3600\r\nset k v\r\n")
+        await ends.node.change(members("s", range(100)))
+        commands = (
+            "hgetall h",
+            "hget h x",
+            "hlen h",
+            "sismember s 1",
+            "scard s",
+            "get no",
+            "mget k no h",
+        )
+        reads = [(ends.redis, encode(*command.split())) for command in commands]
+        reads += [(ends.http, path) for path in ("map/h", "set/s?member=no", "set/s?count", "kv/no")]
+        reads += [(ends.embedded, Kind.MAP, "h"), (ends.embedded, Kind.KV, "no")]
+        for _ in range(3):
+            expected = [await send(*arguments) for send, *arguments in reads]
+        with monkeypatch.context() as patch:
+            for method in ("get", "read", "read_many", "scan", "scan_bytes", "element_index"):
+                patch.setattr(type(ends.node.replica.rows), method, None)
+            assert [await send(*arguments) for send, *arguments in reads] == expected
+            assert await ends.redis(encode("mget", "no", "k")) == b"*2\r\n$-1\r\n$1\r\nv\r\n"
 
 
-def test_a_cached_count_adds_all_members_to_the_session_and_a_stream_is_not_served_a_page():
-    async def main():
-        async with front_ends() as ends:
-            node, writes = ends.node, members("s", range(100))
-            await node.change(writes)
-            for path in ("set/s?count", "set/s") * 3:
-                await ends.http(path)
-            token = SESSION.search(await ends.http("set/s?count", "Kv-Session: new"))[0]
-            observed = decode_session(node.secret, token.decode()).observed.join(
-                node.replica.horizon_state.effective.seen
-            )
-            assert all(
-                observed.covers(dot) for write in writes for dot in node.replica.rows.get(write.key).dots()
-            )
-            assert b"x-ndjson" in await ends.http("set/s", "Accept: application/x-ndjson")
-
-    asyncio.run(main())
+async def test_a_cached_count_adds_all_members_to_the_session_and_a_stream_is_not_served_a_page():
+    async with front_ends() as ends:
+        node, writes = ends.node, members("s", range(100))
+        await node.change(writes)
+        for path in ("set/s?count", "set/s") * 3:
+            await ends.http(path)
+        token = SESSION.search(await ends.http("set/s?count", "Kv-Session: new"))[0]
+        observed = decode_session(node.secret, token.decode()).observed.join(
+            node.replica.horizon_state.effective.seen
+        )
+        assert all(
+            observed.covers(dot) for write in writes for dot in node.replica.rows.get(write.key).dots()
+        )
+        assert b"x-ndjson" in await ends.http("set/s", "Accept: application/x-ndjson")
 
 
-def test_a_reply_is_not_cached_if_its_data_changed_while_the_command_was_interrupted(monkeypatch):
-    async def main():
-        async with front_ends() as ends:
-            command, changes = encode("sismember", "s", 1), members("s", [1])
-            await ends.node.change(members("s", [0]))
-            await ends.redis(command)
+async def test_a_reply_is_not_cached_if_its_data_changed_while_the_command_was_interrupted(monkeypatch):
+    async with front_ends() as ends:
+        command, changes = encode("sismember", "s", 1), members("s", [1])
+        await ends.node.change(members("s", [0]))
+        await ends.redis(command)
 
-            async def write_in_the_pause(_):
-                if changes:
-                    await ends.node.change([changes.pop()])
+        async def write_in_the_pause(_):
+            if changes:
+                await ends.node.change([changes.pop()])
 
-            monkeypatch.setattr(pipeline, "RUN_COST", 0)
-            monkeypatch.setattr(Execution, "_is_read_within_guarantee", lambda _: False)
-            monkeypatch.setattr(type(ends.node.streams.time_slices), "take", write_in_the_pause)
-            assert [await ends.redis(command) for _ in range(2)] == [b":0\r\n", b":1\r\n"]
-
-    asyncio.run(main())
+        monkeypatch.setattr(pipeline, "RUN_COST", 0)
+        monkeypatch.setattr(Execution, "_is_read_within_guarantee", lambda _: False)
+        monkeypatch.setattr(type(ends.node.streams.time_slices), "take", write_in_the_pause)
+        assert [await ends.redis(command) for _ in range(2)] == [b":0\r\n", b":1\r\n"]
 
 
-def test_partial_and_malformed_input_is_not_mistaken_for_cached_commands():
-    async def main():
-        async with front_ends() as ends:
-            for data in (encode("mget", "a", "b"), encode("get", "a") * 2):
-                for _ in range(2):
-                    await ends.redis(data)
-                for index in range(1, len(data)):
-                    for damaged in (data[:index], data[index:], data[:index] + b"4" + data[index + 1 :]):
-                        assert await ends.redis(damaged) == await ends.uncached(ends.redis, damaged)
-
-    asyncio.run(main())
+async def test_partial_and_malformed_input_is_not_mistaken_for_cached_commands():
+    async with front_ends() as ends:
+        for data in (encode("mget", "a", "b"), encode("get", "a") * 2):
+            for _ in range(2):
+                await ends.redis(data)
+            for index in range(1, len(data)):
+                for damaged in (data[:index], data[index:], data[:index] + b"4" + data[index + 1 :]):
+                    assert await ends.redis(damaged) == await ends.uncached(ends.redis, damaged)
 
 
-def test_a_node_that_becomes_incomplete_reports_no_cached_absence(monkeypatch):
-    async def main():
-        async with front_ends() as ends:
-            commands = ("get no", "mget no none", "hgetall no", "sismember no x", "scard no", "exists no")
-            reads = [(ends.redis, encode(*command.split())) for command in commands]
-            reads += [(ends.http, target.replace("#", "no")) for target in TARGETS]
-            for send, request in reads * 3:
-                await send(request)
-            # The first read follows this input at once, before the engine's next pump.
-            ends.node._engine._feed(monkeypatch.setattr, Bootstrap, "is_incomplete", True)
-            for send, request in reads * 3:
-                assert (await send(request)).startswith((b"-TRYAGAIN", b"HTTP/1.1 503")), request
-            monkeypatch.undo()
-
-    asyncio.run(main())
+async def test_a_node_that_becomes_incomplete_reports_no_cached_absence(monkeypatch):
+    async with front_ends() as ends:
+        commands = ("get no", "mget no none", "hgetall no", "sismember no x", "scard no", "exists no")
+        reads = [(ends.redis, encode(*command.split())) for command in commands]
+        reads += [(ends.http, target.replace("#", "no")) for target in TARGETS]
+        for send, request in reads * 3:
+            await send(request)
+        # The first read follows this input at once, before the engine's next pump.
+        ends.node._engine._feed(monkeypatch.setattr, Bootstrap, "is_incomplete", True)
+        for send, request in reads * 3:
+            assert (await send(request)).startswith((b"-TRYAGAIN", b"HTTP/1.1 503")), request
+        monkeypatch.undo()
 
 
 class FullTransport(FakeTransport):
@@ -238,20 +223,17 @@ class FullTransport(FakeTransport):
 
 @pytest.mark.parametrize("count", [5, 150])
 @pytest.mark.parametrize("is_mget", [False, True])
-def test_unread_cached_replies_count_toward_the_memory_budget(count, is_mget):
-    async def main():
-        async with front_ends() as ends:
-            await ends.redis(encode("set", "k", bytes(30_000)))
-            for command in ("get", "mget") * 2:
-                await ends.redis(encode(command, "k"))
-            connection = ends._redis()
-            transport = FullTransport(connection)
-            connection.connection_made(transport)
-            connection.data_received(encode("ping"))
-            connection.data_received(encode("mget", *"k" * count) if is_mget else encode("get", "k") * count)
-            while len(transport.output) <= 64 << 10:
-                await asyncio.sleep(0)
-            assert len(transport.output) <= min(ends._redis.memory.used_bytes, 1 << 20)
-            connection.connection_lost(None)
-
-    asyncio.run(main())
+async def test_unread_cached_replies_count_toward_the_memory_budget(count, is_mget):
+    async with front_ends() as ends:
+        await ends.redis(encode("set", "k", bytes(30_000)))
+        for command in ("get", "mget") * 2:
+            await ends.redis(encode(command, "k"))
+        connection = ends._redis()
+        transport = FullTransport(connection)
+        connection.connection_made(transport)
+        connection.data_received(encode("ping"))
+        connection.data_received(encode("mget", *"k" * count) if is_mget else encode("get", "k") * count)
+        while len(transport.output) <= 64 << 10:
+            await asyncio.sleep(0)
+        assert len(transport.output) <= min(ends._redis.memory.used_bytes, 1 << 20)
+        connection.connection_lost(None)

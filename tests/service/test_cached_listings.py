@@ -131,49 +131,43 @@ def test_that_comparison_catches_a_skipped_step(monkeypatch, name):
 
 
 @each_connection
-def test_only_local_listings_within_the_size_limit_are_cached(connection):
-    async def main():
-        async with front_ends() as ends:
-            await ends.node.change(
-                [put("fits", b"x" * (LISTING_BYTES_MAX - 300)), put("large", b"x" * LISTING_BYTES_MAX)]
-            )
-            for target in ("kv", "mv?conflicts", "kv?prefix=fits&values", "kv?count&max-wait=1"):
-                assert await count_hits(ends, target, connection) == 2, target
-            for query in ("prefix=large&values", "copies=majority", "replicas=1", "max-staleness=60"):
-                assert await count_hits(ends, f"kv?{query}", connection) == 0, query
-            await ends.node.change([put("fit"), put("fitt")])
-            assert await count_hits(ends, "kv?prefix=fits&values", connection) == 4
-            await ends.node.change([put("fits too", b"x" * 300)])
-            assert await count_hits(ends, "kv?prefix=fits&values", connection) == 0
-
-    asyncio.run(main())
+async def test_only_local_listings_within_the_size_limit_are_cached(connection):
+    async with front_ends() as ends:
+        await ends.node.change(
+            [put("fits", b"x" * (LISTING_BYTES_MAX - 300)), put("large", b"x" * LISTING_BYTES_MAX)]
+        )
+        for target in ("kv", "mv?conflicts", "kv?prefix=fits&values", "kv?count&max-wait=1"):
+            assert await count_hits(ends, target, connection) == 2, target
+        for query in ("prefix=large&values", "copies=majority", "replicas=1", "max-staleness=60"):
+            assert await count_hits(ends, f"kv?{query}", connection) == 0, query
+        await ends.node.change([put("fit"), put("fitt")])
+        assert await count_hits(ends, "kv?prefix=fits&values", connection) == 4
+        await ends.node.change([put("fits too", b"x" * 300)])
+        assert await count_hits(ends, "kv?prefix=fits&values", connection) == 0
 
 
 @each_connection
 @pytest.mark.parametrize("dots_max", [1, 100], ids=["unindexed", "indexed"])
-def test_a_key_that_appears_behind_a_scan_is_in_the_next_listing(monkeypatch, connection, dots_max):
-    async def main():
-        monkeypatch.setattr(listing_index, "DOTS_MAX", dots_max)
-        async with front_ends() as ends:
-            await ends.node.change([put("a/1", None), put("a/2", None)])
-            await ends.http("kv?prefix=a/&keys", connection)
-            read_page_steps, changes = ranges.read_page_steps, [put("a/new")]
+async def test_a_key_that_appears_behind_a_scan_is_in_the_next_listing(monkeypatch, connection, dots_max):
+    monkeypatch.setattr(listing_index, "DOTS_MAX", dots_max)
+    async with front_ends() as ends:
+        await ends.node.change([put("a/1", None), put("a/2", None)])
+        await ends.http("kv?prefix=a/&keys", connection)
+        read_page_steps, changes = ranges.read_page_steps, [put("a/new")]
 
-            async def read_and_write(*arguments, **keywords):
-                page = await read_page_steps(*arguments, **keywords)
-                if changes:
-                    await ends.node.change([changes.pop()])
-                return page
+        async def read_and_write(*arguments, **keywords):
+            page = await read_page_steps(*arguments, **keywords)
+            if changes:
+                await ends.node.change([changes.pop()])
+            return page
 
-            monkeypatch.setattr(ranges, "read_page_steps", read_and_write)
-            for keys in ([], ["a/new"]):
-                assert body_of(await ends.http("kv?prefix=a/&keys", connection))["keys"] == keys
-
-    asyncio.run(main())
+        monkeypatch.setattr(ranges, "read_page_steps", read_and_write)
+        for keys in ([], ["a/new"]):
+            assert body_of(await ends.http("kv?prefix=a/&keys", connection))["keys"] == keys
 
 
 @pytest.mark.parametrize("is_in_clock", [True, False])
-def test_a_session_gets_all_deletes_of_a_listing_with_many_tombstones(monkeypatch, is_in_clock):
+async def test_a_session_gets_all_deletes_of_a_listing_with_many_tombstones(monkeypatch, is_in_clock):
     summarize = read_recorder.ReadRecorder._summarize_dots
 
     def summarize_without_clock(recorder):
@@ -181,46 +175,40 @@ def test_a_session_gets_all_deletes_of_a_listing_with_many_tombstones(monkeypatc
             patch.setattr(recorder._node.replica.group_commit, "committed_clock", NodeClock({}))
             summarize(recorder)
 
-    async def main():
-        async with front_ends() as ends:
-            node, deletes = ends.node, [put(f"a/{number}", None) for number in range(200)]
-            await node.change([put(f"a/{number}") for number in range(200)])
-            await node.change([*deletes, put("a/expired", expires_ms=ends.start_ms + HOUR_MS)])
-            ends.wall_ms += HOUR_MS
-            with monkeypatch.context() as patch:
-                patch.setattr(read_recorder, "DOTS_MAX", 50)
-                patch.setattr(scan, "view_of", None)  # none of these rows needs a view
-                patch.setattr(scan, "View", None)
-                if not is_in_clock:
-                    patch.setattr(read_recorder.ReadRecorder, "_summarize_dots", summarize_without_clock)
-                assert await count_hits(ends, "kv?prefix=a/") == (2 if is_in_clock else 0)
-                token = SESSION.search(await ends.http("kv?prefix=a/", "Kv-Session: new"))[0]
-            observed = decode_session(node.secret, token.decode()).observed.join(
-                node.replica.horizon_state.effective.seen
-            )
-            assert all(observed.covers(node.replica.rows.get(delete.key).dot) for delete in deletes)
-
-    asyncio.run(main())
+    async with front_ends() as ends:
+        node, deletes = ends.node, [put(f"a/{number}", None) for number in range(200)]
+        await node.change([put(f"a/{number}") for number in range(200)])
+        await node.change([*deletes, put("a/expired", expires_ms=ends.start_ms + HOUR_MS)])
+        ends.wall_ms += HOUR_MS
+        with monkeypatch.context() as patch:
+            patch.setattr(read_recorder, "DOTS_MAX", 50)
+            patch.setattr(scan, "view_of", None)  # none of these rows needs a view
+            patch.setattr(scan, "View", None)
+            if not is_in_clock:
+                patch.setattr(read_recorder.ReadRecorder, "_summarize_dots", summarize_without_clock)
+            assert await count_hits(ends, "kv?prefix=a/") == (2 if is_in_clock else 0)
+            token = SESSION.search(await ends.http("kv?prefix=a/", "Kv-Session: new"))[0]
+        observed = decode_session(node.secret, token.decode()).observed.join(
+            node.replica.horizon_state.effective.seen
+        )
+        assert all(observed.covers(node.replica.rows.get(delete.key).dot) for delete in deletes)
 
 
-def test_garbage_collection_invalidates_a_listing():
-    async def main():
-        node = memory_node(tuning=Tuning(frontier_interval_ms=50))
-        await node.start()
-        try:
-            key = put("a/1").key
-            await node.change([put("a/1")])
-            await node.change([put("a/1", None)])
-            recorder = read_recorder.ReadRecorder(node, 0)
-            assert scan.Scan(make_key(Kind.KV, b"a/")).step(recorder, 0).dots
-            recorder.store(b"listing", CachedResponse(()))
-            assert node.read_cache.find(b"listing") is not None
-            await wait_for(lambda: node.replica.rows.get(key) is None)
-            assert node.read_cache.find(b"listing") is None
-        finally:
-            await node.stop()
-
-    asyncio.run(main())
+async def test_garbage_collection_invalidates_a_listing():
+    node = memory_node(tuning=Tuning(frontier_interval_ms=50))
+    await node.start()
+    try:
+        key = put("a/1").key
+        await node.change([put("a/1")])
+        await node.change([put("a/1", None)])
+        recorder = read_recorder.ReadRecorder(node, 0)
+        assert scan.Scan(make_key(Kind.KV, b"a/")).step(recorder, 0).dots
+        recorder.store(b"listing", CachedResponse(()))
+        assert node.read_cache.find(b"listing") is not None
+        await wait_for(lambda: node.replica.rows.get(key) is None)
+        assert node.read_cache.find(b"listing") is None
+    finally:
+        await node.stop()
 
 
 def test_the_prefix_tree_equals_a_linear_search():

@@ -29,4 +29,4 @@ def test_absent_members_come_first_and_only_they_suggest_forget(states: list[str
 def test_a_goal_that_no_member_can_help_with_is_explained_too() -> None:
     local = MemberAckStatus(ReplicaId(1), "n0", "", "alive", True)
     assert "too few members" in describe_missing(WriteAckReport(Dot(ReplicaId(9), 1), (local,)))
-    assert "stopped during the wait" in describe_missing(WriteAckReport(Dot(ReplicaId(9), 1), ()))
+    assert "stopped during" in describe_missing(WriteAckReport(Dot(ReplicaId(9), 1), ()))

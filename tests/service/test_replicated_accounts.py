@@ -1,22 +1,20 @@
 """On real nodes, a revocation wins, no node is open, and an operator with a host can always get in."""
 
-from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
-from pathlib import Path
 
 import pytest
 
 from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.model.member import AccountMode
 from kvgossip.runtime.accounts import enforcement as runtime_accounts
-from kvgossip.security.auth import authenticator
 from tests.api.keys.event_reader import open_watch
 from tests.api.server import read_to_end
 from tests.security.accounts import token
 from tests.service.account_cluster import (
     AccountCluster,
     call,
+    cluster_per_test,
     login_statuses,
     open_request,
     redis_as,
@@ -31,11 +29,7 @@ from tests.waiting import DEADLINE_S, until
 RESCUE = [token("rescue"), "write", "operate"]
 
 
-@pytest.fixture
-def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[AccountCluster]:
-    monkeypatch.setattr(authenticator, "POLL_INTERVAL_S", 0.02)
-    with AccountCluster(tmp_path) as cluster:
-        yield cluster
+cluster = cluster_per_test
 
 
 def test_an_open_node_closes_for_good_when_its_cluster_opts_in(cluster: AccountCluster) -> None:

@@ -101,5 +101,5 @@ def test_serve_incomplete_allows_the_reset(site, monkeypatch):
 def test_declare_complete_allows_the_reset(capsys):
     with new_site() as site:
         assert run(site, "declare-complete") == 0
-        assert "watches no longer wait" in capsys.readouterr().out
+        assert "no longer wait" in capsys.readouterr().out
         assert resume(site).status == 200

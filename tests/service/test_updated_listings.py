@@ -90,127 +90,104 @@ def test_that_comparison_catches_a_mutant(monkeypatch, name, mutant):
 
 
 @pytest.mark.parametrize("order", ["", "&reverse"])
-def test_a_page_is_scanned_again_only_if_keys_enter_or_leave_it(order):
-    async def main():
-        async with front_ends() as ends:
-            await ends.node.change([put(f"a/{number}") for number in range(9)])
-            first = f"kv?prefix=a/&values&limit=2{order}"
-            second = f"{first}&cursor={body_of(await ends.http(first))['cursor']}"
-            await warm(ends, first)
-            await warm(ends, second)
-            for number in range(9):
-                await ends.node.change([put(f"a/{number}", b"longer")])
-                assert [await is_hit(ends, first), await is_hit(ends, second)] == [True, True]
-            await ends.node.change([put("a/8" if order else "a/0", None)])
-            assert [await is_hit(ends, first), await is_hit(ends, second)] == [False, True]
-
-    asyncio.run(main())
+async def test_a_page_is_scanned_again_only_if_keys_enter_or_leave_it(order):
+    async with front_ends() as ends:
+        await ends.node.change([put(f"a/{number}") for number in range(9)])
+        first = f"kv?prefix=a/&values&limit=2{order}"
+        second = f"{first}&cursor={body_of(await ends.http(first))['cursor']}"
+        await warm(ends, first)
+        await warm(ends, second)
+        for number in range(9):
+            await ends.node.change([put(f"a/{number}", b"longer")])
+            assert [await is_hit(ends, first), await is_hit(ends, second)] == [True, True]
+        await ends.node.change([put("a/8" if order else "a/0", None)])
+        assert [await is_hit(ends, first), await is_hit(ends, second)] == [False, True]
 
 
-def test_an_expired_key_reappears_if_the_clock_is_set_back():
-    async def main():
-        async with front_ends() as ends:
-            await ends.node.change([put("a/1", expires_ms=ends.wall_ms + HOUR_MS)])
-            await warm(ends, "kv?prefix=a/")
-            ends.wall_ms += HOUR_MS
-            assert await is_hit(ends, "kv?prefix=a/")
-            ends.wall_ms -= 1
-            assert not await is_hit(ends, "kv?prefix=a/")
-
-    asyncio.run(main())
+async def test_an_expired_key_reappears_if_the_clock_is_set_back():
+    async with front_ends() as ends:
+        await ends.node.change([put("a/1", expires_ms=ends.wall_ms + HOUR_MS)])
+        await warm(ends, "kv?prefix=a/")
+        ends.wall_ms += HOUR_MS
+        assert await is_hit(ends, "kv?prefix=a/")
+        ends.wall_ms -= 1
+        assert not await is_hit(ends, "kv?prefix=a/")
 
 
-def test_a_collected_tombstone_leaves_the_index(monkeypatch):
-    async def main():
-        async with front_ends() as ends:
-            await ends.node.change([put("a/1"), put("a/2"), put("a/3")])
-            await warm(ends, "kv?prefix=a/&keys")
-            cache, read, key = ends.node.read_cache, ends.node.replica.rows.read, put("a/2").key
-            size_before = cache.size_bytes
-            await ends.node.change([put("a/2", None)])
-            monkeypatch.setattr(
-                ends.node.replica.rows, "read", lambda each: None if each == key else read(each)
-            )
-            assert body_of(await ends.http("kv?prefix=a/&keys", "Kv-Session: new"))["keys"] == ["a/1", "a/3"]
-            cache.check_invariants()
-            assert cache.size_bytes < size_before - listing_index.ROW_BYTES - listing_index.DOT_BYTES
-
-    asyncio.run(main())
+async def test_a_collected_tombstone_leaves_the_index(monkeypatch):
+    async with front_ends() as ends:
+        await ends.node.change([put("a/1"), put("a/2"), put("a/3")])
+        await warm(ends, "kv?prefix=a/&keys")
+        cache, read, key = ends.node.read_cache, ends.node.replica.rows.read, put("a/2").key
+        size_before = cache.size_bytes
+        await ends.node.change([put("a/2", None)])
+        monkeypatch.setattr(ends.node.replica.rows, "read", lambda each: None if each == key else read(each))
+        assert body_of(await ends.http("kv?prefix=a/&keys", "Kv-Session: new"))["keys"] == ["a/1", "a/3"]
+        cache.check_invariants()
+        assert cache.size_bytes < size_before - listing_index.ROW_BYTES - listing_index.DOT_BYTES
 
 
-def test_a_listing_with_more_tombstones_than_the_index_holds_is_updated(monkeypatch):
-    async def main():
-        monkeypatch.setattr(listing_index, "ROWS_MAX", 10)
-        async with front_ends() as ends:
-            node, deletes = ends.node, [put(f"a/{number}", None) for number in range(100)]
-            await node.change([put(f"a/{number}") for number in range(100)])
-            await node.change(deletes)
-            await warm(ends, "kv?prefix=a/&keys")
-            await node.change([put("a/5")])
-            hits_before = node.read_cache.hit_count
-            response = await ends.http("kv?prefix=a/&keys", "Kv-Session: new")
-            assert (body_of(response)["keys"], node.read_cache.hit_count) == (["a/5"], hits_before + 1)
-            observed = decode_session(node.secret, SESSION.search(response)[0].decode()).observed
-            assert all(observed.covers(node.replica.rows.get(delete.key).dot) for delete in deletes)
-
-    asyncio.run(main())
+async def test_a_listing_with_more_tombstones_than_the_index_holds_is_updated(monkeypatch):
+    monkeypatch.setattr(listing_index, "ROWS_MAX", 10)
+    async with front_ends() as ends:
+        node, deletes = ends.node, [put(f"a/{number}", None) for number in range(100)]
+        await node.change([put(f"a/{number}") for number in range(100)])
+        await node.change(deletes)
+        await warm(ends, "kv?prefix=a/&keys")
+        await node.change([put("a/5")])
+        hits_before = node.read_cache.hit_count
+        response = await ends.http("kv?prefix=a/&keys", "Kv-Session: new")
+        assert (body_of(response)["keys"], node.read_cache.hit_count) == (["a/5"], hits_before + 1)
+        observed = decode_session(node.secret, SESSION.search(response)[0].decode()).observed
+        assert all(observed.covers(node.replica.rows.get(delete.key).dot) for delete in deletes)
 
 
-def test_too_many_changes_or_a_failed_read_lead_to_a_scan(monkeypatch):
+async def test_too_many_changes_or_a_failed_read_lead_to_a_scan(monkeypatch):
     def fail(_):
         raise StoreError("unreadable")
 
-    async def main():
-        async with front_ends() as ends:
-            node, target = ends.node, "kv?prefix=a/&count"
-            for count in (UPDATED_ROWS_MAX, UPDATED_ROWS_MAX + 1):
-                await warm(ends, target)
-                await node.change([put(f"a/{number}") for number in range(count)])
-                assert await is_hit(ends, target) == (count == UPDATED_ROWS_MAX)
+    async with front_ends() as ends:
+        node, target = ends.node, "kv?prefix=a/&count"
+        for count in (UPDATED_ROWS_MAX, UPDATED_ROWS_MAX + 1):
             await warm(ends, target)
-            await node.change([put(f"a/{number}") for number in range(CHANGES_MAX + 1)])
-            assert node.read_cache.size_bytes == 0
+            await node.change([put(f"a/{number}") for number in range(count)])
+            assert await is_hit(ends, target) == (count == UPDATED_ROWS_MAX)
+        await warm(ends, target)
+        await node.change([put(f"a/{number}") for number in range(CHANGES_MAX + 1)])
+        assert node.read_cache.size_bytes == 0
+        await warm(ends, target)
+        await node.change([put("a/new")])
+        monkeypatch.setattr(node.replica.rows, "read", fail)
+        assert not await is_hit(ends, target)
+
+
+async def test_growing_listings_stay_within_the_memory_limit():
+    async with front_ends() as ends:
+        cache, targets = ends.node.read_cache, [f"kv?prefix=a/{query}" for query in QUERIES]
+        for target in targets:
             await warm(ends, target)
-            await node.change([put("a/new")])
-            monkeypatch.setattr(node.replica.rows, "read", fail)
-            assert not await is_hit(ends, target)
-
-    asyncio.run(main())
-
-
-def test_growing_listings_stay_within_the_memory_limit():
-    async def main():
-        async with front_ends() as ends:
-            cache, targets = ends.node.read_cache, [f"kv?prefix=a/{query}" for query in QUERIES]
+        cache.bytes_max = cache.size_bytes + 1_000
+        for number in range(12):
+            await ends.node.change([put(f"a/{number:0200}", b"v" * 500)])
+            cache.check_invariants()
             for target in targets:
-                await warm(ends, target)
-            cache.bytes_max = cache.size_bytes + 1_000
-            for number in range(12):
-                await ends.node.change([put(f"a/{number:0200}", b"v" * 500)])
-                cache.check_invariants()
-                for target in targets:
-                    await is_hit(ends, target)
-
-    asyncio.run(main())
+                await is_hit(ends, target)
 
 
 @pytest.mark.slow
-def test_a_listing_is_charged_for_the_memory_that_it_holds():
-    async def main():
-        async with front_ends() as ends:
-            node, keys = ends.node, [put(f"a/{number}", b"v" * 100) for number in range(500)]
-            await node.change(keys)
-            await node.change([Touch(each.key, ends.wall_ms + HOUR_MS) for each in keys])
-            tracemalloc.start()
-            try:
-                await warm(ends, "kv?prefix=a/&values&limit=1000")
-                await node.change([keys[0]])
-                assert await is_hit(ends, "kv?prefix=a/&values&limit=1000")
-                charged, before = node.read_cache.size_bytes, tracemalloc.get_traced_memory()[0]
-                node.read_cache.clear()
-                freed = before - tracemalloc.get_traced_memory()[0]
-            finally:
-                tracemalloc.stop()
-            assert charged / 2 < freed <= charged
-
-    asyncio.run(main())
+async def test_a_listing_is_charged_for_the_memory_that_it_holds():
+    async with front_ends() as ends:
+        node, keys = ends.node, [put(f"a/{number}", b"v" * 100) for number in range(500)]
+        await node.change(keys)
+        await node.change([Touch(each.key, ends.wall_ms + HOUR_MS) for each in keys])
+        tracemalloc.start()
+        try:
+            await warm(ends, "kv?prefix=a/&values&limit=1000")
+            await node.change([keys[0]])
+            assert await is_hit(ends, "kv?prefix=a/&values&limit=1000")
+            charged, before = node.read_cache.size_bytes, tracemalloc.get_traced_memory()[0]
+            node.read_cache.clear()
+            freed = before - tracemalloc.get_traced_memory()[0]
+        finally:
+            tracemalloc.stop()
+        assert charged / 2 < freed <= charged

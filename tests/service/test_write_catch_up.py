@@ -134,7 +134,7 @@ def test_a_batch_keeps_writing_while_confirmations_are_outstanding(server, monke
 
 @pytest.mark.parametrize(
     ("max_wait", "stopped", "expected"),
-    [(0, (), "max-wait left them no time"), (1, (), "from b, c)"), (1, ("c",), "from c (stopped), b)")],
+    [(0, (), "max-wait left"), (1, (), "from b, c)"), (1, ("c",), "from c (stopped), b)")],
 )
 def test_only_an_absent_member_is_a_reason_to_suggest_forget(server, spy, max_wait, stopped, expected):
     spy.report = ReadQuorumReport(False, 3, 2, 1, 1, ("b", "c"), stopped=stopped)

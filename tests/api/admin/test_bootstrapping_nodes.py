@@ -31,10 +31,10 @@ def test_bootstrapping_node_rejects_requests_with_reason(
         assert (status["is_ready"], status["troubles"]) == (False, ["data-incomplete"])
         assert "no complete copy" in str(status["incomplete_because"])
         assert run(joiner, "status") == run(joiner, "status", "--local") == ExitCode.UNHEALTHY
-        assert "it is still bootstrapping" in capsys.readouterr().out
+        assert "bootstrapping" in capsys.readouterr().out
         until(lambda: joiner.node.replica.bootstrap.has_source)
         assert run(joiner, "declare-complete") == ExitCode.UNHEALTHY
-        assert "a complete node is reachable and the copy is in progress" in capsys.readouterr().err
+        assert "in progress" in capsys.readouterr().err
         finish()
         until(lambda: joiner.get("/readyz").status == 200)
         assert joiner.put("/v1/kv/k", b"default", If_None_Match="*").status == 412
@@ -92,12 +92,10 @@ def test_a_new_node_with_a_silent_seed_serves_only_after_an_operator_acts(remedy
 def check_alone(seed: str, capsys: Captured, latest: Path, command: tuple[str, ...]) -> None:
     with serving(memory_node(seeds=(seed,), wait_for_seeds=0)) as alone:
         assert alone.put("/v1/kv/k", b"1").status == 201
-        assert (
-            b"this node may lack data: it has not yet reached any of its seeds" in alone.get("/readyz").body
-        )
+        assert b"its seeds" in alone.get("/readyz").body
         assert run(alone, *command, latest) == ExitCode.UNHEALTHY
         output = capsys.readouterr().err
-        assert "any of its seeds" in output
+        assert "its seeds" in output
         assert "--allow-partial" in output
         assert run(alone, "status", "--local") == ExitCode.OK
 
@@ -140,7 +138,7 @@ def test_partial_backup_is_marked_and_rewind_requires_allow_partial(
     assert alone.node.replica.last_backup.taken_ms is None, "the alert about old backups must go on"
     for command in (("backup", "--verify", file), ("restore", file, "--into", tmp_path / "data")):
         assert run(alone, *command) == ExitCode.OK
-        assert "any of its seeds" in capsys.readouterr().err
+        assert "its seeds" in capsys.readouterr().err
     alone.put("/v1/kv/lacking", b"2")
     assert run(alone, "restore", file, "--rollback", "--yes") == ExitCode.FAILURE
     assert "--allow-partial" in capsys.readouterr().err

@@ -42,7 +42,7 @@ def test_clock_correction_is_reported_in_header_readiness_and_status(server: Run
             server.put("/v1/mv/clock", b"x")
         for streamed in (server.get("/v1/mv/clock"), server.call("POST", "/v1/batch", b"")):
             assert is_an_hour(streamed.headers["kv-clock-correction"])
-        assert b"this node's clock is wrong" in server.get("/readyz").body
+        assert b"clock is wrong" in server.get("/readyz").body
         assert is_an_hour(str(server.get("/v1/status").json()["clock_correction_ms"]))
 
 

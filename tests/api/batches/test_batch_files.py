@@ -45,7 +45,7 @@ def test_missing_newlines_error_suggests_curl_data_binary(
     server: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (detail,) = details(server, PUT + GET)
-    assert "curl -d, which strips newlines" in detail
+    assert "curl -d" in detail
     assert "--data-binary @file" in detail
     monkeypatch.setattr(handler, "LINE_BYTES_MAX", 50)
     assert "--data-binary @file" in details(server, PUT + GET)[0]
@@ -55,7 +55,7 @@ def test_missing_newlines_error_suggests_curl_data_binary(
 def test_utf_16_is_diagnosed(server: RunningServer, encoding: str) -> None:
     first, *_ = details(server, (PUT + b"\n" + GET).decode().encode(encoding))
     assert "UTF-16" in first
-    assert "save the file as UTF-8" in first
+    assert "UTF-8" in first
 
 
 def test_json_array_error_suggests_json_lines(server: RunningServer) -> None:

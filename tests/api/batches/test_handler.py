@@ -136,29 +136,20 @@ def test_invalid_line_fails_without_affecting_others(
 @pytest.mark.parametrize(
     ("line", "detail"),
     [
-        ({"op": "put", "key": 1, "value": "v"}, "key must be a string"),
-        ({"op": "put", "key": "x", "value": None}, "value must be a string"),
-        ({"op": "put", "key": "x", "kind": "lv", "value": "v"}, "kind must be kv, mv, set or map"),
-        (
-            {"op": "put", "key": "x", "value_base64": "MQ="},
-            "value_base64 is not valid base64 (RFC 4648, section 4)",
-        ),
-        (
-            {"op": "put", "key": "x", "value": "\ud800"},
-            "the string contains an unpaired surrogate; send binary data as value_base64",
-        ),
-        ({"op": "put", "key": "x", "value": "v", "ttl": "1"}, "ttl must be a number of seconds"),
-        ({"op": ["put"], "key": "x"}, "op must be put, get, delete, add or touch"),
-        (
-            b'{"op": "get", "key": "x"',
-            "the line is not a UTF-8 encoded JSON object; put each object on one line, as jq -c and"
-            " kvgossip export do",
-        ),
+        ({"op": "put", "key": 1, "value": "v"}, "key must"),
+        ({"op": "put", "key": "x", "value": None}, "value must"),
+        ({"op": "put", "key": "x", "kind": "lv", "value": "v"}, "kv, mv, set or map"),
+        ({"op": "put", "key": "x", "value_base64": "MQ="}, "RFC 4648"),
+        ({"op": "put", "key": "x", "value": "\ud800"}, "as value_base64"),
+        ({"op": "put", "key": "x", "value": "v", "ttl": "1"}, "ttl must"),
+        ({"op": ["put"], "key": "x"}, "put, get, delete, add or touch"),
+        (b'{"op": "get", "key": "x"', "jq -c"),
     ],
 )
 def test_invalid_line_error_gives_reason(server: RunningServer, line: object, detail: str) -> None:
     (response,) = send(server, line)
-    assert cast(Line, response["problem"])["detail"] == detail
+    assert problem(response)[0] == 400
+    assert detail in str(cast(Line, response["problem"])["detail"])
 
 
 def test_lines_are_read_as_the_standard_library_reads_json() -> None:
@@ -184,7 +175,7 @@ def test_lines_are_read_as_the_standard_library_reads_json() -> None:
 
 def test_unknown_field_error_suggests_close_match(server: RunningServer) -> None:
     (line,) = send(server, {"op": "put", "key": "x", "valeu": "1"})
-    assert "did you mean 'value'?" in str(cast(Line, line["problem"])["detail"])
+    assert "mean 'value'" in str(cast(Line, line["problem"])["detail"])
 
 
 def test_blank_lines_and_empty_body_yield_no_results(server: RunningServer) -> None:

@@ -48,7 +48,7 @@ def test_line_with_several_siblings_is_rejected_with_hint(server: RunningServer)
     for line in (got, item):
         (response,) = send(server, line)
         assert (response["status"], response["key"]) == (400, "other/both")
-        assert "the key has 2 values, but a put stores only one" in response["problem"]["detail"]
+        assert "2 values" in response["problem"]["detail"]
     assert send(server, {"key": "other/both", "kind": "mv", "value": "both", "context": item["context"]})
     assert stored_value(server, "mv", "other/both")[0] == b"both"
 
@@ -69,10 +69,10 @@ def test_foreign_context_error_suggests_omitting_it(server: RunningServer) -> No
         ({"key": "x"}, "op is missing"),
         ({"key": "x", "line": 1, "status": 404, "problem": {}}, "op is missing"),
         ({"key": "x", "valeu": "1"}, "op is missing"),
-        ({"key": "x", "value": "1", "tll": 1}, "did you mean 'ttl'?"),
+        ({"key": "x", "value": "1", "tll": 1}, "mean 'ttl'"),
         (
             {"key": "x", "flags": 0, "value": "MQ=="},
-            "rename Consul's base64-encoded value to value_base64",
+            "to value_base64",
         ),
         ({"key": "x", "value": 1}, "value must be a string"),
         ({"key": "x", "siblings": [{"value": "?"}]}, "the format that a get or a listing returns"),

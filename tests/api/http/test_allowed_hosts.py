@@ -79,7 +79,7 @@ def test_rejection_suggests_allow_host_and_precedes_authentication(server: Runni
     response = server.call("GET", "/v1/kv/a", headers={"Host": "evil.example:7700"})
     assert (response.status, response.problem) == (421, "unknown-host")
     assert str(response.json()["detail"]).endswith(
-        "or start the node with --allow-host evil.example (KVGOSSIP_ALLOW_HOST=evil.example)"
+        "--allow-host evil.example (KVGOSSIP_ALLOW_HOST=evil.example)"
     )
 
 

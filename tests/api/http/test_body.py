@@ -74,7 +74,7 @@ def test_http_1_0_client_gets_no_interim_response(server: RunningServer) -> None
 def test_content_range_is_400_and_stores_nothing(server: RunningServer, kind: str) -> None:
     response = server.put(f"/v1/{kind}/part", b"3456", Content_Range="bytes 3-6/7")
     assert (response.status, response.problem) == (400, "bad-request")
-    assert "send the whole value" in str(response.json()["detail"])
+    assert "whole value" in str(response.json()["detail"])
     assert server.get(f"/v1/{kind}/part").status == 404
 
 

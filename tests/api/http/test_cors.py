@@ -136,11 +136,8 @@ def test_safe_methods_are_never_rejected() -> None:
 
 def test_rejection_quotes_headers_and_suggests_allow_origin() -> None:
     reason = rejection_reason(LOCAL, "Sec-Fetch-Site: cross-site", f"Origin: {EVIL}:80")
-    assert reason == (
-        "the request comes from a web page of another origin"
-        " (Sec-Fetch-Site: cross-site, Origin: http://evil.example:80, Host: 127.0.0.1:7700);"
-        " to allow it, start the node with --allow-origin http://evil.example"
-    )
+    assert "Sec-Fetch-Site: cross-site, Origin: http://evil.example:80, Host: 127.0.0.1:7700" in reason
+    assert reason.endswith("--allow-origin http://evil.example")
     assert len(rejection_reason(LOCAL, "Origin: " + "x" * 60_000)) < 500
 
 

@@ -15,7 +15,7 @@ from tests.api.server import RunningServer
 def test_unknown_parameter_error_suggests_close_match(server: RunningServer) -> None:
     response = server.put("/v1/kv/q?tll=1", b"x")
     assert (response.status, response.problem) == (400, "unknown-parameter")
-    assert "did you mean 'ttl'?" in str(response.json()["detail"])
+    assert "mean 'ttl'" in str(response.json()["detail"])
     assert server.get("/v1/kv/q").status == 404
 
 

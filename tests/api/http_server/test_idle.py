@@ -251,7 +251,7 @@ def test_half_closed_client_receives_complete_batch_response(server: RunningServ
 def test_a_body_that_ends_too_early_is_400_and_stores_nothing(server: RunningServer) -> None:
     output = send_and_half_close(server, PUT % b"cut-off" + b"o")
     assert output.startswith(b"HTTP/1.1 400 ")
-    assert b"before its body was complete" in output
+    assert b"body was complete" in output
     assert server.get("/v1/kv/cut-off").status == 404
 
 

@@ -224,7 +224,7 @@ def test_a_malformed_parameter_is_400(server: RunningServer, query: str) -> None
 def test_unknown_parameter_error_suggests_close_match(server: RunningServer) -> None:
     response = server.get("/v1/kv?seperator=/")
     assert (response.status, response.problem) == (400, "unknown-parameter")
-    assert "did you mean 'separator'?" in str(response.json()["detail"])
+    assert "mean 'separator'" in str(response.json()["detail"])
 
 
 def test_malformed_or_foreign_cursor_is_400(server: RunningServer) -> None:

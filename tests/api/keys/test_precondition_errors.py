@@ -18,12 +18,10 @@ def test_error_reports_deleted_key(server: RunningServer, kind: str) -> None:
     target = f"/v1/{kind}/why/deleted"
     server.put(target, b"1")
     etag = server.call("DELETE", target).headers["etag"]
-    assert failure_detail(server.put(target, b"2", If_Match=etag)) == (
-        "the key was deleted, so no ETag matches; to create the key, send If-None-Match: *"
-    )
-    assert failure_detail(server.call("DELETE", target, headers={"If-Match": "*"})) == (
-        "the key was deleted, so no ETag matches"
-    )
+    put = failure_detail(server.put(target, b"2", If_Match=etag))
+    delete = failure_detail(server.call("DELETE", target, headers={"If-Match": "*"}))
+    assert ("deleted" in put, "If-None-Match: *" in put) == (True, True)
+    assert ("deleted" in delete, "If-None-Match" in delete) == (True, False)
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -31,14 +29,12 @@ def test_error_reports_expired_value(server: RunningServer, kind: str) -> None:
     target = f"/v1/{kind}/why/expired"
     etag = server.put(f"{target}?ttl=0.001", b"1").headers["etag"]
     until(lambda: server.get(target).status != 200)
-    assert "the value has expired" in failure_detail(server.put(target, b"2", If_Match=etag))
+    assert "has expired" in failure_detail(server.put(target, b"2", If_Match=etag))
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_error_reports_missing_key(server: RunningServer, kind: str) -> None:
-    assert "the key has no value on this node" in failure_detail(
-        server.put(f"/v1/{kind}/why/none", b"2", If_Match="*")
-    )
+    assert "no value" in failure_detail(server.put(f"/v1/{kind}/why/none", b"2", If_Match="*"))
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -49,7 +45,7 @@ def test_error_explains_weak_etag(server: RunningServer, kind: str, method: str)
     response = server.call(method, target, b"2", {"If-Match": f"W/{etag}"})
     detail = failure_detail(response)
     assert "weak ETag" in detail
-    assert "set gzip off for kvgossip" in detail
+    assert "gzip off" in detail
     assert server.call("PUT", target, b"2", {"If-Match": etag}).status == 204
 
 

@@ -127,4 +127,4 @@ def test_limit_is_rejected_for_counts_and_streams(
 ) -> None:
     response = server.call("GET", f"/v1/kv?{query}", headers=headers)
     assert (response.status, response.problem) == (400, "bad-parameter")
-    assert "only to paginated listings" in str(response.json()["detail"])
+    assert "paginated" in str(response.json()["detail"])

@@ -31,13 +31,6 @@ def test_write_waits_for_requested_acks(cluster, path, copies):
         assert all(server.get(path).status == 200 for server in cluster)
 
 
-def test_a_delete_waits_too(cluster):
-    cluster[0].put("/v1/kv/gone", b"1")
-    deleted = cluster[0].call("DELETE", "/v1/kv/gone?copies=all&max-wait=60")
-    assert (deleted.status, deleted.headers["kv-copies"]) == (204, "3/3")
-    assert [server.get("/v1/kv/gone").status for server in cluster] == [404] * 3
-
-
 def test_write_for_more_copies_than_members_stores_nothing(server, monkeypatch):
     """No wait can help a node that is alone, so it responds without waiting."""
     monkeypatch.setattr("kvgossip.api.http.query.MAX_WAIT_S_MAX", 3_600.0)

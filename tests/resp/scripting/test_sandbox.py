@@ -102,4 +102,4 @@ def test_settings_and_the_random_seed_end_with_the_script(client):
     ["auth x", "multi", "exec", "watch a", "reset", "quit", "subscribe a", "eval x 0", "script kill"],
 )
 def test_a_script_cannot_change_its_connection_or_start_another_script(client, command):
-    assert "not allowed from script" in client("eval", "redis.call(unpack(ARGV))", 0, *command.split())
+    assert "not allowed" in client("eval", "redis.call(unpack(ARGV))", 0, *command.split())

@@ -8,7 +8,6 @@ from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses import address_discovery
 from kvgossip.runtime.addresses.address_discovery import CONFIRMATIONS_MAX, AddressDiscovery, IpAddress
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.event_loop import run
 from tests.runtime.peers import LoopbackPeer
 from tests.waiting import until_async
 
@@ -96,31 +95,25 @@ def test_link_local_address_is_never_advertised() -> None:
     assert run_discovery([], local_ip="fe80::1%eth0") == ("vm2", 0)
 
 
-def test_remote_lookup_requires_the_cluster_secret() -> None:
-    async def main() -> None:
-        async with (
-            LoopbackPeer() as first,
-            LoopbackPeer() as second,
-            LoopbackPeer(secret=b"another secret..") as other,
-        ):
-            endpoint = Endpoint.parse(second.address)
-            assert await first.transport.remote_lookup.query(endpoint, "localhost") == ["127.0.0.1"]
-            assert await other.transport.remote_lookup.query(endpoint, "localhost") is None
-
-    run(main())
+async def test_remote_lookup_requires_the_cluster_secret() -> None:
+    async with (
+        LoopbackPeer() as first,
+        LoopbackPeer() as second,
+        LoopbackPeer(secret=b"another secret..") as other,
+    ):
+        endpoint = Endpoint.parse(second.address)
+        assert await first.transport.remote_lookup.query(endpoint, "localhost") == ["127.0.0.1"]
+        assert await other.transport.remote_lookup.query(endpoint, "localhost") is None
 
 
 @pytest.mark.usefixtures("quick_redial")
-def test_links_are_reopened_after_an_address_change() -> None:
-    async def main() -> None:
-        async with LoopbackPeer() as first, LoopbackPeer() as second:
-            first.send(second)
-            await until_async(lambda: len(second.received) == 1)
-            moved = Address(f"localhost:{first.port}")
-            first.transport.change_address(moved)
-            await until_async(lambda: not second.transport.connected_peers())
-            first.send(second)
-            await until_async(lambda: len(second.received) == 2)
-            assert second.received[-1][0] == moved
-
-    run(main())
+async def test_links_are_reopened_after_an_address_change() -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
+        first.send(second)
+        await until_async(lambda: len(second.received) == 1)
+        moved = Address(f"localhost:{first.port}")
+        first.transport.change_address(moved)
+        await until_async(lambda: not second.transport.connected_peers())
+        first.send(second)
+        await until_async(lambda: len(second.received) == 2)
+        assert second.received[-1][0] == moved

@@ -51,8 +51,8 @@ def test_a_seed_without_a_port_has_port_7701(text: str, expected: str) -> None:
     [
         ("", "not a reachable address|write host:port"),
         ("n1:", "write host:port"),
-        ("n1 n2", "separate seeds by commas"),
-        ("http://n1", "write it without http://, such as n1"),
+        ("n1 n2", "by commas"),
+        ("http://n1", "without http://"),
         ("0.0.0.0", "not a reachable address"),
         ("::", "not a reachable address"),
         ("10.0.0.0/8", "is a subnet"),

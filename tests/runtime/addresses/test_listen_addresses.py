@@ -34,7 +34,7 @@ def test_interface_or_subnet_resolves_to_a_local_address(host: str) -> None:
 
 
 def test_error_for_a_foreign_subnet_lists_the_local_addresses() -> None:
-    with pytest.raises(OSError, match=r"this host has no address in 203.0.113.0/24; it has .*127.0.0.1"):
+    with pytest.raises(OSError, match=r"203.0.113.0/24.*127.0.0.1"):
         resolve_interface_or_subnet("203.0.113.0/24")
     settings = Settings(peer_listen="0.0.0.0:1", advertise_peer="203.0.113.0/24:9")
     with pytest.raises(SettingsError, match=r"203.0.113.0/24:9 cannot be advertised"):
@@ -42,7 +42,7 @@ def test_error_for_a_foreign_subnet_lists_the_local_addresses() -> None:
 
 
 def test_subnet_seed_and_malformed_subnet_are_rejected() -> None:
-    with pytest.raises(SettingsError, match="list the nodes in it instead"):
+    with pytest.raises(SettingsError, match="list the nodes"):
         Settings(seeds=("10.0.0.0/8:7701",))
     with pytest.raises(EndpointError):
         Endpoint.parse("host/8:7701")
@@ -73,5 +73,5 @@ def test_only_interface_names_require_netlink(
     monkeypatch.setattr(address_discovery, "interface_addresses", list)
     for host in ("localhost", "127.0.0.1", "", "0.0.0.0"):
         assert resolve_interface_or_subnet(host) is None
-    with pytest.raises(OSError, match="a systemd unit must allow AF_NETLINK"):
+    with pytest.raises(OSError, match="AF_NETLINK"):
         resolve_interface_or_subnet(LOOPBACK)

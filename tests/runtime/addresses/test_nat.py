@@ -13,7 +13,6 @@ from kvgossip.model.nat_name import NatName
 from kvgossip.runtime.addresses.address_discovery import is_behind_nat
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.engine import Engine
-from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.peering.advertiser import AdvertisedAddresses
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.transport.rejection_messages import IS_BEHIND_NAT
@@ -103,146 +102,122 @@ def test_nat_is_told_from_a_proxy(local_ip: str, seen_ip: str, expected: bool) -
     assert is_behind_nat(local_ip=local_ip, remote_ip="10.0.0.1", seen_ip=seen_ip) == expected
 
 
-def test_hub_never_learns_the_private_address_that_branches_share() -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            await start_nodes(stack, hub := LoopbackNode("hub"))
-            branches = [BranchNode({}, FIRST, f"198.51.100.{number}", hub.peer) for number in (1, 2)]
-            await start_nodes(stack, *branches)
-            await until_async(lambda: alive_count(hub) == 3)
-            assert hub.links().keys() == {branch.peer for branch in branches}
-            await branches[0].write("a", "1")
-            await until_async(lambda: len({node.root for node in (hub, *branches)}) == 1)
-            assert not hub.replica.members(hub.now())[1].member.is_namesake_of(
-                hub.replica.members(hub.now())[2].member
-            )
-        assert f'"{FIRST}:7701"' not in hub.lines.getvalue()
-
-    run(main())
+async def test_hub_never_learns_the_private_address_that_branches_share() -> None:
+    async with AsyncExitStack() as stack:
+        await start_nodes(stack, hub := LoopbackNode("hub"))
+        branches = [BranchNode({}, FIRST, f"198.51.100.{number}", hub.peer) for number in (1, 2)]
+        await start_nodes(stack, *branches)
+        await until_async(lambda: alive_count(hub) == 3)
+        assert hub.links().keys() == {branch.peer for branch in branches}
+        await branches[0].write("a", "1")
+        await until_async(lambda: len({node.root for node in (hub, *branches)}) == 1)
+        assert not hub.replica.members(hub.now())[1].member.is_namesake_of(
+            hub.replica.members(hub.now())[2].member
+        )
+    assert f'"{FIRST}:7701"' not in hub.lines.getvalue()
 
 
-def test_neighbors_keep_their_names_and_meet_after_a_restart_without_the_uplink(tmp_path: Path) -> None:
+async def test_neighbors_keep_their_names_and_meet_after_a_restart_without_the_uplink(tmp_path: Path) -> None:
     def make_branch(hub: Address) -> list[BranchNode]:
         lan: Lan = {}
         return [BranchNode(lan, ip, "198.51.100.1", hub, data_dir=tmp_path / ip) for ip in (FIRST, SECOND)]
 
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            await start_nodes(stack, hub := LoopbackNode("hub"))
-            await start_nodes(stack, *(branch := make_branch(hub.peer)))
-            await until_async(lambda: all(alive_count(node) == 3 and node.is_ready for node in branch))
-            names = [node.peer for node in branch]
-            assert all(map(NatName.parse, names))
-        async with AsyncExitStack() as stack:
-            await start_nodes(stack, *(branch := make_branch(hub.peer)))
-            assert [node.peer for node in branch] == names
-            await branch[0].write("a", "1")
-            await until_async(lambda: branch[1].read("a") is not None)
-
-    run(main())
+    async with AsyncExitStack() as stack:
+        await start_nodes(stack, hub := LoopbackNode("hub"))
+        await start_nodes(stack, *(branch := make_branch(hub.peer)))
+        await until_async(lambda: all(alive_count(node) == 3 and node.is_ready for node in branch))
+        names = [node.peer for node in branch]
+        assert all(map(NatName.parse, names))
+    async with AsyncExitStack() as stack:
+        await start_nodes(stack, *(branch := make_branch(hub.peer)))
+        assert [node.peer for node in branch] == names
+        await branch[0].write("a", "1")
+        await until_async(lambda: branch[1].read("a") is not None)
 
 
-def test_node_that_reaches_only_a_neighbor_behind_nat_takes_a_name_at_its_site() -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            lan: Lan = {}
-            await start_nodes(stack, hub := LoopbackNode("hub"))
-            await start_nodes(stack, server := BranchNode(lan, FIRST, "198.51.100.1", hub.peer))
-            await until_async(lambda: alive_count(server) == 2)
-            await start_nodes(stack, till := BranchNode(lan, SECOND, "", f"{FIRST}:7701"))
-            await until_async(lambda: alive_count(hub) == 3)
-            assert NatName.parse(till.peer).site == NatName.parse(server.peer).site
-
-    run(main())
+async def test_node_that_reaches_only_a_neighbor_behind_nat_takes_a_name_at_its_site(
+    stack: AsyncExitStack,
+) -> None:
+    lan: Lan = {}
+    await start_nodes(stack, hub := LoopbackNode("hub"))
+    await start_nodes(stack, server := BranchNode(lan, FIRST, "198.51.100.1", hub.peer))
+    await until_async(lambda: alive_count(server) == 2)
+    await start_nodes(stack, till := BranchNode(lan, SECOND, "", f"{FIRST}:7701"))
+    await until_async(lambda: alive_count(hub) == 3)
+    assert NatName.parse(till.peer).site == NatName.parse(server.peer).site
 
 
-def test_inviter_behind_nat_hands_out_the_address_that_it_has_dialed() -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            await start_nodes(stack, hub := BranchNode({}, "192.0.2.1", ""))
-            lan: Lan = {BALANCER: hub}
-            await start_nodes(stack, server := BranchNode(lan, FIRST, "", f"{BALANCER}:7701"))
-            await until_async(lambda: alive_count(server) == 2)
-            assert server._network._routable_peers() == [f"{BALANCER}:7701", hub.peer]
-
-    run(main())
+async def test_inviter_behind_nat_hands_out_the_address_that_it_has_dialed(stack: AsyncExitStack) -> None:
+    await start_nodes(stack, hub := BranchNode({}, "192.0.2.1", ""))
+    lan: Lan = {BALANCER: hub}
+    await start_nodes(stack, server := BranchNode(lan, FIRST, "", f"{BALANCER}:7701"))
+    await until_async(lambda: alive_count(server) == 2)
+    assert server._network._routable_peers() == [f"{BALANCER}:7701", hub.peer]
 
 
 @pytest.mark.parametrize("is_direct_at_first", [True, False])
-def test_load_balancer_is_not_taken_for_nat(is_direct_at_first: bool) -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            await start_nodes(stack, first := BranchNode({}, FIRST, ""))
-            lan: Lan = {BALANCER: first, FIRST: first} if is_direct_at_first else {BALANCER: first}
-            await start_nodes(stack, second := BranchNode(lan, SECOND, "", f"{BALANCER}:7701"))
-            await until_async(lambda: alive_count(second) == 2)
-            assert ("behind NAT" in second.lines.getvalue()) != is_direct_at_first
-            lan[FIRST] = first
-            second._network.advertiser.handle_connected(first.peer)
-            await until_async(lambda: second.peer == f"{SECOND}:7701")
-            assert second._network._routable_peers() in ([], [first.peer])
-
-    run(main())
+async def test_load_balancer_is_not_taken_for_nat(stack: AsyncExitStack, is_direct_at_first: bool) -> None:
+    await start_nodes(stack, first := BranchNode({}, FIRST, ""))
+    lan: Lan = {BALANCER: first, FIRST: first} if is_direct_at_first else {BALANCER: first}
+    await start_nodes(stack, second := BranchNode(lan, SECOND, "", f"{BALANCER}:7701"))
+    await until_async(lambda: alive_count(second) == 2)
+    assert ("behind NAT" in second.lines.getvalue()) != is_direct_at_first
+    lan[FIRST] = first
+    second._network.advertiser.handle_connected(first.peer)
+    await until_async(lambda: second.peer == f"{SECOND}:7701")
+    assert second._network._routable_peers() in ([], [first.peer])
 
 
 @pytest.mark.parametrize("uplink", ["direct", "nat", "down"])
-def test_moved_node_drops_its_name_only_if_the_hub_sees_its_address(tmp_path: Path, uplink: str) -> None:
+async def test_moved_node_drops_its_name_only_if_the_hub_sees_its_address(
+    stack: AsyncExitStack, tmp_path: Path, uplink: str
+) -> None:
     """A neighbor without a NAT name sees that address in any case."""
-
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            lan: Lan = {}
-            await start_nodes(stack, office := LoopbackNode("hub"))
-            await start_nodes(stack, BranchNode(lan, SECOND, "", office.peer))
-            async with AsyncExitStack() as earlier:
-                laptop = BranchNode({}, FIRST, "198.51.100.1", office.peer, data_dir=tmp_path)
-                await start_nodes(earlier, laptop)
-                await until_async(lambda: alive_count(laptop) == 3 and laptop.is_ready)
-            router = "192.0.2.12" if uplink == "direct" else "198.51.100.1"
-            laptop = BranchNode(lan, "192.0.2.12", router, office.peer, data_dir=tmp_path)
-            laptop.has_uplink = uplink != "down"
-            await start_nodes(stack, laptop)
-            await until_async(lambda: laptop._network.transport.has_link(lan[SECOND].peer))
-            if uplink == "direct":
-                await until_async(lambda: laptop.peer == "192.0.2.12:7701")
-            else:
-                await until_async(lambda: laptop._network.advertiser._review.done())
-                assert NatName.parse(laptop.peer)
-
-    run(main())
+    lan: Lan = {}
+    await start_nodes(stack, office := LoopbackNode("hub"))
+    await start_nodes(stack, BranchNode(lan, SECOND, "", office.peer))
+    async with AsyncExitStack() as earlier:
+        laptop = BranchNode({}, FIRST, "198.51.100.1", office.peer, data_dir=tmp_path)
+        await start_nodes(earlier, laptop)
+        await until_async(lambda: alive_count(laptop) == 3 and laptop.is_ready)
+    router = "192.0.2.12" if uplink == "direct" else "198.51.100.1"
+    laptop = BranchNode(lan, "192.0.2.12", router, office.peer, data_dir=tmp_path)
+    laptop.has_uplink = uplink != "down"
+    await start_nodes(stack, laptop)
+    await until_async(lambda: laptop._network.transport.has_link(lan[SECOND].peer))
+    if uplink == "direct":
+        await until_async(lambda: laptop.peer == "192.0.2.12:7701")
+    else:
+        await until_async(lambda: laptop._network.advertiser._review.done())
+        assert NatName.parse(laptop.peer)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_hub", [True, False], ids=["hub", "forwarded-ports"])
-def test_address_conflict_reveals_nat_that_no_peer_reports(has_hub: bool) -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            public = free_addresses(3)
-            seeds = public[:1] if has_hub else public
-            nodes: list[LoopbackNode] = [BranchNode({}, FIRST, "", *seeds, port=port) for port in public]
-            if has_hub:
-                nodes[0] = LoopbackNode("hub", peer_listen=public[0])
-            await start_nodes(stack, *nodes)
-            await until_async(lambda: all(alive_count(node) == 3 for node in nodes))
-            assert len({node.peer for node in nodes}) == 3
-            await nodes[1].write("a", "1")
-            await until_async(lambda: len({node.root for node in nodes}) == 1)
-
-    run(main())
+async def test_address_conflict_reveals_nat_that_no_peer_reports(
+    stack: AsyncExitStack, has_hub: bool
+) -> None:
+    public = free_addresses(3)
+    seeds = public[:1] if has_hub else public
+    nodes: list[LoopbackNode] = [BranchNode({}, FIRST, "", *seeds, port=port) for port in public]
+    if has_hub:
+        nodes[0] = LoopbackNode("hub", peer_listen=public[0])
+    await start_nodes(stack, *nodes)
+    await until_async(lambda: all(alive_count(node) == 3 for node in nodes))
+    assert len({node.peer for node in nodes}) == 3
+    await nodes[1].write("a", "1")
+    await until_async(lambda: len({node.root for node in nodes}) == 1)
 
 
 @pytest.mark.parametrize("occupant", ["member", "stranger", "self"])
-def test_frames_for_a_nat_name_never_reach_another_node_at_its_private_address(occupant: str) -> None:
-    async def main() -> None:
-        cluster = "other" if occupant == "stranger" else "test"
-        async with LoopbackPeer() as sender, LoopbackPeer(cluster=cluster) as other:
-            port = sender.port if occupant == "self" else other.port
-            branch = NatName(ip_address("127.0.0.1"), "0" * 8, "0" * 6, port).address
-            sender.send(branch)
-            await until_async(lambda: bool(sender.failed[branch] or other.received))
-            assert sender.transport.links()[branch].last_error == IS_BEHIND_NAT
-            assert not other.received
-            assert not sender.transport.aliases
-            assert not sender.transport.is_self(branch)
-
-    run(main())
+async def test_frames_for_a_nat_name_never_reach_another_node_at_its_private_address(occupant: str) -> None:
+    cluster = "other" if occupant == "stranger" else "test"
+    async with LoopbackPeer() as sender, LoopbackPeer(cluster=cluster) as other:
+        port = sender.port if occupant == "self" else other.port
+        branch = NatName(ip_address("127.0.0.1"), "0" * 8, "0" * 6, port).address
+        sender.send(branch)
+        await until_async(lambda: bool(sender.failed[branch] or other.received))
+        assert sender.transport.links()[branch].last_error == IS_BEHIND_NAT
+        assert not other.received
+        assert not sender.transport.aliases
+        assert not sender.transport.is_self(branch)

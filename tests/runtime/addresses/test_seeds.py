@@ -128,102 +128,82 @@ def test_a_node_knows_that_it_has_seeds_before_any_is_resolved() -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("no_timeouts")
 @pytest.mark.usefixtures("quick_start")
-def test_hanging_lookups_do_not_delay_other_seeds(
+async def test_hanging_lookups_do_not_delay_other_seeds(
+    stack: AsyncExitStack,
     set_dns: SetDnsRecords,
 ) -> None:
     """This holds even for the last of many seeds."""
     hanging = {f"silent{index}.example": HANGS for index in range(20)}
     set_dns({**hanging, "healthy.example": ["127.0.0.1"]})
-
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            first = LoopbackNode("n1")
-            await start_nodes(stack, first)
-            port = first.peer.rpartition(":")[2]
-            seeds = *(f"{name}:{port}" for name in hanging), f"healthy.example:{port}"
-            second = LoopbackNode("n2", seeds=seeds)
-            await start_nodes(stack, second)
-            await until_async(lambda: alive_count(second) == 2)
-
-    run(main())
+    first = LoopbackNode("n1")
+    await start_nodes(stack, first)
+    port = first.peer.rpartition(":")[2]
+    seeds = *(f"{name}:{port}" for name in hanging), f"healthy.example:{port}"
+    second = LoopbackNode("n2", seeds=seeds)
+    await start_nodes(stack, second)
+    await until_async(lambda: alive_count(second) == 2)
 
 
 @pytest.mark.usefixtures("no_timeouts")
-def test_peer_is_dialed_by_name_while_other_lookups_hang(
+async def test_peer_is_dialed_by_name_while_other_lookups_hang(
     set_dns: SetDnsRecords,
 ) -> None:
     hanging = {f"silent{index}.example": HANGS for index in range(20)}
     set_dns({**hanging, "two.example": ["127.0.0.1"]})
-
-    async def main() -> None:
-        async with LoopbackPeer() as first, LoopbackPeer(name="two.example") as second:
-            for name in hanging:
-                first.send(f"{name}:7701")  # type: ignore[arg-type]
-            first.send(second, b"there")
-            await until_async(lambda: second.frames == [b"there"])
-
-    run(main())
+    async with LoopbackPeer() as first, LoopbackPeer(name="two.example") as second:
+        for name in hanging:
+            first.send(f"{name}:7701")  # type: ignore[arg-type]
+        first.send(second, b"there")
+        await until_async(lambda: second.frames == [b"there"])
 
 
 @pytest.mark.parametrize("lost", [None, HANGS])
 @pytest.mark.usefixtures("no_timeouts")
 @pytest.mark.usefixtures("quick_redial")
-def test_peer_is_dialed_at_its_cached_address_when_dns_fails(
+async def test_peer_is_dialed_at_its_cached_address_when_dns_fails(
     set_dns: SetDnsRecords, lost: list[str] | None
 ) -> None:
     set_dns({"two.example": ["127.0.0.1"]})
-
-    async def main() -> None:
-        async with LoopbackPeer() as first:
-            async with LoopbackPeer(name="two.example") as second:
-                first.send(second, b"there")
-                await until_async(lambda: second.frames == [b"there"])
-            set_dns({"two.example": lost})
-            async with LoopbackPeer(name="two.example", port=second.port) as restarted:
-                first.send(restarted)
-                await until_async(lambda: first.connected[restarted.address] == 2)
-
-    run(main())
+    async with LoopbackPeer() as first:
+        async with LoopbackPeer(name="two.example") as second:
+            first.send(second, b"there")
+            await until_async(lambda: second.frames == [b"there"])
+        set_dns({"two.example": lost})
+        async with LoopbackPeer(name="two.example", port=second.port) as restarted:
+            first.send(restarted)
+            await until_async(lambda: first.connected[restarted.address] == 2)
 
 
-def test_seed_resolved_at_startup_is_contacted_by_ip_address(set_dns: SetDnsRecords) -> None:
+async def test_seed_resolved_at_startup_is_contacted_by_ip_address(set_dns: SetDnsRecords) -> None:
     """Regression: a seed contacted by name could be mistaken for a foreign node, costing a second."""
     set_dns({"n1": ["10.0.0.1"]})
-
-    async def main() -> None:
-        resolver = DnsResolver()
-        seeds = SeedResolver(["n1:7701"], resolver, lambda event: None)
-        assert seeds.addresses() == ("n1:7701",)
-        await resolver.resolve("n1")
-        assert seeds.addresses() == ("10.0.0.1:7701",)
-
-    run(main())
+    resolver = DnsResolver()
+    seeds = SeedResolver(["n1:7701"], resolver, lambda event: None)
+    assert seeds.addresses() == ("n1:7701",)
+    await resolver.resolve("n1")
+    assert seeds.addresses() == ("10.0.0.1:7701",)
 
 
 @pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.parametrize("stale", [None, slow(["127.0.0.2"])], ids=["unresolved", "only itself"])
 @pytest.mark.usefixtures("quick_start")
-def test_wait_for_seeds_keeps_an_empty_node_unready_until_dns_finds_the_data(
-    set_dns: SetDnsRecords, stale: list[str] | None
+async def test_wait_for_seeds_keeps_an_empty_node_unready_until_dns_finds_the_data(
+    stack: AsyncExitStack, set_dns: SetDnsRecords, stale: list[str] | None
 ) -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            first = LoopbackNode("n1")
-            await start_nodes(stack, first)
-            await first.write("a", "real")
-            port = first.peer_bound.port
-            set_dns({"nodes.example": stale})
-            seeds = (f"nodes.example:{port}",)
-            second = LoopbackNode("n2", seeds=seeds, peer_listen=f"127.0.0.2:{port}", wait_for_seeds=600)
-            await start_nodes(stack, second)
-            await until_async(lambda: "waiting-for-seeds" in second.lines.getvalue())
-            assert not second.is_ready
-            set_dns({"nodes.example": ["127.0.0.1", "127.0.0.2"]})
-            await until_async(lambda: second.is_ready)
-            assert second.read("a") is not None
-
-    run(main())
+    first = LoopbackNode("n1")
+    await start_nodes(stack, first)
+    await first.write("a", "real")
+    port = first.peer_bound.port
+    set_dns({"nodes.example": stale})
+    seeds = (f"nodes.example:{port}",)
+    second = LoopbackNode("n2", seeds=seeds, peer_listen=f"127.0.0.2:{port}", wait_for_seeds=600)
+    await start_nodes(stack, second)
+    await until_async(lambda: "waiting-for-seeds" in second.lines.getvalue())
+    assert not second.is_ready
+    set_dns({"nodes.example": ["127.0.0.1", "127.0.0.2"]})
+    await until_async(lambda: second.is_ready)
+    assert second.read("a") is not None
 
 
 def test_unresolved_name_counts_as_a_seed_while_all_seeds_requires_all_seeds() -> None:
@@ -235,22 +215,19 @@ def test_unresolved_name_counts_as_a_seed_while_all_seeds_requires_all_seeds() -
 @pytest.mark.slow
 @pytest.mark.parametrize("host", ["127.0.0.1", "slow.example"], ids=["handshake", "name lookup"])
 @pytest.mark.usefixtures("quick_start")
-def test_an_empty_node_is_unready_while_it_connects_to_a_seed(set_dns: SetDnsRecords, host: str) -> None:
+async def test_an_empty_node_is_unready_while_it_connects_to_a_seed(
+    stack: AsyncExitStack, set_dns: SetDnsRecords, host: str
+) -> None:
     set_dns({"slow.example": HANGS})
-
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            hanging = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-            node = LoopbackNode("n1", seeds=(f"{host}:{hanging.getsockname()[1]}",), wait_for_seeds=0)
-            await start_nodes(stack, node)
-            await until_async(lambda: node.is_ready or "waiting-for-seeds" in node.lines.getvalue())
-            assert not node.is_ready
-            if host == "127.0.0.1":
-                hanging.close()
-                await until_async(lambda: node.is_ready)
-                assert "seeds-silent" not in node.lines.getvalue(), "a refused connection ends the wait"
-
-    run(main())
+    hanging = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+    node = LoopbackNode("n1", seeds=(f"{host}:{hanging.getsockname()[1]}",), wait_for_seeds=0)
+    await start_nodes(stack, node)
+    await until_async(lambda: node.is_ready or "waiting-for-seeds" in node.lines.getvalue())
+    assert not node.is_ready
+    if host == "127.0.0.1":
+        hanging.close()
+        await until_async(lambda: node.is_ready)
+        assert "seeds-silent" not in node.lines.getvalue(), "a refused connection ends the wait"
 
 
 # -- the status of a seed, from the dial results of its addresses

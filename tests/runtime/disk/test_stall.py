@@ -18,7 +18,6 @@ from kvgossip.replica.interface.results import RejectReason
 from kvgossip.replica.membership.member_views import read_zone_map
 from kvgossip.runtime.disk import disk_writer
 from kvgossip.runtime.disk.disk_writer import PAUSE_S, StoreWriter
-from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
 from kvgossip.runtime.writes.write_batcher import STAGED_WRITES_MAX
 from kvgossip.store.interface import CommitBatch
@@ -179,101 +178,85 @@ def test_the_client_moves_on_and_counts_an_increment_once(connect, caplog):  # n
         assert ports[1].connect()("scard members") == 2
 
 
-def test_every_waiting_write_is_answered_and_no_dot_is_reused():
-    async def main():
-        async with AsyncExitStack() as stack:
-            node = LoopbackNode("alone", tuning=NO_TIMEOUT)
-            await start_nodes(stack, node)
-            disk = stack.enter_context(hung_disk(node))
-            names = [f"k{index}" for index in range(STAGED_WRITES_MAX + 5)]
-            puts = [asyncio.create_task(node.put(kv(names[0]), Value(b"v")))]
-            await until_async(disk.is_blocking.is_set)
-            puts += [asyncio.create_task(node.put(kv(name), Value(b"v"))) for name in names[1:]]
-            await until_async(lambda: len(disk.engine._batcher.queue) == 5)
-            disk.time_out()
-            reasons = [result.reason for result in await asyncio.gather(*puts)]
-            unknown = [RejectReason.OUTCOME_UNKNOWN] * STAGED_WRITES_MAX
-            assert reasons == unknown + [RejectReason.DISK_STALLED] * 5
-            node.replica.check_invariants()
-            disk.release()
-            await until_async(lambda: node.replica.admission.stall is None)
-            later = await node.write("later", "v")
-            entries = [node.read(name) for name in names]
-            assert entries[STAGED_WRITES_MAX:] == [None] * 5
-            dots = {dot for entry in entries[:STAGED_WRITES_MAX] for dot in entry.dots()}
-            assert len(dots | {later.dot}) == STAGED_WRITES_MAX + 1
-            counts = {result: count for result, count in node.measures.writes.items() if count}
-            assert counts == {"outcome-unknown": STAGED_WRITES_MAX, "disk-stalled": 5, "written": 1}
-
-    run(main())
+async def test_every_waiting_write_is_answered_and_no_dot_is_reused(stack: AsyncExitStack):
+    node = LoopbackNode("alone", tuning=NO_TIMEOUT)
+    await start_nodes(stack, node)
+    disk = stack.enter_context(hung_disk(node))
+    names = [f"k{index}" for index in range(STAGED_WRITES_MAX + 5)]
+    puts = [asyncio.create_task(node.put(kv(names[0]), Value(b"v")))]
+    await until_async(disk.is_blocking.is_set)
+    puts += [asyncio.create_task(node.put(kv(name), Value(b"v"))) for name in names[1:]]
+    await until_async(lambda: len(disk.engine._batcher.queue) == 5)
+    disk.time_out()
+    reasons = [result.reason for result in await asyncio.gather(*puts)]
+    unknown = [RejectReason.OUTCOME_UNKNOWN] * STAGED_WRITES_MAX
+    assert reasons == unknown + [RejectReason.DISK_STALLED] * 5
+    node.replica.check_invariants()
+    disk.release()
+    await until_async(lambda: node.replica.admission.stall is None)
+    later = await node.write("later", "v")
+    entries = [node.read(name) for name in names]
+    assert entries[STAGED_WRITES_MAX:] == [None] * 5
+    dots = {dot for entry in entries[:STAGED_WRITES_MAX] for dot in entry.dots()}
+    assert len(dots | {later.dot}) == STAGED_WRITES_MAX + 1
+    counts = {result: count for result, count in node.measures.writes.items() if count}
+    assert counts == {"outcome-unknown": STAGED_WRITES_MAX, "disk-stalled": 5, "written": 1}
 
 
 @pytest.mark.slow
-def test_a_stalled_gateway_is_replaced_and_stays_a_member():
-    async def main():
-        async with AsyncExitStack() as stack:
-            tuning = replace(FAST_TUNING, commit_timeout_ms=0, vitals_interval_ms=600_000)
-            remote = LoopbackNode("b1", zone="b", tuning=tuning)
-            await start_nodes(stack, remote)
-            zone = [LoopbackNode(name, zone="a", seeds=(remote.peer,), tuning=tuning) for name in "xy"]
-            await start_nodes(stack, *zone)
-            gateway, neighbor = sorted(zone, key=lambda node: node.peer)
+async def test_a_stalled_gateway_is_replaced_and_stays_a_member(stack: AsyncExitStack):
+    tuning = replace(FAST_TUNING, commit_timeout_ms=0, vitals_interval_ms=600_000)
+    remote = LoopbackNode("b1", zone="b", tuning=tuning)
+    await start_nodes(stack, remote)
+    zone = [LoopbackNode(name, zone="a", seeds=(remote.peer,), tuning=tuning) for name in "xy"]
+    await start_nodes(stack, *zone)
+    gateway, neighbor = sorted(zone, key=lambda node: node.peer)
 
-            def has_gateway(node):
-                zone_map = read_zone_map(remote.replica.peers.membership.table)
-                return alive_count(remote) == 3 and zone_map.gateway_of("a").address == node.peer
+    def has_gateway(node):
+        zone_map = read_zone_map(remote.replica.peers.membership.table)
+        return alive_count(remote) == 3 and zone_map.gateway_of("a").address == node.peer
 
-            await until_async(lambda: has_gateway(gateway) and all(node.is_ready for node in zone))
-            disk = stack.enter_context(hung_disk(gateway))
-            waiting = asyncio.create_task(gateway.put(kv("waiting"), Value(b"v")))
+    await until_async(lambda: has_gateway(gateway) and all(node.is_ready for node in zone))
+    disk = stack.enter_context(hung_disk(gateway))
+    waiting = asyncio.create_task(gateway.put(kv("waiting"), Value(b"v")))
+    await until_async(disk.is_blocking.is_set)
+    disk.time_out()
+    await waiting
+    await until_async(lambda: has_gateway(neighbor))
+    await remote.write("in", "v")
+    await neighbor.write("out", "v")
+    await until_async(lambda: remote.read("out") is not None and neighbor.read("in") is not None)
+    disk.release()
+    await until_async(lambda: has_gateway(gateway) and converged(gateway, neighbor, remote))
+    assert remote.read("waiting") is not None
+
+
+async def test_an_embedded_node_raises_the_errors_of_the_client():
+    async with kvgossip.Node(peer_listen="127.0.0.1:0", tuning=NO_TIMEOUT) as node:
+        await node.set("old", "1")
+        with hung_disk(node._node) as disk:
+            waiting = asyncio.create_task(node.set("waiting", "2"))
             await until_async(disk.is_blocking.is_set)
             disk.time_out()
-            await waiting
-            await until_async(lambda: has_gateway(neighbor))
-            await remote.write("in", "v")
-            await neighbor.write("out", "v")
-            await until_async(lambda: remote.read("out") is not None and neighbor.read("in") is not None)
-            disk.release()
-            await until_async(lambda: has_gateway(gateway) and converged(gateway, neighbor, remote))
-            assert remote.read("waiting") is not None
-
-    run(main())
+            with pytest.raises(kvgossip.OutcomeUnknown):
+                await waiting
+            with pytest.raises(kvgossip.Unavailable) as rejected:
+                await node.set("new", "3")
+            assert (rejected.value.problem, rejected.value.maybe_applied) == ("disk-stalled", False)
+            assert await node.get("old") == "1"
 
 
-def test_an_embedded_node_raises_the_errors_of_the_client():
-    async def main():
-        async with kvgossip.Node(peer_listen="127.0.0.1:0", tuning=NO_TIMEOUT) as node:
-            await node.set("old", "1")
-            with hung_disk(node._node) as disk:
-                waiting = asyncio.create_task(node.set("waiting", "2"))
-                await until_async(disk.is_blocking.is_set)
-                disk.time_out()
-                with pytest.raises(kvgossip.OutcomeUnknown):
-                    await waiting
-                with pytest.raises(kvgossip.Unavailable) as rejected:
-                    await node.set("new", "3")
-                assert (rejected.value.problem, rejected.value.maybe_applied) == ("disk-stalled", False)
-                assert await node.get("old") == "1"
-
-    run(main())
-
-
-def test_a_node_whose_first_commit_stalls_finishes_starting(monkeypatch):
+async def test_a_node_whose_first_commit_stalls_finishes_starting(stack: AsyncExitStack, monkeypatch):
     released, write = threading.Event(), MemoryStore.write
     monkeypatch.setattr(
         MemoryStore, "write", lambda store, batch: released.wait(DEADLINE_S) and write(store, batch)
     )
-
-    async def main():
-        async with AsyncExitStack() as stack:
-            node = LoopbackNode("alone", tuning=Tuning(commit_timeout_ms=1))
-            await start_nodes(stack, node)
-            stack.callback(released.set)
-            assert node.replica.health_problems == ("disk-stalled",)
-            released.set()
-            await until_async(lambda: not node.replica.health_problems)
-
-    run(main())
+    node = LoopbackNode("alone", tuning=Tuning(commit_timeout_ms=1))
+    await start_nodes(stack, node)
+    stack.callback(released.set)
+    assert node.replica.health_problems == ("disk-stalled",)
+    released.set()
+    await until_async(lambda: not node.replica.health_problems)
 
 
 class ManualLoop:

@@ -41,15 +41,12 @@ def test_each_stall_is_counted_and_logged_once_with_its_stack(
     assert lag.sum > 0.3
 
 
-def test_the_thread_has_ended_when_stop_returns() -> None:
-    async def main() -> None:
-        before = set(threading.enumerate())
-        watchdog = Watchdog(lambda _: None, Histogram(DURATION_BOUNDS_S))
-        watchdog.start()
-        watchdog.stop()
-        assert set(threading.enumerate()) <= before
-
-    run(main())
+async def test_the_thread_has_ended_when_stop_returns() -> None:
+    before = set(threading.enumerate())
+    watchdog = Watchdog(lambda _: None, Histogram(DURATION_BOUNDS_S))
+    watchdog.start()
+    watchdog.stop()
+    assert set(threading.enumerate()) <= before
 
 
 def test_histogram_upper_bounds_are_inclusive() -> None:

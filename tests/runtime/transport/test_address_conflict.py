@@ -3,7 +3,6 @@
 import pytest
 
 from kvgossip.model.ids import Address
-from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport.peer_state import ERROR_REPEATS_TO_LOG, PeerState
 from kvgossip.runtime.transport.rejection_messages import self_address_reason
 from kvgossip.runtime.transport.send_queue import ByteBudget, SendQueue
@@ -15,29 +14,25 @@ from tests.waiting import until_async
     ("address", "remedy"),
     [("web:7701", "a unique --advertise-peer"), ("127.0.0.1:7701", "start them with --seeds")],
 )
-def test_address_conflict_keeps_one_node_and_rejects_the_other(address: str, remedy: str) -> None:
+async def test_address_conflict_keeps_one_node_and_rejects_the_other(address: str, remedy: str) -> None:
     """Otherwise they would keep replacing each other's links, and alternately appear to be down."""
-
-    async def main() -> None:
-        async with LoopbackPeer() as hub, LoopbackPeer() as first, LoopbackPeer() as second:
-            for node in (first, second):
-                node.transport.change_address(Address(address))
-            first.send(hub)
-            await until_async(lambda: first.connected[hub.address] == 1)
-            second.send(hub)
-            await until_async(lambda: second.connected[hub.address] == 1)
-            await until_async(lambda: not first.transport.connected_peers())
-            first.send(hub)
-            await until_async(
-                lambda: "peer-refused" in first.event_names() and "peer-refused" in hub.event_names()
-            )
-            reason = first.transport.links()[hub.address].last_error
-            assert f"two nodes advertise {address}" in reason
-            assert remedy in reason
-            assert second.transport.connected_peers() == [hub.address]
-            assert hub.connected[Address(address)] == 2
-
-    run(main())
+    async with LoopbackPeer() as hub, LoopbackPeer() as first, LoopbackPeer() as second:
+        for node in (first, second):
+            node.transport.change_address(Address(address))
+        first.send(hub)
+        await until_async(lambda: first.connected[hub.address] == 1)
+        second.send(hub)
+        await until_async(lambda: second.connected[hub.address] == 1)
+        await until_async(lambda: not first.transport.connected_peers())
+        first.send(hub)
+        await until_async(
+            lambda: "peer-refused" in first.event_names() and "peer-refused" in hub.event_names()
+        )
+        reason = first.transport.links()[hub.address].last_error
+        assert f"two nodes advertise {address}" in reason
+        assert remedy in reason
+        assert second.transport.connected_peers() == [hub.address]
+        assert hub.connected[Address(address)] == 2
 
 
 def test_released_address_can_be_used_by_another_node() -> None:
@@ -67,27 +62,23 @@ def test_changed_dial_error_is_logged_once_it_repeats() -> None:
 
 def test_an_old_member_whose_address_this_node_has_taken_can_be_forgotten() -> None:
     """This happens after a migration. A member on loopback is still alive, and must not be forgotten."""
-    assert "`kvgossip forget` it if this node has replaced it" in self_address_reason("n2:7701")
+    assert "`kvgossip forget`" in self_address_reason("n2:7701")
     assert "forget" not in self_address_reason("127.0.0.1:7701")
 
 
-def test_replaced_node_reconnects_under_its_dialed_address() -> None:
+async def test_replaced_node_reconnects_under_its_dialed_address() -> None:
     """Hosts behind NAT may share an address until each learns its public one."""
-
-    async def main() -> None:
-        async with LoopbackPeer() as hub, LoopbackPeer() as first, LoopbackPeer() as second:
-            shared = Address("192.0.2.10:7701")
-            for node in (first, second):
-                node.transport.change_address(shared)
-            hub.send(first)
-            await until_async(lambda: hub.transport.connected_peers() == [shared] and bool(first.received))
-            second.send(hub)
-            await until_async(lambda: hub.connected[shared] == 2)
-            first.transport.change_address(first.bound_address)
-            first.send(hub)
-            await until_async(lambda: hub.transport.connected_peers() == [shared, first.bound_address])
-            second.send(hub, b"still there")
-            await until_async(lambda: (shared, b"still there") in hub.received)
-            assert "peer-refused" not in hub.event_names()
-
-    run(main())
+    async with LoopbackPeer() as hub, LoopbackPeer() as first, LoopbackPeer() as second:
+        shared = Address("192.0.2.10:7701")
+        for node in (first, second):
+            node.transport.change_address(shared)
+        hub.send(first)
+        await until_async(lambda: hub.transport.connected_peers() == [shared] and bool(first.received))
+        second.send(hub)
+        await until_async(lambda: hub.connected[shared] == 2)
+        first.transport.change_address(first.bound_address)
+        first.send(hub)
+        await until_async(lambda: hub.transport.connected_peers() == [shared, first.bound_address])
+        second.send(hub, b"still there")
+        await until_async(lambda: (shared, b"still there") in hub.received)
+        assert "peer-refused" not in hub.event_names()

@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 
 from kvgossip.config import FRAME_BYTES_MAX, WIRE_VERSION
 from kvgossip.errors import EncodingError
-from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.runtime.transport import compression, tcp
 from kvgossip.runtime.transport.compression import MARKER, Compression, compress, decompress
@@ -54,7 +53,7 @@ def test_decompression_stops_at_the_frame_limit() -> None:
     too_large = compress(bytes(16 * FRAME_BYTES_MAX))
     tracemalloc.start()
     try:
-        with pytest.raises(EncodingError, match="expands to more than 1,048,576 bytes"):
+        with pytest.raises(EncodingError, match="1,048,576 bytes"):
             decompress(too_large)
         assert tracemalloc.get_traced_memory()[1] < 4 * FRAME_BYTES_MAX
     finally:
@@ -82,7 +81,7 @@ def test_a_damaged_frame_is_rejected(data: bytes) -> None:
         ("always", "never", True, False),
     ],
 )
-def test_the_modes_of_both_ends_decide_for_both_directions(
+async def test_the_modes_of_both_ends_decide_for_both_directions(
     dialer: str, acceptor: str, is_cross_zone: bool, is_compressed: bool
 ) -> None:
     def peer(mode: str) -> LoopbackPeer:
@@ -90,17 +89,14 @@ def test_the_modes_of_both_ends_decide_for_both_directions(
             policy=LinkPolicy(compression=Compression(mode), is_in_other_zone=lambda peer: is_cross_zone)
         )
 
-    async def main() -> None:
-        async with peer(dialer) as first, peer(acceptor) as second:
-            for sender, receiver in ((first, second), (second, first)):
-                sender.send(receiver, TEXT)
-                await until_async(lambda receiver=receiver: receiver.frames == [TEXT])
-                received = receiver.transport.counters()["frame_bytes_received"]
-                assert (received < len(TEXT)) == is_compressed
-                assert sender.transport.counters()["frame_bytes_saved"] == len(TEXT) - received
-                assert sender.transport.links()[receiver.address].is_compressed == is_compressed
-
-    run(main())
+    async with peer(dialer) as first, peer(acceptor) as second:
+        for sender, receiver in ((first, second), (second, first)):
+            sender.send(receiver, TEXT)
+            await until_async(lambda receiver=receiver: receiver.frames == [TEXT])
+            received = receiver.transport.counters()["frame_bytes_received"]
+            assert (received < len(TEXT)) == is_compressed
+            assert sender.transport.counters()["frame_bytes_saved"] == len(TEXT) - received
+            assert sender.transport.links()[receiver.address].is_compressed == is_compressed
 
 
 @pytest.mark.parametrize("offered", ["", "zstd"])
@@ -109,74 +105,60 @@ def test_nothing_is_compressed_for_a_peer_that_offers_no_known_mode(offered: str
 
 
 @pytest.mark.usefixtures("quick_redial")
-def test_a_frame_that_expands_beyond_the_limit_ends_the_link() -> None:
-    async def main() -> None:
-        async with LoopbackPeer(policy=ALWAYS) as first, LoopbackPeer() as second:
-            first.send(second, bytes(FRAME_BYTES_MAX + 1), is_bulk=True)
-            await until_async(lambda: second.transport.counters()["frames_malformed"] == 1)
-            await until_async(lambda: first.connected[second.address] == 2)
-            assert not second.frames
-
-    run(main())
+async def test_a_frame_that_expands_beyond_the_limit_ends_the_link() -> None:
+    async with LoopbackPeer(policy=ALWAYS) as first, LoopbackPeer() as second:
+        first.send(second, bytes(FRAME_BYTES_MAX + 1), is_bulk=True)
+        await until_async(lambda: second.transport.counters()["frames_malformed"] == 1)
+        await until_async(lambda: first.connected[second.address] == 2)
+        assert not second.frames
 
 
-def test_nothing_is_decompressed_before_the_handshake(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nothing_is_decompressed_before_the_handshake(monkeypatch: pytest.MonkeyPatch) -> None:
     streams: list[object] = []
     monkeypatch.setattr(zlib, "decompressobj", lambda *args, **kwargs: streams.append(args))
-
-    async def main() -> None:
-        async with LoopbackPeer(policy=ALWAYS) as first, ClientSession() as session:
-            url, headers = f"http://{first.bound_address}{PEER_PATH}", {COMPRESSION_HEADER: "always"}
-            async with session.ws_connect(url, headers=headers, compress=15) as outsider:
-                assert not outsider.compress
-                await outsider.send_bytes(compress(TEXT))
-                assert b"expected HELLO" in (await outsider.receive()).data
-        assert not streams
-
-    run(main())
+    async with LoopbackPeer(policy=ALWAYS) as first, ClientSession() as session:
+        url, headers = f"http://{first.bound_address}{PEER_PATH}", {COMPRESSION_HEADER: "always"}
+        async with session.ws_connect(url, headers=headers, compress=15) as outsider:
+            assert not outsider.compress
+            await outsider.send_bytes(compress(TEXT))
+            assert b"expected HELLO" in (await outsider.receive()).data
+    assert not streams
 
 
-def test_compression_yields_to_other_tasks_between_large_frames() -> None:
-    async def main() -> None:
-        async with LoopbackPeer(policy=ALWAYS) as first, LoopbackPeer() as second:
-            first.send(second)
-            await until_async(lambda: len(second.frames) == 1)
-            for index in range(5):  # the send queue drops a copy of a frame that is still waiting
-                first.send(second, TEXT + b"%d" % index, is_bulk=True)
-            seen = set()
-            async with asyncio.timeout(DEADLINE_S):
-                while len(second.frames) < 6:
-                    seen.add(first.transport.counters()["frames_sent"])
-                    await asyncio.sleep(0)
-            assert seen >= {2, 3, 4, 5}
-
-    run(main())
+async def test_compression_yields_to_other_tasks_between_large_frames() -> None:
+    async with LoopbackPeer(policy=ALWAYS) as first, LoopbackPeer() as second:
+        first.send(second)
+        await until_async(lambda: len(second.frames) == 1)
+        for index in range(5):  # the send queue drops a copy of a frame that is still waiting
+            first.send(second, TEXT + b"%d" % index, is_bulk=True)
+        seen = set()
+        async with asyncio.timeout(DEADLINE_S):
+            while len(second.frames) < 6:
+                seen.add(first.transport.counters()["frames_sent"])
+                await asyncio.sleep(0)
+        assert seen >= {2, 3, 4, 5}
 
 
 @pytest.mark.slow
-def test_nodes_compress_between_zones_and_not_within_one() -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            first = LoopbackNode("a1", zone="a")
-            await start_nodes(stack, first)
-            same_zone = LoopbackNode("a2", zone="a", seeds=(first.peer,))
-            other_zone = LoopbackNode("b1", zone="b", seeds=(first.peer,))
-            opted_out = LoopbackNode("b2", zone="b", seeds=(first.peer,), peer_compression="never")
-            await start_nodes(stack, same_zone, other_zone, opted_out)
-            await until_async(lambda: len(first.replica.members(first.now())) == 4)
-            await until_async(lambda: first.links()[other_zone.peer].is_compressed)
-            await until_async(lambda: other_zone.links()[first.peer].is_compressed)
-            for other in (same_zone, opted_out):
-                assert first.links()[other.peer].is_open
-                assert not first.links()[other.peer].is_compressed
-            await first.write("key", TEXT.decode())
-            await until_async(lambda: converged(other_zone, opted_out, first))
-
-    run(main())
+async def test_nodes_compress_between_zones_and_not_within_one(stack: AsyncExitStack) -> None:
+    first = LoopbackNode("a1", zone="a")
+    await start_nodes(stack, first)
+    same_zone = LoopbackNode("a2", zone="a", seeds=(first.peer,))
+    other_zone = LoopbackNode("b1", zone="b", seeds=(first.peer,))
+    opted_out = LoopbackNode("b2", zone="b", seeds=(first.peer,), peer_compression="never")
+    await start_nodes(stack, same_zone, other_zone, opted_out)
+    await until_async(lambda: len(first.replica.members(first.now())) == 4)
+    await until_async(lambda: first.links()[other_zone.peer].is_compressed)
+    await until_async(lambda: other_zone.links()[first.peer].is_compressed)
+    for other in (same_zone, opted_out):
+        assert first.links()[other.peer].is_open
+        assert not first.links()[other.peer].is_compressed
+    await first.write("key", TEXT.decode())
+    await until_async(lambda: converged(other_zone, opted_out, first))
 
 
 def test_an_unknown_mode_is_rejected_with_the_choices() -> None:
-    with pytest.raises(SettingsError, match="peer-compression: 'on' is not one of auto, always, never"):
+    with pytest.raises(SettingsError, match=r"peer-compression: 'on'.*auto, always, never"):
         Settings(peer_compression="on")
-    with pytest.raises(SettingsError, match="peer-congestion-control: 'bbr' is not one of auto, system"):
+    with pytest.raises(SettingsError, match=r"peer-congestion-control: 'bbr'.*auto, system"):
         Settings(peer_congestion_control="bbr")

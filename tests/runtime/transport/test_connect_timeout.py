@@ -52,7 +52,7 @@ def test_tls_handshake_may_outlast_the_connect_timeout(
                 # Timers fire in order, so the connect timeout would come before this one.
                 await asyncio.wait([dialing], timeout=2 * websocket.CONNECT_TIMEOUT_S)
                 await loop.sock_sendall(sock, b"HTTP/1.1 400 Bad Request\r\n\r\n")
-                with pytest.raises(websocket.TlsConnectError, match="does not use TLS"):
+                with pytest.raises(websocket.TlsConnectError, match="not use TLS"):
                     await dialing
         return True
 

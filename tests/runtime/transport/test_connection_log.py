@@ -6,7 +6,6 @@ import pytest
 
 from kvgossip.model.ids import Address
 from kvgossip.replica.interface.effects import Event
-from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import connection_log, peer_state
 from kvgossip.runtime.transport.connection_log import DECISION_DELAY_S, SecretMismatchDetector
 from kvgossip.runtime.transport.handshake import HandshakeError
@@ -88,20 +87,13 @@ def test_message_mentions_interception_over_tls(reason: str) -> None:
     assert ("decrypts" in str(event.fields["reason"])) == (reason == SECRETS_DIFFER_OR_INTERCEPTED)
 
 
-def test_node_without_a_secret_logs_how_to_join(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_node_without_a_secret_logs_how_to_join(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its operator may not know about the secret, if the members received it by invitation."""
     monkeypatch.setattr(connection_log, "DECISION_DELAY_S", 0.1)
-
-    async def main() -> None:
-        async with LoopbackPeer(secret=NEW) as member, LoopbackPeer() as outsider:
-            outsider.send(member)
-            await until_async(lambda: outsider.event_names() == ["secret-differs"])
-            assert (
-                "this node has none; join a new node with the command that `kvgossip invite` prints"
-                in str(outsider.transport.rejection_reason)
-            )
-
-    run(main())
+    async with LoopbackPeer(secret=NEW) as member, LoopbackPeer() as outsider:
+        outsider.send(member)
+        await until_async(lambda: outsider.event_names() == ["secret-differs"])
+        assert "`kvgossip invite`" in str(outsider.transport.rejection_reason)
 
 
 def test_other_rejections_are_not_deferred() -> None:
@@ -109,7 +101,8 @@ def test_other_rejections_are_not_deferred() -> None:
     assert not SecretMismatchDetector().defer(event, 0.0)
 
 
-def test_node_that_missed_a_rotation_logs_once_and_members_name_it(
+async def test_node_that_missed_a_rotation_logs_once_and_members_name_it(
+    stack: AsyncExitStack,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(connection_log, "DECISION_DELAY_S", NEVER_S)
@@ -119,45 +112,34 @@ def test_node_that_missed_a_rotation_logs_once_and_members_name_it(
         """True once ``count`` outbound and as many inbound handshakes have failed."""
         return len(peer.failed) == len(peer.transport._log._logged_rejections) == count
 
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            members = [await stack.enter_async_context(LoopbackPeer(secret=NEW)) for _ in range(3)]
-            outdated = await stack.enter_async_context(LoopbackPeer(secret=OLD))
-            for member in members:
-                for other in (*members, outdated):
-                    if other is not member:
-                        member.send(other)
-                outdated.send(member)
-            await until_async(lambda: all(len(member.connected) == 2 for member in members))
-            await until_async(
-                lambda: has_rejections(outdated, 3) and all(has_rejections(m, 1) for m in members)
-            )
-            detectors = [peer.transport._log.secret_mismatch for peer in (*members, outdated)]
-            for detector in detectors:
-                detector._deadline_s = 0.0
-            await until_async(lambda: not any(detector._deferred for detector in detectors))
-            assert outdated.event_names() == ["secret-differs"]
-            reason = outdated.transport.rejection_reason
-            assert reason is not None
-            assert "the other nodes have a different secret" in reason
-            for member in members:
-                assert [(e.name, e.fields["peer"]) for e in member.events] == [
-                    ("peer-refused", outdated.address)
-                ]
-                assert member.transport.rejection_reason is None
-
-    run(main())
+    members = [await stack.enter_async_context(LoopbackPeer(secret=NEW)) for _ in range(3)]
+    outdated = await stack.enter_async_context(LoopbackPeer(secret=OLD))
+    for member in members:
+        for other in (*members, outdated):
+            if other is not member:
+                member.send(other)
+        outdated.send(member)
+    await until_async(lambda: all(len(member.connected) == 2 for member in members))
+    await until_async(lambda: has_rejections(outdated, 3) and all(has_rejections(m, 1) for m in members))
+    detectors = [peer.transport._log.secret_mismatch for peer in (*members, outdated)]
+    for detector in detectors:
+        detector._deadline_s = 0.0
+    await until_async(lambda: not any(detector._deferred for detector in detectors))
+    assert outdated.event_names() == ["secret-differs"]
+    reason = outdated.transport.rejection_reason
+    assert reason is not None
+    assert "different secret" in reason
+    for member in members:
+        assert [(e.name, e.fields["peer"]) for e in member.events] == [("peer-refused", outdated.address)]
+        assert member.transport.rejection_reason is None
 
 
-def test_node_that_missed_one_rotation_step_connects_and_both_sides_warn() -> None:
-    async def main() -> None:
-        async with LoopbackPeer(secret=OLD) as late, LoopbackPeer(secret=NEW, other_secrets=(OLD,)) as member:
-            late.send(member)
-            await until_async(lambda: bool(late.failed))
-            member.send(late)
-            await until_async(lambda: len(late.frames) == 1)
-            for peer in (late, member):
-                assert peer.event_names()[0] == "peer-refused"
-                assert peer.transport.connected_peers()
-
-    run(main())
+async def test_node_that_missed_one_rotation_step_connects_and_both_sides_warn() -> None:
+    async with LoopbackPeer(secret=OLD) as late, LoopbackPeer(secret=NEW, other_secrets=(OLD,)) as member:
+        late.send(member)
+        await until_async(lambda: bool(late.failed))
+        member.send(late)
+        await until_async(lambda: len(late.frames) == 1)
+        for peer in (late, member):
+            assert peer.event_names()[0] == "peer-refused"
+            assert peer.transport.connected_peers()

@@ -8,7 +8,6 @@ from aiohttp import ClientSession
 
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address
-from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.telemetry import watchdog
 from kvgossip.runtime.telemetry.watchdog import CpuStarvation
 from kvgossip.runtime.transport import (
@@ -62,74 +61,62 @@ def test_the_hello_travels_in_the_upgrade_unless_the_acceptor_ignores_it(
     run_with_two(main)
 
 
-def test_replayed_upgrade_and_proof_are_rejected() -> None:
+async def test_replayed_upgrade_and_proof_are_rejected() -> None:
     local = PeerHello("test", Address("127.0.0.1:9"), bytes(16), TlsMode.PLAIN.nonce_prefix.ljust(32))
     handshake = LinkHandshake(
         local, ClusterSecret.derive("test", b"a secret for this test").handshake_key, is_dialer=True
     )
     headers = {HELLO_HEADER: b64encode(handshake.start() or b"").decode()}
-
-    async def main() -> None:
-        async with LoopbackPeer(secret=b"a secret for this test") as first, ClientSession() as session:
-            proof = None
-            for expected in (WELCOME, REFUSE):
-                async with session.ws_connect(
-                    f"http://{first.bound_address}{PEER_PATH}", headers=headers
-                ) as sock:
-                    response = await sock.receive_bytes()
-                    proof = proof or handshake.receive(response)
-                    assert proof is not None
-                    await sock.send_bytes(proof)
-                    assert (await sock.receive_bytes())[:1] == expected
-            assert first.connected == {local.address: 1}
-
-    run(main())
-
-
-@pytest.mark.parametrize("frame", [b"\x01nonsense", PROOF + bytes(16), bytes(2_000)], ids=len)
-def test_malformed_hello_header_is_rejected(frame: bytes) -> None:
-    async def main() -> None:
-        async with LoopbackPeer() as first, ClientSession() as session:
-            headers = {HELLO_HEADER: b64encode(frame).decode()}
+    async with LoopbackPeer(secret=b"a secret for this test") as first, ClientSession() as session:
+        proof = None
+        for expected in (WELCOME, REFUSE):
             async with session.ws_connect(
                 f"http://{first.bound_address}{PEER_PATH}", headers=headers
             ) as sock:
-                assert (await sock.receive_bytes())[:1] == REFUSE
-            assert not first.connected
+                response = await sock.receive_bytes()
+                proof = proof or handshake.receive(response)
+                assert proof is not None
+                await sock.send_bytes(proof)
+                assert (await sock.receive_bytes())[:1] == expected
+        assert first.connected == {local.address: 1}
 
-    run(main())
+
+@pytest.mark.parametrize("frame", [b"\x01nonsense", PROOF + bytes(16), bytes(2_000)], ids=len)
+async def test_malformed_hello_header_is_rejected(frame: bytes) -> None:
+    async with LoopbackPeer() as first, ClientSession() as session:
+        headers = {HELLO_HEADER: b64encode(frame).decode()}
+        async with session.ws_connect(f"http://{first.bound_address}{PEER_PATH}", headers=headers) as sock:
+            assert (await sock.receive_bytes())[:1] == REFUSE
+        assert not first.connected
 
 
 @pytest.mark.usefixtures("quick_overlap")
 @pytest.mark.parametrize("name", [None, "localhost"], ids=["by its address", "by another name"])
 @pytest.mark.parametrize("do_all_connect", [False, True], ids=["the newest connects", "all connect"])
-def test_overlapping_dials_result_in_one_link(
+async def test_overlapping_dials_result_in_one_link(
     monkeypatch: pytest.MonkeyPatch, name: str | None, do_all_connect: bool
 ) -> None:
-    async def main() -> None:
-        async with LoopbackPeer() as first, LoopbackPeer(name=name) as second:
-            dialer = first.transport._connector._opener._dialer
-            connect, healed, attempts = dialer.connect, asyncio.Event(), []
+    async with LoopbackPeer() as first, LoopbackPeer(name=name) as second:
+        dialer = first.transport._connector._opener._dialer
+        connect, healed, attempts = dialer.connect, asyncio.Event(), []
 
-            async def through_partition(address: Address, *others) -> PeerSocket:
-                attempts.append(address)
-                if len(attempts) < 3:
-                    await healed.wait()
-                elif do_all_connect:
-                    healed.set()
-                return await connect(address, *others)
+        async def through_partition(address: Address, *others) -> PeerSocket:
+            attempts.append(address)
+            if len(attempts) < 3:
+                await healed.wait()
+            elif do_all_connect:
+                healed.set()
+            return await connect(address, *others)
 
-            monkeypatch.setattr(dialer, "connect", through_partition)
-            first.send(second.bound_address)
-            state = first.transport._peers[second.bound_address]
-            await until_async(lambda: bool(first.connected) and not state.is_dialing)
-            first.send(second.bound_address, b"after")
-            await until_async(lambda: second.frames == [b"after"])
-            assert second.connected == {first.address: 1}
-            assert first.connected == {second.address: 1, second.bound_address: 1}
-            assert first.transport.last_dial_result(second.bound_address).state.value == "reached"
-
-    run(main())
+        monkeypatch.setattr(dialer, "connect", through_partition)
+        first.send(second.bound_address)
+        state = first.transport._peers[second.bound_address]
+        await until_async(lambda: bool(first.connected) and not state.is_dialing)
+        first.send(second.bound_address, b"after")
+        await until_async(lambda: second.frames == [b"after"])
+        assert second.connected == {first.address: 1}
+        assert first.connected == {second.address: 1, second.bound_address: 1}
+        assert first.transport.last_dial_result(second.bound_address).state.value == "reached"
 
 
 @pytest.mark.usefixtures("quick_overlap")
@@ -152,20 +139,16 @@ def test_concurrent_dials_to_one_peer_are_bounded(
 
 
 @pytest.mark.usefixtures("quick_overlap")
-def test_overlapping_dials_are_rate_limited_across_peers(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_overlapping_dials_are_rate_limited_across_peers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dial_scheduler, "OVERLAP_SPACING_S", OVERLAP_SPACING_S)
-
-    async def main() -> None:
-        async with LoopbackPeer() as first:
-            hang_dials(first)
-            loop = asyncio.get_running_loop()
-            started_s = loop.time()
-            for port in range(1, 21):
-                first.send(Address(f"127.0.0.1:{port}"))
-            await until_async(lambda: first.transport.counters()["dials"] >= 22)
-            assert first.transport.counters()["dials"] <= 21 + (loop.time() - started_s) / OVERLAP_SPACING_S
-
-    run(main())
+    async with LoopbackPeer() as first:
+        hang_dials(first)
+        loop = asyncio.get_running_loop()
+        started_s = loop.time()
+        for port in range(1, 21):
+            first.send(Address(f"127.0.0.1:{port}"))
+        await until_async(lambda: first.transport.counters()["dials"] >= 22)
+        assert first.transport.counters()["dials"] <= 21 + (loop.time() - started_s) / OVERLAP_SPACING_S
 
 
 @pytest.mark.parametrize(("cpu_s", "starved_s"), [(0.6, 0.0), (0.1, 0.4)], ids=["busy", "starved"])

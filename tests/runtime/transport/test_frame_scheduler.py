@@ -91,19 +91,15 @@ def _fail() -> float:
 
 
 @pytest.mark.parametrize("handle", [_fail, lambda: FRAME_S], ids=["fails", "is cancelled"])
-def test_failed_or_canceled_frame_releases_the_scheduler(
+async def test_failed_or_canceled_frame_releases_the_scheduler(
     monkeypatch: pytest.MonkeyPatch, handle: Callable[[], float]
 ) -> None:
     load = SimulatedLoad(monkeypatch)
-
-    async def main() -> None:
-        ending = asyncio.create_task(load.scheduler.run(handle))
-        await asyncio.sleep(0)
-        ending.cancel()
-        (outcome,) = await asyncio.gather(ending, return_exceptions=True)
-        assert isinstance(outcome, ValueError | asyncio.CancelledError)
-        following = asyncio.create_task(load.scheduler.run(lambda: load.work("b", 0.0)))
-        await asyncio.sleep(0)
-        assert following.done()
-
-    run(main())
+    ending = asyncio.create_task(load.scheduler.run(handle))
+    await asyncio.sleep(0)
+    ending.cancel()
+    (outcome,) = await asyncio.gather(ending, return_exceptions=True)
+    assert isinstance(outcome, ValueError | asyncio.CancelledError)
+    following = asyncio.create_task(load.scheduler.run(lambda: load.work("b", 0.0)))
+    await asyncio.sleep(0)
+    assert following.done()

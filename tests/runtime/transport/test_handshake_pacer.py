@@ -144,7 +144,7 @@ def test_a_peer_that_fails_each_handshake_does_not_make_the_dead_ones_wait_again
 
 
 @pytest.mark.parametrize("is_frozen", [True, False], ids=["frozen", "behind a proxy"])
-def test_a_far_peer_that_only_accepts_connections_can_be_suspected(monkeypatch, is_frozen):
+async def test_a_far_peer_that_only_accepts_connections_can_be_suspected(monkeypatch, is_frozen):
     monkeypatch.setattr(handshake_pacer, "TURN_S", 0.1 if is_frozen else NEVER_S)
     monkeypatch.setattr(handshake_pacer, "CONNECT_S", NEVER_S)
     monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", NEVER_S)
@@ -157,17 +157,14 @@ def test_a_far_peer_that_only_accepts_connections_can_be_suspected(monkeypatch, 
         if len(accepted) == 1 and not is_frozen:
             writer.write(b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
 
-    async def main():
-        async with LoopbackPeer() as near, await asyncio.start_server(accept, "127.0.0.1", 0) as server:
-            far, pacer = Address(f"127.0.0.1:{server.sockets[0].getsockname()[1]}"), near.transport._pacer
-            pacer.record_round_trip(far, RTT_S)
-            await until_async(lambda: near.send(far) or (len(accepted) > 1 and pacer.is_pending(far)))
-            is_awaited = near.transport.is_awaiting_link(far)
-            for writer in accepted:
-                writer.close()
-        assert not is_awaited
-
-    run(main())
+    async with LoopbackPeer() as near, await asyncio.start_server(accept, "127.0.0.1", 0) as server:
+        far, pacer = Address(f"127.0.0.1:{server.sockets[0].getsockname()[1]}"), near.transport._pacer
+        pacer.record_round_trip(far, RTT_S)
+        await until_async(lambda: near.send(far) or (len(accepted) > 1 and pacer.is_pending(far)))
+        is_awaited = near.transport.is_awaiting_link(far)
+        for writer in accepted:
+            writer.close()
+    assert not is_awaited
 
 
 def test_a_peer_that_has_dialed_this_node_needs_no_turn():

@@ -13,7 +13,6 @@ import pytest
 
 from kvgossip.config import FRAME_BYTES_MAX
 from kvgossip.model.ids import Address
-from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import frame_scheduler, tcp, transport
 from kvgossip.runtime.transport import link as link_module
 from kvgossip.runtime.transport.link import KeepaliveAction
@@ -95,34 +94,30 @@ def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick_silence")
 @pytest.mark.parametrize("frames", [1, slow(50)])
-def test_frozen_peer_is_detected_despite_tcp_acks_and_reconnects_when_resumed(
+async def test_frozen_peer_is_detected_despite_tcp_acks_and_reconnects_when_resumed(
     monkeypatch: pytest.MonkeyPatch, frames: int
 ) -> None:
     """One frame fits into the peer's socket buffer and is acknowledged. Fifty do not."""
     monkeypatch.setattr(link_module, "ACKED_GRACE_S", 0.4)
-
-    async def main() -> None:
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "tests.runtime.echo_peer", cwd=ROOT, stdout=asyncio.subprocess.PIPE
-        )
-        try:
-            assert process.stdout is not None
-            address = Address((await process.stdout.readline()).decode().strip())
-            async with LoopbackPeer() as first:
-                first.send(address)
-                await until_async(lambda: first.frames == [b"hello"])
-                process.send_signal(signal.SIGSTOP)
-                for index in range(frames):
-                    first.send(address, b"%d" % index + b"x" * 100_000, is_bulk=True)
-                await until_async(lambda: not first.transport.connected_peers())
-                assert first.transport.counters()["links_silent"] == 1
-                process.send_signal(signal.SIGCONT)
-                await until_async(lambda: first.connected[address] == 2)
-        finally:
-            process.kill()
-            await process.wait()
-
-    run(main())
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", "tests.runtime.echo_peer", cwd=ROOT, stdout=asyncio.subprocess.PIPE
+    )
+    try:
+        assert process.stdout is not None
+        address = Address((await process.stdout.readline()).decode().strip())
+        async with LoopbackPeer() as first:
+            first.send(address)
+            await until_async(lambda: first.frames == [b"hello"])
+            process.send_signal(signal.SIGSTOP)
+            for index in range(frames):
+                first.send(address, b"%d" % index + b"x" * 100_000, is_bulk=True)
+            await until_async(lambda: not first.transport.connected_peers())
+            assert first.transport.counters()["links_silent"] == 1
+            process.send_signal(signal.SIGCONT)
+            await until_async(lambda: first.connected[address] == 2)
+    finally:
+        process.kill()
+        await process.wait()
 
 
 @pytest.mark.linux
@@ -216,34 +211,28 @@ def test_reader_yields_between_expensive_frames(monkeypatch: pytest.MonkeyPatch)
     run_with_two(main)
 
 
-def test_the_large_frames_of_all_links_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_large_frames_of_all_links_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(frame_scheduler, "monotonic", lambda: 0.0)  # so no pause ends early on a busy machine
     monkeypatch.setattr(frame_scheduler, "thread_time", lambda: 0.0)
     monkeypatch.setattr(frame_scheduler, "WAIT_S_MAX", NEVER_S)
+    async with LoopbackPeer() as receiver, LoopbackPeer() as first, LoopbackPeer() as second:
+        for sender in (first, second):
+            sender.send(receiver)
+        await until_async(lambda: len(receiver.frames) == 2)
+        iterations = 0
+        handled_at: list[int] = []
 
-    async def main() -> None:
-        async with LoopbackPeer() as receiver, LoopbackPeer() as first, LoopbackPeer() as second:
-            for sender in (first, second):
-                sender.send(receiver)
-            await until_async(lambda: len(receiver.frames) == 2)
-            iterations = 0
-            handled_at: list[int] = []
+        def slow_handler(sender: Address, data: bytes) -> None:
+            time.sleep(2 * frame_scheduler.EXPENSIVE_FRAME_S)
+            handled_at.append(iterations)
 
-            def slow_handler(sender: Address, data: bytes) -> None:
-                time.sleep(2 * frame_scheduler.EXPENSIVE_FRAME_S)
-                handled_at.append(iterations)
-
-            receiver.on_frame = slow_handler
-            for sender in (first, second) * 4:
-                sender.send(receiver, bytes(frame_scheduler.EXPENSIVE_FRAME_BYTES))
-            while len(handled_at) < 8:
-                await asyncio.sleep(0)
-                iterations += 1
-            assert min(b - a for a, b in pairwise(handled_at)) >= frame_scheduler.PAUSE_ITERATIONS - 1, (
-                handled_at
-            )
-
-    run(main())
+        receiver.on_frame = slow_handler
+        for sender in (first, second) * 4:
+            sender.send(receiver, bytes(frame_scheduler.EXPENSIVE_FRAME_BYTES))
+        while len(handled_at) < 8:
+            await asyncio.sleep(0)
+            iterations += 1
+        assert min(b - a for a, b in pairwise(handled_at)) >= frame_scheduler.PAUSE_ITERATIONS - 1, handled_at
 
 
 @pytest.mark.usefixtures("quick_redial")

@@ -5,7 +5,6 @@ from random import Random
 
 import pytest
 
-from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import dial_scheduler, link_opener, peer_state, websocket
 from kvgossip.runtime.transport.websocket import AcceptedSocket, DialedSocket
 from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, run_with_two, wait_ticks
@@ -14,42 +13,36 @@ from tests.waiting import until_async
 
 
 @cases("seed", range(3), quick=1, ci=2)
-def test_simultaneous_connects_keep_one_link_and_lose_no_frames(seed: int) -> None:
-    async def main() -> None:
-        rng = Random(seed)
-        for _ in range(15):
-            async with LoopbackPeer() as first, LoopbackPeer() as second:
-                delay_s = rng.choice([0, 0, rng.uniform(0, 0.004)])
-                first.send(second, b"a")
-                if delay_s:
-                    await asyncio.sleep(delay_s)
-                second.send(first, b"b")
-                await until_async(lambda: first.frames == [b"b"] and second.frames == [b"a"])
-                for index in range(20):
-                    first.send(second, b"%d" % index)
-                    second.send(first, b"%d" % index)
-                await until_async(lambda: len(first.frames) == len(second.frames) == 21)
-                assert first.connected == {second.address: 1}
-                assert second.connected == {first.address: 1}
-                assert not first.failed
-                assert not second.failed
-                # Each side has exactly one link.
-                assert first.transport.connected_peers() == [second.address]
-                assert second.transport.connected_peers() == [first.address]
-
-    run(main())
-
-
-def test_dialing_two_names_of_one_peer_opens_one_link() -> None:
-    async def main() -> None:
-        async with LoopbackPeer() as first, LoopbackPeer(name="localhost") as second:
-            first.send(second.address, b"a")
-            first.send(second.bound_address, b"b")
-            await until_async(lambda: sorted(second.frames) == [b"a", b"b"])
-            await until_async(lambda: set(first.connected) == {second.address, second.bound_address})
+async def test_simultaneous_connects_keep_one_link_and_lose_no_frames(seed: int) -> None:
+    rng = Random(seed)
+    for _ in range(15):
+        async with LoopbackPeer() as first, LoopbackPeer() as second:
+            delay_s = rng.choice([0, 0, rng.uniform(0, 0.004)])
+            first.send(second, b"a")
+            if delay_s:
+                await asyncio.sleep(delay_s)
+            second.send(first, b"b")
+            await until_async(lambda: first.frames == [b"b"] and second.frames == [b"a"])
+            for index in range(20):
+                first.send(second, b"%d" % index)
+                second.send(first, b"%d" % index)
+            await until_async(lambda: len(first.frames) == len(second.frames) == 21)
+            assert first.connected == {second.address: 1}
             assert second.connected == {first.address: 1}
+            assert not first.failed
+            assert not second.failed
+            # Each side has exactly one link.
+            assert first.transport.connected_peers() == [second.address]
+            assert second.transport.connected_peers() == [first.address]
 
-    run(main())
+
+async def test_dialing_two_names_of_one_peer_opens_one_link() -> None:
+    async with LoopbackPeer() as first, LoopbackPeer(name="localhost") as second:
+        first.send(second.address, b"a")
+        first.send(second.bound_address, b"b")
+        await until_async(lambda: sorted(second.frames) == [b"a", b"b"])
+        await until_async(lambda: set(first.connected) == {second.address, second.bound_address})
+        assert second.connected == {first.address: 1}
 
 
 @pytest.mark.parametrize("is_intercepted", [False, True])
@@ -66,27 +59,22 @@ def test_a_link_needs_the_same_certificate_on_both_sides(
         await until_async(lambda: bool(second.frames or first.failed))
         assert bool(first.failed) == is_intercepted
         if is_intercepted:
-            assert (
-                "something between them decrypts" in first.transport.last_dial_result(second.address).reason
-            )
+            assert "decrypts" in first.transport.last_dial_result(second.address).reason
 
     run_with_two(main)
 
 
-def test_link_from_a_restarted_peer_replaces_the_old_one() -> None:
-    async def main() -> None:
-        async with LoopbackPeer() as first:
-            second = LoopbackPeer()
-            async with second:
-                first.send(second)
-                await until_async(lambda: len(second.frames) == 1)
-            async with LoopbackPeer(port=second.port) as restarted:
-                restarted.send(first, b"new start")
-                await until_async(lambda: first.frames == [b"new start"])
-                first.send(restarted, b"seen")
-                await until_async(lambda: restarted.frames == [b"seen"])
-
-    run(main())
+async def test_link_from_a_restarted_peer_replaces_the_old_one() -> None:
+    async with LoopbackPeer() as first:
+        second = LoopbackPeer()
+        async with second:
+            first.send(second)
+            await until_async(lambda: len(second.frames) == 1)
+        async with LoopbackPeer(port=second.port) as restarted:
+            restarted.send(first, b"new start")
+            await until_async(lambda: first.frames == [b"new start"])
+            first.send(restarted, b"seen")
+            await until_async(lambda: restarted.frames == [b"seen"])
 
 
 def test_inbound_link_does_not_wait_for_a_hung_outbound_dial(

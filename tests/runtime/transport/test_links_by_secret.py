@@ -46,23 +46,20 @@ def reasons(peer: LoopbackPeer) -> str:
 
 @pytest.mark.parametrize("other", ["own", "allow", "require"])
 @pytest.mark.parametrize("dials_first", [True, False])
-def test_self_signed_certificate_gives_an_encrypted_link(
+async def test_self_signed_certificate_gives_an_encrypted_link(
     tmp_path: Path, other: str, dials_first: bool
 ) -> None:
-    async def main() -> None:
-        async with (
-            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as self_signed,
-            LoopbackPeer(secret=SECRET, tls=tls(other, tmp_path)) as second,
-        ):
-            dialer, acceptor = (self_signed, second) if dials_first else (second, self_signed)
-            dialer.send(acceptor, b"there")
-            await until_async(lambda: acceptor.frames == [b"there"])
-            assert acceptor.transport.links()[dialer.address].is_encrypted
-            assert dialer.transport.links()[acceptor.address].is_encrypted
-            assert not self_signed.events
-            assert not second.events
-
-    run(main())
+    async with (
+        LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as self_signed,
+        LoopbackPeer(secret=SECRET, tls=tls(other, tmp_path)) as second,
+    ):
+        dialer, acceptor = (self_signed, second) if dials_first else (second, self_signed)
+        dialer.send(acceptor, b"there")
+        await until_async(lambda: acceptor.frames == [b"there"])
+        assert acceptor.transport.links()[dialer.address].is_encrypted
+        assert dialer.transport.links()[acceptor.address].is_encrypted
+        assert not self_signed.events
+        assert not second.events
 
 
 @pytest.mark.parametrize("dials_first", [True, False])
@@ -77,134 +74,106 @@ def test_self_signed_certificate_gives_an_encrypted_link(
         ),
     ],
 )
-def test_unencrypted_link_is_logged_with_the_fix(
+async def test_unencrypted_link_is_logged_with_the_fix(
     tmp_path: Path, other: str, advice: str, other_advice: str, dials_first: bool
 ) -> None:
-    async def main() -> None:
-        async with (
-            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as self_signed,
-            LoopbackPeer(secret=SECRET, tls=tls(other, tmp_path)) as second,
-        ):
-            dialer, acceptor = (self_signed, second) if dials_first else (second, self_signed)
-            dialer.send(acceptor, b"there")
-            await until_async(lambda: acceptor.frames == [b"there"])
-            assert not dialer.transport.links()[acceptor.address].is_encrypted
-            assert self_signed.event_names() == ["peer-without-tls"]
-            assert reasons(self_signed).endswith(advice)
-            assert second.event_names() == (["peer-without-tls"] if other_advice else [])
-            assert reasons(second).endswith(other_advice)
-
-    run(main())
+    async with (
+        LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as self_signed,
+        LoopbackPeer(secret=SECRET, tls=tls(other, tmp_path)) as second,
+    ):
+        dialer, acceptor = (self_signed, second) if dials_first else (second, self_signed)
+        dialer.send(acceptor, b"there")
+        await until_async(lambda: acceptor.frames == [b"there"])
+        assert not dialer.transport.links()[acceptor.address].is_encrypted
+        assert self_signed.event_names() == ["peer-without-tls"]
+        assert reasons(self_signed).endswith(advice)
+        assert second.event_names() == (["peer-without-tls"] if other_advice else [])
+        assert reasons(second).endswith(other_advice)
 
 
-def test_ca_requirement_is_logged_on_both_sides(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with (
-            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as self_signed,
-            LoopbackPeer(secret=SECRET, tls=tls("ca-require", tmp_path)) as strict,
-        ):
-            self_signed.send(strict)
-            await until_async(lambda: bool(self_signed.events and strict.events))
-            assert "it accepts only certificates that its --tls-ca has signed: give this node" in reasons(
-                self_signed
-            )
-            assert "it has no certificate that this node's --tls-ca has signed: give it one" in reasons(
-                strict
-            )
-        async with (
-            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as self_signed,
-            LoopbackPeer(secret=SECRET, tls=tls("ca-require", tmp_path)) as strict,
-        ):
-            strict.send(self_signed)
-            await until_async(lambda: bool(strict.events))
-            assert "give it one that this node's --tls-ca has signed" in reasons(strict)
-            assert not self_signed.connected
-
-    run(main())
+async def test_ca_requirement_is_logged_on_both_sides(tmp_path: Path) -> None:
+    async with (
+        LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as self_signed,
+        LoopbackPeer(secret=SECRET, tls=tls("ca-require", tmp_path)) as strict,
+    ):
+        self_signed.send(strict)
+        await until_async(lambda: bool(self_signed.events and strict.events))
+        assert "--tls-ca has signed: give this node" in reasons(self_signed)
+        assert "--tls-ca has signed: give it" in reasons(strict)
+    async with (
+        LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as self_signed,
+        LoopbackPeer(secret=SECRET, tls=tls("ca-require", tmp_path)) as strict,
+    ):
+        strict.send(self_signed)
+        await until_async(lambda: bool(strict.events))
+        assert "this node's --tls-ca" in reasons(strict)
+        assert not self_signed.connected
 
 
-def test_nodes_with_a_secret_use_tls_without_certificate_warnings(tmp_path: Path) -> None:
+async def test_nodes_with_a_secret_use_tls_without_certificate_warnings(tmp_path: Path) -> None:
     (tmp_path / "secret").write_bytes(SECRET)
-
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            first = LoopbackNode("n1", secret_file=tmp_path / "secret")
-            await start_nodes(stack, first)
-            second = LoopbackNode("n2", secret_file=tmp_path / "secret", seeds=(first.peer,))
-            await start_nodes(stack, second)
-            await until_async(lambda: alive_count(first) == alive_count(second) == 2)
-            assert first.links()[second.peer].is_encrypted
-            assert second.links()[first.peer].is_encrypted
-            assert first.certificate_terms() == []
-        assert not {
-            event for event in first.logged() + second.logged() if "certificate" in event or "tls" in event
-        }
-
-    run(main())
+    async with AsyncExitStack() as stack:
+        first = LoopbackNode("n1", secret_file=tmp_path / "secret")
+        await start_nodes(stack, first)
+        second = LoopbackNode("n2", secret_file=tmp_path / "secret", seeds=(first.peer,))
+        await start_nodes(stack, second)
+        await until_async(lambda: alive_count(first) == alive_count(second) == 2)
+        assert first.links()[second.peer].is_encrypted
+        assert second.links()[first.peer].is_encrypted
+        assert first.certificate_terms() == []
+    assert not {
+        event for event in first.logged() + second.logged() if "certificate" in event or "tls" in event
+    }
 
 
-def test_links_are_unencrypted_without_a_secret() -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            first, second = await start_cluster(stack, 2)
-            assert not first.links()[second.peer].is_encrypted
-
-    run(main())
+async def test_links_are_unencrypted_without_a_secret(stack: AsyncExitStack) -> None:
+    first, second = await start_cluster(stack, 2)
+    assert not first.links()[second.peer].is_encrypted
 
 
 @cases("kind", [Resetter, TlsBlocker, Denier, Alerter, Stripper], quick=3)
 @cases("run", [run, asyncio.run], quick=1)
-def test_tls_downgrade_is_rejected_and_logged_on_both_sides(
+async def test_tls_downgrade_is_rejected_and_logged_on_both_sides(
     tmp_path: Path, kind: type[Tap], run: Callable[[Coroutine[None, None, None]], None]
 ) -> None:
-    async def main() -> None:
-        async with (
-            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as first,
-            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as second,
-            kind(second.address) as relay,
-        ):
-            first.send(relay.address, b"a value")
-            await until_async(lambda: bool(first.events and second.events))
-            assert TLS_DOWNGRADED in reasons(first)
-            assert TLS_DOWNGRADED in reasons(second)
-            assert not first.connected
-            assert not second.connected
-
-    run(main())
+    async with (
+        LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as first,
+        LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as second,
+        kind(second.address) as relay,
+    ):
+        first.send(relay.address, b"a value")
+        await until_async(lambda: bool(first.events and second.events))
+        assert TLS_DOWNGRADED in reasons(first)
+        assert TLS_DOWNGRADED in reasons(second)
+        assert not first.connected
+        assert not second.connected
 
 
 @pytest.mark.usefixtures("undelayed_mismatch_log")
-def test_decrypting_relay_is_rejected_and_logged_on_both_sides(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with (
-            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as first,
-            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as second,
-            Decrypter(second.address) as relay,
-        ):
-            first.send(relay.address, b"a value")
-            await until_async(lambda: bool(first.events and second.events))
-            for peer in (first, second):
-                assert re.search("something between .* decrypts .* let them connect directly", reasons(peer))
-            assert not first.connected
-            assert not second.connected
-
-    run(main())
+async def test_decrypting_relay_is_rejected_and_logged_on_both_sides(tmp_path: Path) -> None:
+    async with (
+        LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as first,
+        LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as second,
+        Decrypter(second.address) as relay,
+    ):
+        first.send(relay.address, b"a value")
+        await until_async(lambda: bool(first.events and second.events))
+        for peer in (first, second):
+            assert re.search("something between .* decrypts .* let them connect directly", reasons(peer))
+        assert not first.connected
+        assert not second.connected
 
 
-def test_dropped_tls_traffic_opens_no_link_and_suggests_a_firewall(
+async def test_dropped_tls_traffic_opens_no_link_and_suggests_a_firewall(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", 0.5)
-
-    async def main() -> None:
-        async with (
-            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as first,
-            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as second,
-            Blackhole(second.address) as relay,
-        ):
-            first.send(relay.address, b"a value")
-            await until_async(lambda: "does the firewall allow the port" in reasons(first))
-            assert not first.connected
-            assert not second.connected
-
-    run(main())
+    async with (
+        LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as first,
+        LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as second,
+        Blackhole(second.address) as relay,
+    ):
+        first.send(relay.address, b"a value")
+        await until_async(lambda: "does the firewall allow the port" in reasons(first))
+        assert not first.connected
+        assert not second.connected

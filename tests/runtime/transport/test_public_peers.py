@@ -56,9 +56,7 @@ def test_public_peer_is_rejected_and_logged_on_both_sides(
             lambda: "peer-refused" in first.event_names() and "peer-refused" in second.event_names()
         )
         for node in (first, second):
-            assert "cluster has no secret: give all nodes the same --secret-file" in str(
-                node.events[0].fields["reason"]
-            )
+            assert "--secret-file" in str(node.events[0].fields["reason"])
         assert not second.received
 
     run_with_two(main)

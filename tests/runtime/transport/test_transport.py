@@ -57,65 +57,58 @@ def test_frames_of_a_lane_arrive_in_order_without_duplicates() -> None:
     run_with_two(main)
 
 
-def test_peer_dialed_by_an_alias_is_reachable_under_both_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_peer_dialed_by_an_alias_is_reachable_under_both_addresses(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(address_recheck, "ALIAS_DELAY_S_MIN", NEVER_S)
-
-    async def main() -> None:
-        async with LoopbackPeer() as first, LoopbackPeer(name="localhost") as second:
-            first.send(second.bound_address, b"by its seed name")
-            await until_async(lambda: len(second.received) == 1)
-            first.send(second.address, b"by its own name")
-            first.send(second.bound_address, b"again")
-            await until_async(lambda: second.frames == [b"by its seed name", b"by its own name", b"again"])
-            assert first.connected == {second.bound_address: 1, second.address: 1}
-            second.send(first, b"back")
-            await until_async(lambda: first.received == [(second.address, b"back")])
-            assert first.transport.counters()["dials"] == 1
-
-    run(main())
+    async with LoopbackPeer() as first, LoopbackPeer(name="localhost") as second:
+        first.send(second.bound_address, b"by its seed name")
+        await until_async(lambda: len(second.received) == 1)
+        first.send(second.address, b"by its own name")
+        first.send(second.bound_address, b"again")
+        await until_async(lambda: second.frames == [b"by its seed name", b"by its own name", b"again"])
+        assert first.connected == {second.bound_address: 1, second.address: 1}
+        second.send(first, b"back")
+        await until_async(lambda: first.received == [(second.address, b"back")])
+        assert first.transport.counters()["dials"] == 1
 
 
-def test_frames_for_an_address_that_led_to_this_node_cause_no_dial(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_frames_for_an_address_that_led_to_this_node_cause_no_dial(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(address_recheck, "SELF_DELAY_S_MIN", NEVER_S)
-
-    async def main() -> None:
-        async with LoopbackPeer(name="localhost") as first:
-            first.send(first.bound_address)
-            await until_async(lambda: first.transport.is_self(first.bound_address))
-            assert first.event_names() == ["peer-is-self"]
-            dials = first.transport.counters()["dials"]
-            first.send(first.bound_address)
-            await until_async(lambda: first.failed[first.bound_address] >= 1)
-            assert first.transport.counters()["dials"] == dials
-            assert not first.received
-
-    run(main())
+    async with LoopbackPeer(name="localhost") as first:
+        first.send(first.bound_address)
+        await until_async(lambda: first.transport.is_self(first.bound_address))
+        assert first.event_names() == ["peer-is-self"]
+        dials = first.transport.counters()["dials"]
+        first.send(first.bound_address)
+        await until_async(lambda: first.failed[first.bound_address] >= 1)
+        assert first.transport.counters()["dials"] == dials
+        assert not first.received
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("undelayed_mismatch_log")
-def test_cluster_and_secret_mismatches_are_logged_once_on_both_sides() -> None:
-    async def main() -> None:
-        async with (
-            LoopbackPeer(cluster="blue") as blue,
-            LoopbackPeer(cluster="green") as green,
-            LoopbackPeer(cluster="green", secret=b"0123456789abcdef") as other,
-        ):
+async def test_cluster_and_secret_mismatches_are_logged_once_on_both_sides() -> None:
+    async with (
+        LoopbackPeer(cluster="blue") as blue,
+        LoopbackPeer(cluster="green") as green,
+        LoopbackPeer(cluster="green", secret=b"0123456789abcdef") as other,
+    ):
+        blue.send(green)
+        other.send(green)
+        await until_async(lambda: bool(blue.events and other.events) and len(green.events) == 2)
+        assert blue.failed == {green.address: 1}
+        assert "'green'" in str(blue.events[0].fields["reason"])
+        assert "secret" in str(other.events[0].fields["reason"])
+        assert {event.name for event in green.events} == {"peer-refused"}
+        for _ in range(3):  # further sends log nothing
             blue.send(green)
-            other.send(green)
-            await until_async(lambda: bool(blue.events and other.events) and len(green.events) == 2)
-            assert blue.failed == {green.address: 1}
-            assert "'green'" in str(blue.events[0].fields["reason"])
-            assert "secret" in str(other.events[0].fields["reason"])
-            assert {event.name for event in green.events} == {"peer-refused"}
-            for _ in range(3):  # further sends log nothing
-                blue.send(green)
-            await until_async(lambda: blue.failed[green.address] >= 2)
-            assert len(blue.events) == 1
-            assert not green.received
-            assert not green.connected
-
-    run(main())
+        await until_async(lambda: blue.failed[green.address] >= 2)
+        assert len(blue.events) == 1
+        assert not green.received
+        assert not green.connected
 
 
 @pytest.mark.parametrize(
@@ -137,45 +130,37 @@ def test_rejected_remote_node_is_not_logged_under_loopback(
     assert peer_label(None if advertised is None else Address(advertised), remote) == label
 
 
-def test_rejected_dial_leaks_no_connection() -> None:
+async def test_rejected_dial_leaks_no_connection() -> None:
     """aiohttp warns about each leaked connection, which the node would log as an error."""
-
-    async def main() -> None:
-        errors: list[object] = []
-        loop = asyncio.get_running_loop()
-        loop.set_exception_handler(lambda _, context: errors.append(context["message"]))
-        async with LoopbackPeer(cluster="green") as green, LoopbackPeer(cluster="blue") as blue:
-            blue.send(green.address)
-            await until_async(lambda: blue.event_names() == ["peer-refused"])
-            gc.collect()
-            assert not errors
-
-    run(main())
+    errors: list[object] = []
+    loop = asyncio.get_running_loop()
+    loop.set_exception_handler(lambda _, context: errors.append(context["message"]))
+    async with LoopbackPeer(cluster="green") as green, LoopbackPeer(cluster="blue") as blue:
+        blue.send(green.address)
+        await until_async(lambda: blue.event_names() == ["peer-refused"])
+        gc.collect()
+        assert not errors
 
 
-def test_closed_port_fails_without_a_timeout_and_is_redialed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_closed_port_fails_without_a_timeout_and_is_redialed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", NEVER_S)
     monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", NEVER_S)
-
-    async def main() -> None:
-        async with LoopbackPeer() as first:
-            async with LoopbackPeer() as gone:
-                pass
-            first.send(gone.address)
-            await until_async(lambda: first.failed[gone.address] == 1)
-            first.send(gone.address)
-            await until_async(lambda: first.failed[gone.address] == 2)
-            assert first.event_names() == ["peer-unreachable"]
-            state, now_s = first.transport._peers[gone.address], asyncio.get_running_loop().time()
-            assert state.next_dial_s < now_s + 2, "the next dial is scheduled without a long backoff"
-            async with LoopbackPeer(port=gone.port) as restarted:
-                state.next_dial_s = now_s
-                await until_async(lambda: first.connected[gone.address] == 1)
-                first.send(restarted, b"now")
-                await until_async(lambda: restarted.frames == [b"now"])
-                assert first.event_names() == ["peer-unreachable", "peer-reached"]
-
-    run(main())
+    async with LoopbackPeer() as first:
+        async with LoopbackPeer() as gone:
+            pass
+        first.send(gone.address)
+        await until_async(lambda: first.failed[gone.address] == 1)
+        first.send(gone.address)
+        await until_async(lambda: first.failed[gone.address] == 2)
+        assert first.event_names() == ["peer-unreachable"]
+        state, now_s = first.transport._peers[gone.address], asyncio.get_running_loop().time()
+        assert state.next_dial_s < now_s + 2, "the next dial is scheduled without a long backoff"
+        async with LoopbackPeer(port=gone.port) as restarted:
+            state.next_dial_s = now_s
+            await until_async(lambda: first.connected[gone.address] == 1)
+            first.send(restarted, b"now")
+            await until_async(lambda: restarted.frames == [b"now"])
+            assert first.event_names() == ["peer-unreachable", "peer-reached"]
 
 
 @pytest.mark.usefixtures("quick_redial")
@@ -226,38 +211,31 @@ def test_control_overtakes_bulk() -> None:
     run_with_two(main)
 
 
-def test_recovery_of_an_unreachable_alias_is_logged_under_that_alias(
+async def test_recovery_of_an_unreachable_alias_is_logged_under_that_alias(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.1)
+    second = LoopbackPeer(name="localhost")  # listening, but not accepting yet
+    async with LoopbackPeer() as first:
+        first.send(second.bound_address)
+        await until_async(lambda: first.event_names() == ["peer-unreachable"])
+        async with second:
+            await until_async(lambda: first.event_names() == ["peer-unreachable", "peer-reached"])
+            assert first.events[-1].fields["peer"] == second.bound_address
+            assert first.transport.connected_peers() == [second.address]
 
-    async def main() -> None:
-        second = LoopbackPeer(name="localhost")  # listening, but not accepting yet
+
+async def test_stop_flushes_queued_frames() -> None:
+    async with LoopbackPeer() as second:
         async with LoopbackPeer() as first:
-            first.send(second.bound_address)
-            await until_async(lambda: first.event_names() == ["peer-unreachable"])
-            async with second:
-                await until_async(lambda: first.event_names() == ["peer-unreachable", "peer-reached"])
-                assert first.events[-1].fields["peer"] == second.bound_address
-                assert first.transport.connected_peers() == [second.address]
-
-    run(main())
+            first.send(second)
+            await until_async(lambda: len(second.frames) == 1)
+            for index in range(100):
+                first.send(second, b"%d" % index)
+        await until_async(lambda: len(second.frames) == 101)
 
 
-def test_stop_flushes_queued_frames() -> None:
-    async def main() -> None:
-        async with LoopbackPeer() as second:
-            async with LoopbackPeer() as first:
-                first.send(second)
-                await until_async(lambda: len(second.frames) == 1)
-                for index in range(100):
-                    first.send(second, b"%d" % index)
-            await until_async(lambda: len(second.frames) == 101)
-
-    run(main())
-
-
-def test_a_name_that_does_not_resolve_is_an_unreachable_peer(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_name_that_does_not_resolve_is_an_unreachable_peer(monkeypatch: pytest.MonkeyPatch) -> None:
     real_getaddrinfo = socket.getaddrinfo
 
     def getaddrinfo(host: str, *args: object, **options: object) -> object:
@@ -266,31 +244,23 @@ def test_a_name_that_does_not_resolve_is_an_unreachable_peer(monkeypatch: pytest
         return real_getaddrinfo(host, *args, **options)  # type: ignore[arg-type]
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)  # avoids a real DNS query
-
-    async def main() -> None:
-        async with LoopbackPeer() as first:
-            for bad in ("no-such-host.invalid:7701", "not an address", "127.0.0.1:0"):
-                first.send(Address(bad))
-            await until_async(lambda: len(first.failed) == 3)
-            assert set(first.event_names()) == {"peer-unreachable"}
-
-    run(main())
+    async with LoopbackPeer() as first:
+        for bad in ("no-such-host.invalid:7701", "not an address", "127.0.0.1:0"):
+            first.send(Address(bad))
+        await until_async(lambda: len(first.failed) == 3)
+        assert set(first.event_names()) == {"peer-unreachable"}
 
 
-def test_subnet_is_never_dialed() -> None:
+async def test_subnet_is_never_dialed() -> None:
     """In a URL it would be another host, port 80, and a path."""
-
-    async def main() -> None:
-        dialer = PeerDialer(DnsResolver())
-        with pytest.raises(EndpointError, match="is a subnet"):
-            await dialer.connect(Address("127.0.0.0/8:7701"))
-        await dialer.close()
-
-    run(main())
+    dialer = PeerDialer(DnsResolver())
+    with pytest.raises(EndpointError, match="is a subnet"):
+        await dialer.connect(Address("127.0.0.0/8:7701"))
+    await dialer.close()
 
 
 @pytest.mark.parametrize("hangs", [False, True], ids=["its port is closed", "its packets are dropped"])
-def test_one_reconnected_peer_triggers_a_redial_of_all_others(
+async def test_one_reconnected_peer_triggers_a_redial_of_all_others(
     monkeypatch: pytest.MonkeyPatch, hangs: bool
 ) -> None:
     monkeypatch.setattr(connector, "RETRY_S", NEVER_S)
@@ -299,27 +269,21 @@ def test_one_reconnected_peer_triggers_a_redial_of_all_others(
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.3)
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_LAG_FACTOR", 0)
     monkeypatch.setattr(dial_scheduler, "CONNECT_ROUND_TRIPS", 0)
+    async with LoopbackPeer() as first, LoopbackPeer() as second, LoopbackPeer() as third:
+        dialer = first.transport._connector._opener._dialer
+        connect, is_partitioned = dialer.connect, True
 
-    async def main() -> None:
-        async with LoopbackPeer() as first, LoopbackPeer() as second, LoopbackPeer() as third:
-            dialer = first.transport._connector._opener._dialer
-            connect, is_partitioned = dialer.connect, True
+        async def through_partition(address: Address, *others) -> PeerSocket:
+            if is_partitioned and hangs and address == third.address:
+                await asyncio.Event().wait()
+            if is_partitioned:
+                raise ConnectionRefusedError
+            return await connect(address, *others)
 
-            async def through_partition(address: Address, *others) -> PeerSocket:
-                if is_partitioned and hangs and address == third.address:
-                    await asyncio.Event().wait()
-                if is_partitioned:
-                    raise ConnectionRefusedError
-                return await connect(address, *others)
-
-            monkeypatch.setattr(dialer, "connect", through_partition)
-            first.send(second)
-            first.send(third)
-            await until_async(lambda: bool(first.failed[second.address] and first.failed[third.address]))
-            is_partitioned = False
-            second.send(first)
-            await until_async(
-                lambda: set(first.transport.connected_peers()) == {second.address, third.address}
-            )
-
-    run(main())
+        monkeypatch.setattr(dialer, "connect", through_partition)
+        first.send(second)
+        first.send(third)
+        await until_async(lambda: bool(first.failed[second.address] and first.failed[third.address]))
+        is_partitioned = False
+        second.send(first)
+        await until_async(lambda: set(first.transport.connected_peers()) == {second.address, third.address})

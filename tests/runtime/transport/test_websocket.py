@@ -15,67 +15,54 @@ from tests.runtime.peers import NEVER_S, LoopbackPeer
 from tests.waiting import DEADLINE_S, until_async
 
 
-def test_garbage_instead_of_a_handshake_closes_the_connection(
+async def test_garbage_instead_of_a_handshake_closes_the_connection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(websocket, "OPENING_TIMEOUT_S", NEVER_S)
-
-    async def main() -> None:
-        async with LoopbackPeer() as first, ClientSession() as session:
-            url = f"http://{first.bound_address}{PEER_PATH}"
-            for garbage in (b"", b"\x00" * 100, b"\x01kvgossip\x00\x01", b"\xff" * 5_000):
-                async with session.ws_connect(url) as outsider:
-                    await outsider.send_bytes(garbage)
-                    response = await outsider.receive()
-                    assert response.type is WSMsgType.BINARY
-                    assert response.data[:1] == b"\x05"
-                    assert (await outsider.receive()).type is WSMsgType.CLOSE
+    async with LoopbackPeer() as first, ClientSession() as session:
+        url = f"http://{first.bound_address}{PEER_PATH}"
+        for garbage in (b"", b"\x00" * 100, b"\x01kvgossip\x00\x01", b"\xff" * 5_000):
             async with session.ws_connect(url) as outsider:
-                await outsider.send_bytes(b"x" * (FRAME_BYTES_MAX + 1))
-                assert (await outsider.receive()).type in (WSMsgType.CLOSE, WSMsgType.BINARY)
-            async with session.get(url) as http_response:
-                assert http_response.status == 404
-            listener = first.transport._listener
-            for connection in list(listener._pending):  # a failure is counted when its timer fires
-                listener._abort_pending(connection)
-            assert first.transport.counters()["openings_failed"] >= 5
-            assert not first.received
+                await outsider.send_bytes(garbage)
+                response = await outsider.receive()
+                assert response.type is WSMsgType.BINARY
+                assert response.data[:1] == b"\x05"
+                assert (await outsider.receive()).type is WSMsgType.CLOSE
+        async with session.ws_connect(url) as outsider:
+            await outsider.send_bytes(b"x" * (FRAME_BYTES_MAX + 1))
+            assert (await outsider.receive()).type in (WSMsgType.CLOSE, WSMsgType.BINARY)
+        async with session.get(url) as http_response:
+            assert http_response.status == 404
+        listener = first.transport._listener
+        for connection in list(listener._pending):  # a failure is counted when its timer fires
+            listener._abort_pending(connection)
+        assert first.transport.counters()["openings_failed"] >= 5
+        assert not first.received
 
-    run(main())
 
-
-def test_a_web_page_cannot_open_a_link() -> None:
-    async def main() -> None:
-        async with LoopbackPeer() as first, ClientSession() as session:
-            with pytest.raises(WSServerHandshakeError) as caught:
-                await session.ws_connect(
-                    f"http://{first.bound_address}{PEER_PATH}", origin="http://evil.example"
-                )
-            assert caught.value.status == 404
-
-    run(main())
+async def test_a_web_page_cannot_open_a_link() -> None:
+    async with LoopbackPeer() as first, ClientSession() as session:
+        with pytest.raises(WSServerHandshakeError) as caught:
+            await session.ws_connect(f"http://{first.bound_address}{PEER_PATH}", origin="http://evil.example")
+        assert caught.value.status == 404
 
 
 @pytest.mark.slow
-def test_half_open_connections_are_closed_by_the_opening_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_half_open_connections_are_closed_by_the_opening_timeout(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(websocket, "OPENING_TIMEOUT_S", 2.0)
     monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", NEVER_S)
-
-    async def main() -> None:
-        async with LoopbackPeer() as first:
-            outsiders = [await asyncio.open_connection("127.0.0.1", first.port) for _ in range(2)]
-            outsiders[0][1].write(b"GET /v1/peer HTTP/1.1\r\nHost: x\r\n")
-            async with ClientSession() as session:
-                outsider = await session.ws_connect(
-                    f"http://{first.bound_address}{PEER_PATH}"
-                )  # and no hello
-                for reader, writer in outsiders:
-                    assert await asyncio.wait_for(reader.read(), DEADLINE_S) == b""
-                    writer.close()
-                assert (await outsider.receive(DEADLINE_S)).type in (WSMsgType.CLOSED, WSMsgType.ERROR)
-            assert first.transport.counters()["openings_failed"] == 3
-
-    run(main())
+    async with LoopbackPeer() as first:
+        outsiders = [await asyncio.open_connection("127.0.0.1", first.port) for _ in range(2)]
+        outsiders[0][1].write(b"GET /v1/peer HTTP/1.1\r\nHost: x\r\n")
+        async with ClientSession() as session:
+            outsider = await session.ws_connect(f"http://{first.bound_address}{PEER_PATH}")  # and no hello
+            for reader, writer in outsiders:
+                assert await asyncio.wait_for(reader.read(), DEADLINE_S) == b""
+                writer.close()
+            assert (await outsider.receive(DEADLINE_S)).type in (WSMsgType.CLOSED, WSMsgType.ERROR)
+        assert first.transport.counters()["openings_failed"] == 3
 
 
 @pytest.mark.parametrize("run", [run, asyncio.run])

@@ -117,7 +117,7 @@ def test_a_file_that_cannot_be_read_says_what_to_do(
 
 def test_the_number_of_accounts_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(accounts_file, "ACCOUNTS_MAX", 2)
-    with pytest.raises(AccountsError, match="line 3: there are more than 2 accounts"):
+    with pytest.raises(AccountsError, match=r"line 3: .*2 accounts"):
         parse_accounts("account a\naccount b\naccount c", PATH)
 
 

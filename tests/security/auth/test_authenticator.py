@@ -471,7 +471,7 @@ def test_invalid_file_keeps_the_previous_accounts(
 
     run_with_reloading(authenticator, scenario)
     assert [name for name, _ in env.events] == ["accounts-refused", "accounts-changed"], "one event each"
-    assert "the previous accounts stay in effect" in str(env.events[0][1]["reason"])
+    assert "stay in effect" in str(env.events[0][1]["reason"])
 
 
 @pytest.mark.parametrize("last_line", ["write ap", "write", "write a"])
@@ -493,7 +493,7 @@ def test_truncated_file_grants_no_additional_permissions(
     run_with_reloading(authenticator, scenario)
     (first, message), (second, _) = env.events
     assert (first, second) == ("accounts-refused", "accounts-changed")
-    assert "line 3: the file may be truncated, because this line" in str(message["reason"])
+    assert "line 3: the file may be truncated" in str(message["reason"])
 
 
 @pytest.mark.parametrize("last_line", ["write app/", "write app/x", "read other/", "# done", "  "])

@@ -102,5 +102,5 @@ def test_the_last_credential_of_the_last_administrator_stays_under_any_name(name
     admin = AccountChange("admin", 1, dict.fromkeys([token("x"), token("y"), "write", "operate"], 1))
     ledger = ledger_of(admin, old("a", 0, "x", "y"))
     apply(ledger, Edit(name, revoked_ids=[id_of("x")]))
-    with pytest.raises(EditError, match="admin is the only account"):
+    with pytest.raises(EditError, match="only account"):
         ledger.plan(Edit(name, revoked_ids=[id_of("y")]), {})

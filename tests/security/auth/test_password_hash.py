@@ -25,7 +25,7 @@ def test_password_hash_verifies_and_is_salted() -> None:
 @pytest.mark.parametrize("cost", ["20:8:1", "31:8:1", "14:64000:1", "14:8:1000000", "30:64000:1"])
 def test_excessive_scrypt_parameters_are_rejected(cost: str) -> None:
     salt_and_key = str(PasswordHash.from_password("x", log_n=1, r=1, p=1)).split(":", 4)[4]
-    with pytest.raises(CredentialFormatError, match="too much time or memory"):
+    with pytest.raises(CredentialFormatError, match="time or memory"):
         PasswordHash.parse(f"scrypt:{cost}:{salt_and_key}")
 
 

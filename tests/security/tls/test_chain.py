@@ -171,7 +171,7 @@ def test_active_certificate_stays_while_its_successor_is_not_valid(
 
 
 @pytest.mark.slow
-def test_successor_takes_effect_when_it_becomes_valid(
+async def test_successor_takes_effect_when_it_becomes_valid(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(contexts, "POLL_INTERVAL_S", 0.05)
@@ -191,7 +191,4 @@ def test_successor_takes_effect_when_it_becomes_valid(
         assert tls.refusal is None
         reloading.cancel()
 
-    async def main() -> None:
-        await asyncio.gather(*map(follow, ports))
-
-    asyncio.run(main())
+    await asyncio.gather(*map(follow, ports))

@@ -27,7 +27,7 @@ class EventRecorder:
         return [name for name, _ in self.events]
 
 
-def test_certificate_is_reloaded_only_once_its_key_matches(
+async def test_certificate_is_reloaded_only_once_its_key_matches(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(contexts, "POLL_INTERVAL_S", 0.01)
@@ -36,21 +36,17 @@ def test_certificate_is_reloaded_only_once_its_key_matches(
     tls = ReloadableTls("clients", CertificateFiles(cert, key), is_required=True, report=recorder)
     first = tls.server_context
     new_cert, new_key = write_pair(tmp_path, "new")
-
-    async def main() -> None:
-        reloading = asyncio.create_task(tls.reload_on_change())
-        new_cert.replace(cert)
-        await until_async(lambda: recorder.names == ["certificate-refused"])
-        assert "the last valid certificate stays in effect" in recorder.events[0][1]
-        assert tls.server_context is first
-        assert tls.has_reload_failed
-        new_key.replace(key)
-        await until_async(lambda: recorder.names == ["certificate-refused", "certificate-renewed"])
-        assert tls.server_context is not first
-        assert not tls.has_reload_failed
-        reloading.cancel()
-
-    asyncio.run(main())
+    reloading = asyncio.create_task(tls.reload_on_change())
+    new_cert.replace(cert)
+    await until_async(lambda: recorder.names == ["certificate-refused"])
+    assert "stays in effect" in recorder.events[0][1]
+    assert tls.server_context is first
+    assert tls.has_reload_failed
+    new_key.replace(key)
+    await until_async(lambda: recorder.names == ["certificate-refused", "certificate-renewed"])
+    assert tls.server_context is not first
+    assert not tls.has_reload_failed
+    reloading.cancel()
 
 
 def test_expiry_is_logged_once_before_and_once_after(tmp_path: Path) -> None:

@@ -25,20 +25,16 @@ def hash_from_blocking_client(address: tuple[str, int]) -> bytes:
         connection.close()
 
 
-def test_each_certificate_is_unique_and_clients_see_its_hash() -> None:
+async def test_each_certificate_is_unique_and_clients_see_its_hash() -> None:
     first, second = make_self_signed(), make_self_signed()
     assert first.server.certificate_hash != second.server.certificate_hash
-
-    async def main() -> None:
-        server = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", 0, ssl=first.server)
-        address = server.sockets[0].getsockname()
-        _, writer = await asyncio.open_connection(*address, ssl=second.client)
-        assert dialed_certificate_hash(writer.get_extra_info) == first.server.certificate_hash
-        writer.close()
-        assert await asyncio.to_thread(hash_from_blocking_client, address) == first.server.certificate_hash
-        server.close()
-
-    asyncio.run(main())
+    server = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", 0, ssl=first.server)
+    address = server.sockets[0].getsockname()
+    _, writer = await asyncio.open_connection(*address, ssl=second.client)
+    assert dialed_certificate_hash(writer.get_extra_info) == first.server.certificate_hash
+    writer.close()
+    assert await asyncio.to_thread(hash_from_blocking_client, address) == first.server.certificate_hash
+    server.close()
 
 
 @pytest.mark.slow

@@ -78,60 +78,48 @@ def directory(tmp_path_factory):
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 @pytest.mark.parametrize("read_size", [1_001, 1 << 20])
-def test_a_message_that_follows_the_handshake_arrives_whole(directory, version, read_size):
-    async def main():
-        pair = Pair(directory, version)
-        pair.client.write(MESSAGE)
-        pair.exchange(read_size)
-        await pair.tls.wait_for_handshake()
-        assert pair.app.received == MESSAGE
-        pair.tls.write(MESSAGE)
-        pair.exchange()
-        assert pair.read(len(MESSAGE)) == MESSAGE
-
-    asyncio.run(main())
+async def test_a_message_that_follows_the_handshake_arrives_whole(directory, version, read_size):
+    pair = Pair(directory, version)
+    pair.client.write(MESSAGE)
+    pair.exchange(read_size)
+    await pair.tls.wait_for_handshake()
+    assert pair.app.received == MESSAGE
+    pair.tls.write(MESSAGE)
+    pair.exchange()
+    assert pair.read(len(MESSAGE)) == MESSAGE
 
 
-def test_data_before_close_notify_is_delivered(directory):
-    async def main():
-        pair = Pair(directory)
-        pair.client.write(b"last")
-        with pytest.raises(ssl.SSLWantReadError):
-            pair.client.unwrap()
-        pair.exchange()
-        assert (pair.app.received, pair.app.events, pair.socket.is_closed) == (b"last", ["made", "eof"], True)
+async def test_data_before_close_notify_is_delivered(directory):
+    pair = Pair(directory)
+    pair.client.write(b"last")
+    with pytest.raises(ssl.SSLWantReadError):
         pair.client.unwrap()
-
-    asyncio.run(main())
-
-
-def test_a_closing_connection_discards_input_until_the_client_closes(directory):
-    async def main():
-        pair = Pair(directory)
-        pair.exchange()
-        pair.tls.write(b"bye")
-        pair.tls.close()
-        pair.client.write(MESSAGE)
-        pair.exchange()
-        assert (pair.read(3), pair.app.received, pair.socket.is_closed) == (b"bye", b"", False)
-        assert pair.client.read() == b""
-        pair.client.unwrap()
-        pair.exchange()
-        assert pair.socket.is_closed
-
-    asyncio.run(main())
+    pair.exchange()
+    assert (pair.app.received, pair.app.events, pair.socket.is_closed) == (b"last", ["made", "eof"], True)
+    pair.client.unwrap()
 
 
-def test_a_corrupt_record_closes_the_connection(directory):
-    async def main():
-        pair = Pair(directory)
-        pair.exchange()
-        pair.client.write(b"request")
-        record = pair.outgoing.read()
-        pair.tls.data_received(record[:-1] + bytes([record[-1] ^ 1]))
-        assert (pair.app.received, pair.socket.is_closed) == (b"", True)
+async def test_a_closing_connection_discards_input_until_the_client_closes(directory):
+    pair = Pair(directory)
+    pair.exchange()
+    pair.tls.write(b"bye")
+    pair.tls.close()
+    pair.client.write(MESSAGE)
+    pair.exchange()
+    assert (pair.read(3), pair.app.received, pair.socket.is_closed) == (b"bye", b"", False)
+    assert pair.client.read() == b""
+    pair.client.unwrap()
+    pair.exchange()
+    assert pair.socket.is_closed
 
-    asyncio.run(main())
+
+async def test_a_corrupt_record_closes_the_connection(directory):
+    pair = Pair(directory)
+    pair.exchange()
+    pair.client.write(b"request")
+    record = pair.outgoing.read()
+    pair.tls.data_received(record[:-1] + bytes([record[-1] ^ 1]))
+    assert (pair.app.received, pair.socket.is_closed) == (b"", True)
 
 
 @pytest.mark.parametrize("make_loop", [uvloop.new_event_loop, asyncio.new_event_loop])

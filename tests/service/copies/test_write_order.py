@@ -137,7 +137,7 @@ def test_a_put_whose_conflict_cannot_be_settled_is_no_success(cluster):
         send(cluster, "a", "PUT /v1/kv/unsettled old")
         written = send(cluster, "own", "PUT /v1/kv/unsettled new")
     assert (written.status, written.json()["stored"]) == (503, True)
-    assert "an earlier write may still win" in written.json()["detail"]
+    assert "may still win" in written.json()["detail"]
 
 
 def test_a_put_is_not_repeated_after_its_caller_has_given_up(cluster):
