@@ -126,6 +126,11 @@ def url_of(server: RunningServer) -> str:
     return f"http://127.0.0.1:{server.port}"
 
 
+def round_trip(sock: socket.socket, request: bytes) -> bytes:
+    sock.sendall(request)
+    return sock.recv(65_536)
+
+
 def read_to_end(sock: socket.socket) -> bytes:
     parts = []
     try:

@@ -88,22 +88,23 @@ async def start_nodes(stack: AsyncExitStack, *nodes: LoopbackNode) -> None:
         stack.push_async_callback(node.stop)
 
 
+async def start_node(stack: AsyncExitStack, name: str, **settings: Any) -> LoopbackNode:
+    node = LoopbackNode(name, **settings)
+    await start_nodes(stack, node)
+    return node
+
+
 async def start_cluster(stack: AsyncExitStack, count: int) -> list[LoopbackNode]:
     """Start nodes with the first as their seed, and wait until all see each other as alive."""
-    nodes = [LoopbackNode("n1")]
-    await start_nodes(stack, nodes[0])
-    for index in range(2, count + 1):
-        node = LoopbackNode(f"n{index}", seeds=(nodes[0].peer,))
-        await start_nodes(stack, node)
-        nodes.append(node)
+    first = await start_node(stack, "n1")
+    nodes = [first, *[await start_node(stack, f"n{n}", seeds=(first.peer,)) for n in range(2, count + 1)]]
     await until_async(lambda: all(alive_count(node) == count for node in nodes))
     return nodes
 
 
 async def pair_on_disk(stack: AsyncExitStack, directory: Path) -> tuple[LoopbackNode, LoopbackNode]:
     """Start two connected nodes. The second stores data in ``directory``, and the caller stops it."""
-    first = LoopbackNode("n1")
-    await start_nodes(stack, first)
+    first = await start_node(stack, "n1")
     second = LoopbackNode("n2", seeds=(first.peer,), data_dir=directory)
     await second.start()
     await until_async(lambda: alive_count(first) == alive_count(second) == 2)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Callable, Collection
 from os import urandom
 from random import Random
 from types import TracebackType
@@ -12,7 +12,6 @@ from kvgossip.model.ids import Address
 from kvgossip.replica.interface.effects import Event
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver
-from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport.fault_injection import Faults
 from kvgossip.runtime.transport.handlers import TransportConfig, TransportHandlers
 from kvgossip.runtime.transport.handshake import PeerHello
@@ -96,16 +95,6 @@ class LoopbackPeer:
 
     def event_names(self) -> list[str]:
         return [event.name for event in self.events]
-
-
-def run_with_two(scenario: Callable[[LoopbackPeer, LoopbackPeer], Coroutine[None, None, None]]) -> None:
-    """Run ``scenario`` with two transports that have no link yet."""
-
-    async def main() -> None:
-        async with LoopbackPeer() as first, LoopbackPeer() as second:
-            await scenario(first, second)
-
-    run(main())
 
 
 async def wait_ticks(peer: LoopbackPeer, count: int) -> None:

@@ -11,7 +11,7 @@ from kvgossip.config import Tuning
 from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.runtime.streams.member_feed import EndReason, MemberSubscription
 from kvgossip.store.memory import MemoryStore
-from tests.runtime.nodes import FAST_TUNING, LoopbackNode, start_nodes
+from tests.runtime.nodes import FAST_TUNING, start_node
 from tests.store.rows import SEED
 from tests.waiting import DEADLINE_S, until_async
 
@@ -47,8 +47,9 @@ async def test_member_subscription() -> None:
 
 
 async def test_resource_reports(stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
-    node = LoopbackNode("a", tuning=replace(FAST_TUNING, vitals_interval_ms=round(1_000 * DEADLINE_S)))
-    await start_nodes(stack, node)
+    node = await start_node(
+        stack, "a", tuning=replace(FAST_TUNING, vitals_interval_ms=round(1_000 * DEADLINE_S))
+    )
     engine = node._require_engine()
     monkeypatch.setattr(node.resource_meter, "measure_disk", lambda: iterate(1))
     for delay in DELAYS:
@@ -59,8 +60,7 @@ async def test_resource_reports(stack: AsyncExitStack, monkeypatch: pytest.Monke
 async def test_canceled_backup_releases_its_snapshot(
     stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node = LoopbackNode("a")
-    await start_nodes(stack, node)
+    node = await start_node(stack, "a")
     callbacks, closed = [], []
     snapshot = node._store.take_snapshot()
     monkeypatch.setattr(node._require_engine(), "call_between_commits", callbacks.append)

@@ -46,7 +46,14 @@ from kvgossip.runtime.writes.write_batcher import STAGED_WRITES_MAX
 from kvgossip.store.interface import CommitBatch, RowChange
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire.handling import Lane
-from tests.runtime.nodes import FAST_TUNING, LoopbackNode, converged, kv, start_cluster, start_nodes
+from tests.runtime.nodes import (
+    FAST_TUNING,
+    LoopbackNode,
+    converged,
+    kv,
+    start_cluster,
+    start_node,
+)
 from tests.runtime.peers import NEVER_S
 from tests.waiting import DEADLINE_S, until_async
 
@@ -207,8 +214,7 @@ def commit_sizes(node: LoopbackNode, monkeypatch: pytest.MonkeyPatch) -> list[in
 async def test_writes_of_one_loop_iteration_share_a_commit(
     stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node = LoopbackNode("alone")
-    await start_nodes(stack, node)
+    node = await start_node(stack, "alone")
     sizes = commit_sizes(node, monkeypatch)
     await asyncio.gather(*(node.write(f"k{index}", "v") for index in range(200)))
     assert sum(sizes) == 200
@@ -221,8 +227,7 @@ async def test_closed_loop_clients_converge_on_shared_commits(
 ) -> None:
     """Ten clients begin while the commit of ten others is in flight. From then on all share each commit."""
     monkeypatch.setattr(commit_delay, "DELAY_S_MAX", NEVER_S)  # a busy machine must not end the wait
-    node = LoopbackNode("alone")
-    await start_nodes(stack, node)
+    node = await start_node(stack, "alone")
     sizes = commit_sizes(node, monkeypatch)
     write, gate = node._store.write, threading.Event()
     monkeypatch.setattr(node._store, "write", lambda batch: gate.wait(DEADLINE_S) and write(batch))
@@ -257,8 +262,7 @@ async def test_nothing_is_staged_during_the_commit_delay(
 ) -> None:
     """The writes are staged together after it, which costs less."""
     monkeypatch.setattr(commit_delay, "DELAY_S_MAX", NEVER_S)
-    node = LoopbackNode("alone")
-    await start_nodes(stack, node)
+    node = await start_node(stack, "alone")
     await until_async(lambda: node._require_engine().is_idle)
     write, staged, results = node.replica.write, [], []
     monkeypatch.setattr(
@@ -283,8 +287,7 @@ async def test_timer_ends_the_commit_delay_if_the_clients_stay_away(
     stack: AsyncExitStack,
     run: Callable[[Coroutine[None, None, None]], None],
 ) -> None:
-    node = LoopbackNode("alone")
-    await start_nodes(stack, node)
+    node = await start_node(stack, "alone")
     engine, results = node._require_engine(), []
     await until_async(lambda: engine.is_idle)
     engine._commit_delay._do_clients_return = True
@@ -300,8 +303,7 @@ async def test_plain_write_does_not_wait_for_writes_that_wait_for_their_copies(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(commit_delay, "DELAY_S_MAX", NEVER_S)
-    node = LoopbackNode("alone")
-    await start_nodes(stack, node)
+    node = await start_node(stack, "alone")
     engine, results, tickets = node._require_engine(), [], iter(range(-10, 0))
     await until_async(lambda: engine.is_idle)
     engine._commit_delay._do_clients_return = True
@@ -323,8 +325,7 @@ def test_burst_of_writes_is_split_across_commits(monkeypatch: pytest.MonkeyPatch
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            node = LoopbackNode("alone")
-            await start_nodes(stack, node)
+            node = await start_node(stack, "alone")
             sizes = commit_sizes(node, monkeypatch)
             results: list[Result | KvGossipError] = []
             for run_number in range(30):
@@ -345,8 +346,7 @@ async def test_burst_of_large_values_is_split_across_commits(
     stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each commit is copied on its way to the disk."""
-    node = LoopbackNode("alone")
-    await start_nodes(stack, node)
+    node = await start_node(stack, "alone")
     sizes = commit_sizes(node, monkeypatch)
     results: list[Result | KvGossipError] = []
     for index in range(18):
@@ -359,8 +359,7 @@ async def test_burst_of_large_values_is_split_across_commits(
 async def test_writes_are_rejected_when_a_hung_disk_fills_the_queue(
     stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node = LoopbackNode("alone", tuning=replace(FAST_TUNING, staged_bytes_max=1 << 20))
-    await start_nodes(stack, node)
+    node = await start_node(stack, "alone", tuning=replace(FAST_TUNING, staged_bytes_max=1 << 20))
     gate = threading.Event()
     write = node._store.write
 
@@ -388,8 +387,7 @@ async def test_writes_are_rejected_when_a_hung_disk_fills_the_queue(
 async def test_deferred_callback_runs_between_two_commits(
     stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node = LoopbackNode("alone")
-    await start_nodes(stack, node)
+    node = await start_node(stack, "alone")
     commit_started, gate = threading.Event(), threading.Event()
     write = node._store.write
 
@@ -449,8 +447,7 @@ async def test_each_subscriber_gets_a_commit_once_even_if_another_raises(stack: 
         if rows:
             calls.append("working")
 
-    node = LoopbackNode("alone")
-    await start_nodes(stack, node)
+    node = await start_node(stack, "alone")
     engine = node._require_engine()
     for subscriber in (failing, working, working):
         engine.subscribe_to_commits(subscriber)

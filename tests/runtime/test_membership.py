@@ -12,7 +12,7 @@ from kvgossip.replica.interface.effects import MemberEvent
 from kvgossip.runtime.settings import SettingsError
 from kvgossip.runtime.streams.member_feed import MemberEventKind
 from kvgossip.runtime.telemetry import resource_usage
-from tests.runtime.nodes import LoopbackNode, pair_on_disk, start_nodes, states
+from tests.runtime.nodes import LoopbackNode, pair_on_disk, start_node, start_nodes, states
 from tests.waiting import until_async
 
 HOUR_MS = 3_600_000
@@ -44,10 +44,8 @@ def all_alive(*nodes: LoopbackNode) -> bool:
 async def test_node_restarted_at_a_new_address_rejoins_without_a_periodic_round(
     stack: AsyncExitStack, tmp_path: Path, leaves: bool
 ) -> None:
-    first = LoopbackNode("n1", tuning=NO_PERIODIC_ROUNDS)
-    await start_nodes(stack, first)
-    second = LoopbackNode("n2", seeds=(first.peer,), tuning=NO_PERIODIC_ROUNDS)
-    await start_nodes(stack, second)
+    first = await start_node(stack, "n1", tuning=NO_PERIODIC_ROUNDS)
+    second = await start_node(stack, "n2", seeds=(first.peer,), tuning=NO_PERIODIC_ROUNDS)
     third = LoopbackNode("n3", seeds=(first.peer,), data_dir=tmp_path / "data", tuning=NO_PERIODIC_ROUNDS)
     await third.start()
     await until_async(lambda: all_alive(first, second, third))
@@ -69,20 +67,16 @@ async def test_node_restarted_at_a_new_address_rejoins_without_a_periodic_round(
 
 
 async def test_node_joins_if_any_of_its_seeds_is_up(stack: AsyncExitStack) -> None:
-    first = LoopbackNode("n1")
-    await start_nodes(stack, first)
+    first = await start_node(stack, "n1")
     port = first.peer.rpartition(":")[2]
     seeds = (*free_addresses(1), "no-such-host.invalid:7701", f"localhost:{port}")
-    second = LoopbackNode("n2", seeds=seeds)
-    await start_nodes(stack, second)
+    second = await start_node(stack, "n2", seeds=seeds)
     await until_async(lambda: all_alive(first, second))
 
 
 async def test_node_of_another_cluster_is_rejected_and_both_sides_log_why(stack: AsyncExitStack) -> None:
-    blue = LoopbackNode("n1", cluster="blue")
-    await start_nodes(stack, blue)
-    green = LoopbackNode("n2", cluster="green", seeds=(blue.peer,))
-    await start_nodes(stack, green)
+    blue = await start_node(stack, "n1", cluster="blue")
+    green = await start_node(stack, "n2", cluster="green", seeds=(blue.peer,))
     for node in (blue, green):
         await until_async(lambda node=node: "peer-refused" in node.lines.getvalue())  # type: ignore[misc]
         message = next(line for line in node.lines.getvalue().splitlines() if "peer-refused" in line)
@@ -101,11 +95,9 @@ async def test_running_copy_of_a_data_directory_is_detected_and_logged(
     for file in (tmp_path / "data").iterdir():
         if file.is_file():
             (tmp_path / "copy" / file.name).write_bytes(file.read_bytes())
-    second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
-    await start_nodes(stack, second)
+    second = await start_node(stack, "n2", seeds=(first.peer,), data_dir=tmp_path / "data")
     await until_async(lambda: all_alive(first, second))
-    copy = LoopbackNode("n2b", seeds=(first.peer,), data_dir=tmp_path / "copy")
-    await start_nodes(stack, copy)
+    copy = await start_node(stack, "n2b", seeds=(first.peer,), data_dir=tmp_path / "copy")
     await until_async(lambda: all_alive(first, second, copy))
     replicas = {node.replica.status().replica for node in (first, second, copy)}
     assert len(replicas) == 3
@@ -144,8 +136,7 @@ async def test_hooks_are_called_and_one_that_raises_does_no_harm(stack: AsyncExi
 async def test_stall_and_shutdown_are_gossiped_to_peers(
     stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first = LoopbackNode("n1")
-    await start_nodes(stack, first)
+    first = await start_node(stack, "n1")
     second = LoopbackNode("n2", seeds=(first.peer,))
     await second.start()
     await until_async(lambda: all_alive(first, second))

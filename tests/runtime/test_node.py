@@ -27,6 +27,7 @@ from tests.runtime.nodes import (
     pair_on_disk,
     partition,
     start_cluster,
+    start_node,
     start_nodes,
 )
 from tests.waiting import DEADLINE_S, until_async
@@ -161,8 +162,7 @@ async def test_failed_commit_rejects_its_writes_and_the_next_succeeds(
     stack: AsyncExitStack,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    node = LoopbackNode("n1")
-    await start_nodes(stack, node)
+    node = await start_node(stack, "n1")
 
     def full(batch: CommitBatch) -> None:
         raise StoreFullError("no space")
@@ -214,12 +214,10 @@ async def test_a_restarted_node_is_found_again_under_its_old_address(
 
 
 async def test_a_seed_that_is_the_node_itself_or_does_not_resolve_does_no_harm(stack: AsyncExitStack) -> None:
-    first = LoopbackNode("n1")
-    await start_nodes(stack, first)
+    first = await start_node(stack, "n1")
     address = first.peer
     port = address.rpartition(":")[2]
-    second = LoopbackNode("n2", seeds=("no-such-host.invalid:1", f"localhost:{port}", address))
-    await start_nodes(stack, second)
+    second = await start_node(stack, "n2", seeds=("no-such-host.invalid:1", f"localhost:{port}", address))
     await until_async(lambda: alive_count(first) == alive_count(second) == 2)
     await first.write("a", "v")
     await until_async(lambda: converged(first, second))
@@ -237,8 +235,7 @@ async def test_a_trace_names_each_dot_once_it_is_visible(tmp_path: Path) -> None
 
 
 async def test_port_in_use_raises_a_one_line_error(stack: AsyncExitStack) -> None:
-    first = LoopbackNode("n1")
-    await start_nodes(stack, first)
+    first = await start_node(stack, "n1")
     with pytest.raises(SettingsError, match="peer-listen") as caught:
         await LoopbackNode("n2", peer_listen=first.peer).start()
     assert "\n" not in str(caught.value)

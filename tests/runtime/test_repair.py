@@ -9,7 +9,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.store.directory.files import DATABASE
 from kvgossip.store.sqlite.checksums import SUMS
 from kvgossip.store.sqlite.repair import repair_directory
-from tests.runtime.nodes import LoopbackNode, converged, kv, pair_on_disk, start_nodes
+from tests.runtime.nodes import LoopbackNode, converged, kv, pair_on_disk, start_node
 from tests.store.test_repair import flip_bit_in
 from tests.waiting import until_async
 
@@ -60,8 +60,7 @@ async def test_corrupt_rows_are_reported_and_restored_from_a_peer_after_repair(
 
     repaired = repair_directory(tmp_path / "data")
     assert {key[1:].decode() for key in repaired.lost} == {f"k{index}" for index in corrupt}
-    second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
-    await start_nodes(stack, second)
+    second = await start_node(stack, "n2", seeds=(first.peer,), data_dir=tmp_path / "data")
     await until_async(lambda: converged(first, second))
     await until_async(lambda: second.replica.status().clock.ranges == clock.ranges)
     assert read_all(second) == (set(range(ROWS)), set())

@@ -1,9 +1,7 @@
 """No client can read, forge or undo the rows of the replicated accounts, and a damaged row fails closed."""
 
 import json
-from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
 from urllib.parse import quote
 
 import pytest
@@ -27,6 +25,7 @@ from tests.security.accounts import token
 from tests.service.account_cluster import (
     AccountCluster,
     call,
+    cluster_per_test,
     login_statuses,
     open_request,
     redis_as,
@@ -37,10 +36,7 @@ from tests.waiting import until
 FORGED = json.dumps({"name": "forged", "length": 1, "lines": {token("forged"): 1, "operate": 1}}).encode()
 
 
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[AccountCluster]:
-    with AccountCluster(tmp_path) as cluster:
-        yield cluster
+cluster = cluster_per_test
 
 
 @pytest.fixture

@@ -62,14 +62,14 @@ def test_failed_backup_of_incomplete_node_keeps_old_file(
 
 @pytest.mark.parametrize("command", [("backup",), ("export", "--to")], ids=["backup", "export"])
 def test_unjoined_node_serves_but_rejects_backups(
-    capsys: Captured, tmp_path: Path, command: tuple[str, ...]
+    alone: RunningServer, capsys: Captured, tmp_path: Path, command: tuple[str, ...]
 ) -> None:
     latest = tmp_path / "latest"
     latest.write_bytes(b"the good one")
-    with socket.socket() as silent:  # bound, so that the port is this test's own, and not listening
-        silent.bind(("127.0.0.1", 0))
-        seed = f"127.0.0.1:{silent.getsockname()[1]}"
-        check_alone(seed, capsys, latest, command)
+    assert b"its seeds" in alone.get("/readyz").body
+    assert run(alone, *command, latest) == ExitCode.UNHEALTHY
+    assert "--allow-partial" in capsys.readouterr().err
+    assert run(alone, "status", "--local") == ExitCode.OK
     assert latest.read_bytes() == b"the good one"
 
 
@@ -87,17 +87,6 @@ def test_a_new_node_with_a_silent_seed_serves_only_after_an_operator_acts(remedy
             else:
                 assert run(new, "declare-complete") == ExitCode.OK
             until(lambda: new.get("/v1/kv/k").status == 404)
-
-
-def check_alone(seed: str, capsys: Captured, latest: Path, command: tuple[str, ...]) -> None:
-    with serving(memory_node(seeds=(seed,), wait_for_seeds=0)) as alone:
-        assert alone.put("/v1/kv/k", b"1").status == 201
-        assert b"its seeds" in alone.get("/readyz").body
-        assert run(alone, *command, latest) == ExitCode.UNHEALTHY
-        output = capsys.readouterr().err
-        assert "its seeds" in output
-        assert "--allow-partial" in output
-        assert run(alone, "status", "--local") == ExitCode.OK
 
 
 @pytest.fixture

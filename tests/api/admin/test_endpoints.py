@@ -60,19 +60,6 @@ def test_check_reports_merkle_roots(server: RunningServer) -> None:
     assert member["root"] == server.get("/v1/status").json()["root"]
 
 
-@pytest.mark.parametrize(
-    "path", ["/livez", "/readyz", "/v1/status", "/v1/cluster/members", "/v1/cluster/check"]
-)
-def test_read_only_endpoints_reject_writes_with_405(server: RunningServer, path: str) -> None:
-    for method in ("PUT", "POST", "DELETE"):
-        response = server.call(method, path, b"")
-        assert (response.status, response.problem, response.headers["allow"]) == (
-            405,
-            "method-not-allowed",
-            "GET, HEAD",
-        )
-
-
 def post(server: RunningServer, document: object) -> HttpResult:
     return server.call("POST", "/v1/faults", json.dumps(document).encode())
 

@@ -314,16 +314,6 @@ def test_disconnect_leaks_no_connection_and_logs_no_error(caplog: pytest.LogCapt
     assert not caplog.records
 
 
-@pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
-def test_other_methods_are_405_with_allow(server: RunningServer, method: str) -> None:
-    response = server.call(method, "/v1/batch", b"")
-    assert (response.status, response.problem, response.headers["allow"]) == (
-        405,
-        "method-not-allowed",
-        "POST",
-    )
-
-
 def test_a_compressed_batch_is_415(server: RunningServer) -> None:
     response = server.call("POST", "/v1/batch", b"x", {"Content-Encoding": "gzip"})
     assert (response.status, response.problem) == (415, "content-encoding")

@@ -1,4 +1,6 @@
-"""A nonstandard HTTP method gets 501, whether or not the parser knows it."""
+"""A method that a path lacks gets 405, and a nonstandard one 501, whether or not the parser knows it."""
+
+from itertools import product
 
 import pytest
 
@@ -14,9 +16,24 @@ def test_extension_method_is_501(server: RunningServer, method: str, path: str) 
     assert (response.status, response.problem) == (501, "unknown-method")
 
 
-@pytest.mark.parametrize("method", ["PATCH", "POST", "OPTIONS"])
-def test_standard_method_unsupported_by_path_is_405(server: RunningServer, method: str) -> None:
-    assert server.call(method, "/v1/kv/a").status == 405
+@pytest.mark.parametrize(
+    ("paths", "methods", "allowed"),
+    [
+        ("/livez /readyz /v1/status /v1/cluster/members /v1/cluster/check", "PUT POST DELETE", "GET, HEAD"),
+        ("/v1/batch", "GET PUT DELETE", "POST"),
+        ("/v1/kv", "PUT POST PATCH", "GET, HEAD, DELETE"),
+        ("/v1/kv/a", "PATCH OPTIONS TRACE", "GET, HEAD, PUT, DELETE, POST"),
+        ("/v1/kv/a", "POST", "GET, HEAD, PUT, DELETE"),
+        ("/v1/mv/a", "POST PATCH OPTIONS TRACE", "GET, HEAD, PUT, DELETE"),
+    ],
+)
+def test_other_methods_are_405_with_allow(
+    server: RunningServer, paths: str, methods: str, allowed: str
+) -> None:
+    for path, method in product(paths.split(), methods.split()):
+        response = server.call(method, path)
+        assert (response.status, response.problem) == (405, "method-not-allowed"), (method, path)
+        assert response.headers["allow"] == allowed
 
 
 @pytest.mark.parametrize(

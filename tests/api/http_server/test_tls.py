@@ -20,7 +20,7 @@ from kvgossip.runtime.transport.tcp import Progress
 from kvgossip.security.tls import contexts
 from tests.api.fast_path_fuzzing import FakeTransport
 from tests.api.http_server.shutdown import begin_blocked_shutdown
-from tests.api.server import RunningServer, memory_node, read_to_end, serving
+from tests.api.server import RunningServer, memory_node, read_to_end, round_trip, serving
 from tests.other_host import from_another_host
 from tests.runtime.listeners.limits import limit_connections
 from tests.security.certificates import write_authority, write_certificate
@@ -58,11 +58,6 @@ def context(directory: Path) -> ssl.SSLContext:
 def dial(server: RunningServer, context: ssl.SSLContext) -> ssl.SSLSocket:
     raw = socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S)
     return context.wrap_socket(raw, server_hostname="localhost")
-
-
-def round_trip(sock: socket.socket, request: bytes) -> bytes:
-    sock.sendall(request)
-    return sock.recv(65_536)
 
 
 def test_values_are_written_and_read_over_a_kept_connection(

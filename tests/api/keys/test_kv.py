@@ -146,15 +146,6 @@ def test_causal_context_is_rejected(server: RunningServer) -> None:
     assert server.get("/v1/kv/context").status == 404
 
 
-@pytest.mark.parametrize("method", ["POST", "PATCH", "OPTIONS", "TRACE"])
-def test_other_methods_are_405_with_allow(server: RunningServer, method: str) -> None:
-    for kind in ("kv", "mv"):
-        response = server.call(method, f"/v1/{kind}/method")
-        assert (response.status, response.problem) == (405, "method-not-allowed")
-        also = ", POST" if kind == "kv" and method != "POST" else ""
-        assert response.headers["allow"] == "GET, HEAD, PUT, DELETE" + also
-
-
 def test_responses_disable_sniffing_and_scripts(server: RunningServer) -> None:
     server.put("/v1/kv/page", b"<script>", Content_Type="text/html")
     server.put("/v1/mv/page", b"<script>", Content_Type="text/html")

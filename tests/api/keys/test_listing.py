@@ -186,16 +186,6 @@ def test_head_is_get_without_the_body(server: RunningServer) -> None:
     assert head.headers | {"date": ""} == get.headers | {"date": ""}
 
 
-@pytest.mark.parametrize("method", ["PUT", "POST", "PATCH"])
-def test_other_methods_are_405_with_allow(server: RunningServer, method: str) -> None:
-    response = server.call(method, "/v1/kv", b"")
-    assert (response.status, response.problem, response.headers["allow"]) == (
-        405,
-        "method-not-allowed",
-        "GET, HEAD, DELETE",
-    )
-
-
 @pytest.mark.parametrize(
     "query",
     [

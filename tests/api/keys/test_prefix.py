@@ -10,6 +10,7 @@ from kvgossip.errors import CorruptRowError
 from kvgossip.replica.reads import scan
 from kvgossip.service import ranges
 from tests.api.batches.lines import result_lines
+from tests.api.keys.prefixes import fill
 from tests.api.server import RunningServer
 from tests.suites import cases
 
@@ -19,15 +20,6 @@ LINES = {"Accept": "application/x-ndjson"}
 
 def items(server: RunningServer, target: str) -> list[dict[str, Any]]:
     return cast(list[dict[str, Any]], server.get(target).json()["items"])
-
-
-def count(server: RunningServer, kind: str, prefix: str) -> object:
-    return server.get(f"/v1/{kind}?prefix={prefix}&count").json()["count"]
-
-
-def fill(server: RunningServer, kind: str, prefix: str, number: int) -> None:
-    for index in range(number):
-        server.put(f"/v1/{kind}/{prefix}{index:03}", f"value {index}".encode())
 
 
 def test_an_item_of_kv_has_its_value_as_text_or_base64(server: RunningServer) -> None:

@@ -17,7 +17,7 @@ from kvgossip.runtime.peering.advertiser import AdvertisedAddresses
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.transport.rejection_messages import IS_BEHIND_NAT
 from kvgossip.runtime.transport.websocket import PeerSocket
-from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
+from tests.runtime.nodes import LoopbackNode, alive_count, start_node, start_nodes
 from tests.runtime.peers import LoopbackPeer
 from tests.waiting import until_async
 
@@ -104,7 +104,7 @@ def test_nat_is_told_from_a_proxy(local_ip: str, seen_ip: str, expected: bool) -
 
 async def test_hub_never_learns_the_private_address_that_branches_share() -> None:
     async with AsyncExitStack() as stack:
-        await start_nodes(stack, hub := LoopbackNode("hub"))
+        hub = await start_node(stack, "hub")
         branches = [BranchNode({}, FIRST, f"198.51.100.{number}", hub.peer) for number in (1, 2)]
         await start_nodes(stack, *branches)
         await until_async(lambda: alive_count(hub) == 3)
@@ -123,7 +123,7 @@ async def test_neighbors_keep_their_names_and_meet_after_a_restart_without_the_u
         return [BranchNode(lan, ip, "198.51.100.1", hub, data_dir=tmp_path / ip) for ip in (FIRST, SECOND)]
 
     async with AsyncExitStack() as stack:
-        await start_nodes(stack, hub := LoopbackNode("hub"))
+        hub = await start_node(stack, "hub")
         await start_nodes(stack, *(branch := make_branch(hub.peer)))
         await until_async(lambda: all(alive_count(node) == 3 and node.is_ready for node in branch))
         names = [node.peer for node in branch]
@@ -139,7 +139,7 @@ async def test_node_that_reaches_only_a_neighbor_behind_nat_takes_a_name_at_its_
     stack: AsyncExitStack,
 ) -> None:
     lan: Lan = {}
-    await start_nodes(stack, hub := LoopbackNode("hub"))
+    hub = await start_node(stack, "hub")
     await start_nodes(stack, server := BranchNode(lan, FIRST, "198.51.100.1", hub.peer))
     await until_async(lambda: alive_count(server) == 2)
     await start_nodes(stack, till := BranchNode(lan, SECOND, "", f"{FIRST}:7701"))
@@ -174,7 +174,7 @@ async def test_moved_node_drops_its_name_only_if_the_hub_sees_its_address(
 ) -> None:
     """A neighbor without a NAT name sees that address in any case."""
     lan: Lan = {}
-    await start_nodes(stack, office := LoopbackNode("hub"))
+    office = await start_node(stack, "hub")
     await start_nodes(stack, BranchNode(lan, SECOND, "", office.peer))
     async with AsyncExitStack() as earlier:
         laptop = BranchNode({}, FIRST, "198.51.100.1", office.peer, data_dir=tmp_path)

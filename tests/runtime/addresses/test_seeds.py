@@ -15,7 +15,7 @@ from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
 from kvgossip.runtime.addresses.seeds import DialResult, DialResults, SeedResolver, SeedState, seed_statuses
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import peer_state
-from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
+from tests.runtime.nodes import alive_count, start_node
 from tests.runtime.peers import NEVER_S, LoopbackPeer
 from tests.suites import slow
 from tests.waiting import until_async
@@ -135,12 +135,10 @@ async def test_hanging_lookups_do_not_delay_other_seeds(
     """This holds even for the last of many seeds."""
     hanging = {f"silent{index}.example": HANGS for index in range(20)}
     set_dns({**hanging, "healthy.example": ["127.0.0.1"]})
-    first = LoopbackNode("n1")
-    await start_nodes(stack, first)
+    first = await start_node(stack, "n1")
     port = first.peer.rpartition(":")[2]
     seeds = *(f"{name}:{port}" for name in hanging), f"healthy.example:{port}"
-    second = LoopbackNode("n2", seeds=seeds)
-    await start_nodes(stack, second)
+    second = await start_node(stack, "n2", seeds=seeds)
     await until_async(lambda: alive_count(second) == 2)
 
 
@@ -191,14 +189,12 @@ async def test_seed_resolved_at_startup_is_contacted_by_ip_address(set_dns: SetD
 async def test_wait_for_seeds_keeps_an_empty_node_unready_until_dns_finds_the_data(
     stack: AsyncExitStack, set_dns: SetDnsRecords, stale: list[str] | None
 ) -> None:
-    first = LoopbackNode("n1")
-    await start_nodes(stack, first)
+    first = await start_node(stack, "n1")
     await first.write("a", "real")
     port = first.peer_bound.port
     set_dns({"nodes.example": stale})
     seeds = (f"nodes.example:{port}",)
-    second = LoopbackNode("n2", seeds=seeds, peer_listen=f"127.0.0.2:{port}", wait_for_seeds=600)
-    await start_nodes(stack, second)
+    second = await start_node(stack, "n2", seeds=seeds, peer_listen=f"127.0.0.2:{port}", wait_for_seeds=600)
     await until_async(lambda: "waiting-for-seeds" in second.lines.getvalue())
     assert not second.is_ready
     set_dns({"nodes.example": ["127.0.0.1", "127.0.0.2"]})
@@ -220,8 +216,7 @@ async def test_an_empty_node_is_unready_while_it_connects_to_a_seed(
 ) -> None:
     set_dns({"slow.example": HANGS})
     hanging = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-    node = LoopbackNode("n1", seeds=(f"{host}:{hanging.getsockname()[1]}",), wait_for_seeds=0)
-    await start_nodes(stack, node)
+    node = await start_node(stack, "n1", seeds=(f"{host}:{hanging.getsockname()[1]}",), wait_for_seeds=0)
     await until_async(lambda: node.is_ready or "waiting-for-seeds" in node.lines.getvalue())
     assert not node.is_ready
     if host == "127.0.0.1":

@@ -27,7 +27,7 @@ from tests.client.conftest import connect, loop  # noqa: F401
 from tests.resp.gate import gate_per_test
 from tests.resp.port import cluster, encode, redis_port
 from tests.runtime.disk.hung_disk import NO_TIMEOUT, hung_disk, recover, stall
-from tests.runtime.nodes import FAST_TUNING, LoopbackNode, alive_count, converged, kv, start_nodes
+from tests.runtime.nodes import FAST_TUNING, LoopbackNode, alive_count, converged, kv, start_node, start_nodes
 from tests.store.rows import put
 from tests.store.sqlite.model import opened
 from tests.waiting import DEADLINE_S, until, until_async
@@ -179,8 +179,7 @@ def test_the_client_moves_on_and_counts_an_increment_once(connect, caplog):  # n
 
 
 async def test_every_waiting_write_is_answered_and_no_dot_is_reused(stack: AsyncExitStack):
-    node = LoopbackNode("alone", tuning=NO_TIMEOUT)
-    await start_nodes(stack, node)
+    node = await start_node(stack, "alone", tuning=NO_TIMEOUT)
     disk = stack.enter_context(hung_disk(node))
     names = [f"k{index}" for index in range(STAGED_WRITES_MAX + 5)]
     puts = [asyncio.create_task(node.put(kv(names[0]), Value(b"v")))]
@@ -206,8 +205,7 @@ async def test_every_waiting_write_is_answered_and_no_dot_is_reused(stack: Async
 @pytest.mark.slow
 async def test_a_stalled_gateway_is_replaced_and_stays_a_member(stack: AsyncExitStack):
     tuning = replace(FAST_TUNING, commit_timeout_ms=0, vitals_interval_ms=600_000)
-    remote = LoopbackNode("b1", zone="b", tuning=tuning)
-    await start_nodes(stack, remote)
+    remote = await start_node(stack, "b1", zone="b", tuning=tuning)
     zone = [LoopbackNode(name, zone="a", seeds=(remote.peer,), tuning=tuning) for name in "xy"]
     await start_nodes(stack, *zone)
     gateway, neighbor = sorted(zone, key=lambda node: node.peer)
@@ -251,8 +249,7 @@ async def test_a_node_whose_first_commit_stalls_finishes_starting(stack: AsyncEx
     monkeypatch.setattr(
         MemoryStore, "write", lambda store, batch: released.wait(DEADLINE_S) and write(store, batch)
     )
-    node = LoopbackNode("alone", tuning=Tuning(commit_timeout_ms=1))
-    await start_nodes(stack, node)
+    node = await start_node(stack, "alone", tuning=Tuning(commit_timeout_ms=1))
     stack.callback(released.set)
     assert node.replica.health_problems == ("disk-stalled",)
     released.set()

@@ -10,7 +10,7 @@ import pytest
 
 from kvgossip.runtime.transport import address_recheck
 from tests.middleboxes import Balancer
-from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
+from tests.runtime.nodes import LoopbackNode, alive_count, start_node, start_nodes
 from tests.waiting import until_async
 
 pytestmark = pytest.mark.slow
@@ -41,8 +41,7 @@ async def test_new_node_that_reaches_itself_first_is_unready_until_it_has_the_da
 ) -> None:
     """``--wait-for-seeds`` stretches the wait, so that the retries fit into it on a busy host too."""
     monkeypatch.setattr("kvgossip.runtime.node.SEED_CHECK_TIMEOUT_S", 0.0)
-    old = LoopbackNode("old")
-    await start_nodes(stack, old)
+    old = await start_node(stack, "old")
     await old.write("flag", "1")
     balancer = await stack.enter_async_context(Balancer(lambda: next(picks).peer))
     new = LoopbackNode("new", seeds=(balancer.address,), wait_for_seeds=600)
@@ -99,10 +98,8 @@ async def test_new_nodes_behind_a_balancer_form_one_cluster_after_accepting_writ
 
 async def test_two_nodes_that_swap_addresses_find_each_other_without_seeds(tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
-        first = LoopbackNode("n1", data_dir=tmp_path / "1")
-        await start_nodes(stack, first)
-        second = LoopbackNode("n2", data_dir=tmp_path / "2", seeds=(first.peer,))
-        await start_nodes(stack, second)
+        first = await start_node(stack, "n1", data_dir=tmp_path / "1")
+        second = await start_node(stack, "n2", data_dir=tmp_path / "2", seeds=(first.peer,))
         await until_async(lambda: alive_count(first) == alive_count(second) == 2)
         await first.write("a", "1")
         await until_async(lambda: second.is_ready and second.read("a"))

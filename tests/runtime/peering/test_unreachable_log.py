@@ -14,7 +14,7 @@ from kvgossip.runtime.peering import network
 from kvgossip.runtime.peering.join_status import JoinTracker
 from kvgossip.runtime.peering.network import UnreachableLog
 from tests.replica.membership.swim.tables import member
-from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
+from tests.runtime.nodes import LoopbackNode, alive_count, start_node
 from tests.waiting import until_async
 
 ADDRESS = Address("10.0.0.2:7701")
@@ -128,8 +128,7 @@ def test_the_warning_about_a_live_member_with_a_host_name_waits_for_the_dns_cach
 def test_a_node_that_left_causes_no_warning() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            first = LoopbackNode("n1")
-            await start_nodes(stack, first)
+            first = await start_node(stack, "n1")
             second = LoopbackNode("n2", seeds=(first.peer,))
             await second.start()
             await until_async(lambda: alive_count(first) == alive_count(second) == 2)

@@ -6,7 +6,7 @@ from kvgossip.model.ids import Address
 from kvgossip.runtime.transport.peer_state import ERROR_REPEATS_TO_LOG, PeerState
 from kvgossip.runtime.transport.rejection_messages import self_address_reason
 from kvgossip.runtime.transport.send_queue import ByteBudget, SendQueue
-from tests.runtime.peers import LoopbackPeer, run_with_two
+from tests.runtime.peers import LoopbackPeer
 from tests.waiting import until_async
 
 
@@ -35,8 +35,8 @@ async def test_address_conflict_keeps_one_node_and_rejects_the_other(address: st
         assert hub.connected[Address(address)] == 2
 
 
-def test_released_address_can_be_used_by_another_node() -> None:
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+async def test_released_address_can_be_used_by_another_node() -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         name = Address("debian:7701")
         first.transport.change_address(name)
         first.transport.change_address(first.bound_address)
@@ -44,8 +44,6 @@ def test_released_address_can_be_used_by_another_node() -> None:
         second.send(first, b"mine now")
         await until_async(lambda: first.received == [(name, b"mine now")])
         assert not second.failed
-
-    run_with_two(main)
 
 
 def test_changed_dial_error_is_logged_once_it_repeats() -> None:

@@ -18,7 +18,7 @@ from kvgossip.runtime.transport import compression, tcp
 from kvgossip.runtime.transport.compression import MARKER, Compression, compress, decompress
 from kvgossip.runtime.transport.wan.tuning import LinkPolicy
 from kvgossip.runtime.transport.websocket import COMPRESSION_HEADER, PEER_PATH
-from tests.runtime.nodes import LoopbackNode, converged, start_nodes
+from tests.runtime.nodes import LoopbackNode, converged, start_node, start_nodes
 from tests.runtime.peers import LoopbackPeer
 from tests.waiting import DEADLINE_S, until_async
 
@@ -141,8 +141,7 @@ async def test_compression_yields_to_other_tasks_between_large_frames() -> None:
 
 @pytest.mark.slow
 async def test_nodes_compress_between_zones_and_not_within_one(stack: AsyncExitStack) -> None:
-    first = LoopbackNode("a1", zone="a")
-    await start_nodes(stack, first)
+    first = await start_node(stack, "a1", zone="a")
     same_zone = LoopbackNode("a2", zone="a", seeds=(first.peer,))
     other_zone = LoopbackNode("b1", zone="b", seeds=(first.peer,))
     opted_out = LoopbackNode("b2", zone="b", seeds=(first.peer,), peer_compression="never")

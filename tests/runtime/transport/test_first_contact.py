@@ -20,7 +20,7 @@ from kvgossip.runtime.transport import (
 from kvgossip.runtime.transport.dial_scheduler import CONCURRENT_DIALS_MAX, OVERLAP_SPACING_S
 from kvgossip.runtime.transport.handshake import LinkHandshake, PeerHello, TlsMode
 from kvgossip.runtime.transport.websocket import HELLO_HEADER, PEER_PATH, DialedSocket, PeerSocket
-from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, run_with_two, wait_ticks
+from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, wait_ticks
 from tests.waiting import until_async
 
 HELLO, PROOF, WELCOME, REFUSE = b"\x01", b"\x03", b"\x04", b"\x05"
@@ -39,7 +39,7 @@ def quick_overlap(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("is_header_ignored", [False, True], ids=["present release", "older acceptor"])
-def test_the_hello_travels_in_the_upgrade_unless_the_acceptor_ignores_it(
+async def test_the_hello_travels_in_the_upgrade_unless_the_acceptor_ignores_it(
     monkeypatch: pytest.MonkeyPatch, is_header_ignored: bool
 ) -> None:
     kinds: list[bytes] = []
@@ -52,13 +52,10 @@ def test_the_hello_travels_in_the_upgrade_unless_the_acceptor_ignores_it(
     monkeypatch.setattr(DialedSocket, "send_bytes", record)
     if is_header_ignored:
         monkeypatch.setattr(websocket, "_read_hello", lambda headers: b"")
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second, b"x")
         await until_async(lambda: second.frames == [b"x"])
         assert kinds == [HELLO] * is_header_ignored + [PROOF, b"x"]
-
-    run_with_two(main)
 
 
 async def test_replayed_upgrade_and_proof_are_rejected() -> None:
@@ -123,19 +120,16 @@ async def test_overlapping_dials_result_in_one_link(
 @pytest.mark.parametrize(
     ("starved_s", "count"), [(NEVER_S, CONCURRENT_DIALS_MAX), (-1.0, 1)], ids=["", "starved"]
 )
-def test_concurrent_dials_to_one_peer_are_bounded(
+async def test_concurrent_dials_to_one_peer_are_bounded(
     monkeypatch: pytest.MonkeyPatch, starved_s: float, count: int
 ) -> None:
     monkeypatch.setattr(dial_scheduler, "STARVED_S", starved_s)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         hang_dials(first)
         first.send(second)
         await until_async(lambda: first.transport.counters()["dials"] >= count)
         await wait_ticks(first, 10)
         assert first.transport.counters()["dials"] == count
-
-    run_with_two(main)
 
 
 @pytest.mark.usefixtures("quick_overlap")

@@ -19,7 +19,7 @@ from kvgossip.runtime.transport.link import KeepaliveAction
 from kvgossip.runtime.transport.websocket import DialedSocket
 from kvgossip.wire.handling import Lane
 from tests.kernel import needs_tcp_counters
-from tests.runtime.peers import NEVER_S, LoopbackPeer, run_with_two
+from tests.runtime.peers import NEVER_S, LoopbackPeer
 from tests.suites import slow
 from tests.waiting import until_async
 
@@ -34,8 +34,8 @@ def quick_silence(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("quick_silence")
-def test_silent_link_is_aborted_and_reopened_after_the_partition_heals() -> None:
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+async def test_silent_link_is_aborted_and_reopened_after_the_partition_heals() -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
         first.faults.replace(to=[second.address], from_=[second.address])
@@ -51,12 +51,10 @@ def test_silent_link_is_aborted_and_reopened_after_the_partition_heals() -> None
         first.send(second, b"found")
         await until_async(lambda: second.frames == [b"hello", b"found"])
 
-    run_with_two(main)
-
 
 @needs_tcp_counters
 @pytest.mark.parametrize("acknowledged_s", [0.0, 30 * NEVER_S])
-def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
+async def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
     monkeypatch: pytest.MonkeyPatch, acknowledged_s: float
 ) -> None:
     monkeypatch.setattr(link_module, "ACKED_GRACE_S", acknowledged_s)
@@ -71,8 +69,7 @@ def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
         await ping(sock)
 
     monkeypatch.setattr(DialedSocket, "ping", counting_ping)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
         link = first.transport._peers.link_to(second.address)
@@ -87,8 +84,6 @@ def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
         assert first.transport.counters()["links_silent"] == 0
         assert first.transport.connected_peers() == [second.address]
         assert (pings > 0) == (acknowledged_s == 0)
-
-    run_with_two(main)
 
 
 @pytest.mark.slow
@@ -122,14 +117,13 @@ async def test_frozen_peer_is_detected_despite_tcp_acks_and_reconnects_when_resu
 
 @pytest.mark.linux
 @pytest.mark.parametrize("ending", ["longer silence", "end of the snapshot"])
-def test_link_with_a_snapshot_outlasts_the_silence_timeout(
+async def test_link_with_a_snapshot_outlasts_the_silence_timeout(
     monkeypatch: pytest.MonkeyPatch, ending: str
 ) -> None:
     monkeypatch.setattr(link_module, "SILENCE_TIMEOUT_S", NEVER_S)
     monkeypatch.setattr(link_module, "KEPT_GRACE_S", 2 * NEVER_S)
     monkeypatch.setattr(tcp, "read_progress", lambda sock: tcp.Progress(0, 0, has_unacked_data=True))
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
         peer, now_s = first.transport._peers.get(second.address), asyncio.get_running_loop().time()
@@ -147,11 +141,9 @@ def test_link_with_a_snapshot_outlasts_the_silence_timeout(
             assert options["TCP_USER_TIMEOUT"] == tcp.USER_TIMEOUT_MS
         assert link.is_lost
 
-    run_with_two(main)
 
-
-def test_local_stall_does_not_abort_links() -> None:
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+async def test_local_stall_does_not_abort_links() -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
         link = first.transport._peers.link_to(second.address)
@@ -165,12 +157,10 @@ def test_local_stall_does_not_abort_links() -> None:
         assert first.transport.counters()["links_silent"] == 0
         assert first.transport.counters()["dials"] == 1
 
-    run_with_two(main)
-
 
 @pytest.mark.parametrize("direction", ["to", "from"])
-def test_injected_fault_drops_and_counts_frames_in_one_direction(direction: str) -> None:
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+async def test_injected_fault_drops_and_counts_frames_in_one_direction(direction: str) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second, b"before")
         await until_async(lambda: second.frames == [b"before"])
         if direction == "to":
@@ -184,13 +174,10 @@ def test_injected_fault_drops_and_counts_frames_in_one_direction(direction: str)
         assert second.frames == [b"before"]
         assert not first.failed
 
-    run_with_two(main)
 
-
-def test_reader_yields_between_expensive_frames(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_reader_yields_between_expensive_frames(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(frame_scheduler, "thread_time", lambda: 0.0)  # the node is not busy with clients
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
         iterations = 0
@@ -207,8 +194,6 @@ def test_reader_yields_between_expensive_frames(monkeypatch: pytest.MonkeyPatch)
             await asyncio.sleep(0)
             iterations += 1
         assert len(set(handled_at)) == 10, handled_at
-
-    run_with_two(main)
 
 
 async def test_the_large_frames_of_all_links_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -236,8 +221,8 @@ async def test_the_large_frames_of_all_links_take_turns(monkeypatch: pytest.Monk
 
 
 @pytest.mark.usefixtures("quick_redial")
-def test_maximum_size_frame_passes_and_a_larger_one_closes_the_link() -> None:
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+async def test_maximum_size_frame_passes_and_a_larger_one_closes_the_link() -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second, b"x" * FRAME_BYTES_MAX, is_bulk=True)
         await until_async(lambda: len(second.received) == 1)
         first.send(second, b"x" * (FRAME_BYTES_MAX + 1), is_bulk=True)
@@ -247,13 +232,11 @@ def test_maximum_size_frame_passes_and_a_larger_one_closes_the_link() -> None:
         await until_async(lambda: second.frames[-1] == b"after")
         assert len(second.frames) == 2
 
-    run_with_two(main)
-
 
 @needs_tcp_counters
 @pytest.mark.usefixtures("quick_silence")
 @pytest.mark.parametrize("is_reply", [True, False])
-def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: bool) -> None:
+async def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: bool) -> None:
     monkeypatch.setattr(link_module, "ACKED_GRACE_S", 0.0)
     monkeypatch.setattr(link_module, "REPLY_WINDOW_S", NEVER_S)
     monkeypatch.setattr(link_module, "SILENCE_TIMEOUT_S", NEVER_S)
@@ -267,8 +250,7 @@ def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: 
         await ping(sock)
 
     monkeypatch.setattr(DialedSocket, "ping", counting_ping)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
         second.send(first, b"are you there?")
@@ -281,17 +263,14 @@ def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: 
         await until_async(lambda: not link.keepalive.is_awaiting_response)
         assert bool(pings) != is_reply
 
-    run_with_two(main)
 
-
-def test_idle_link_is_closed_gracefully(
+async def test_idle_link_is_closed_gracefully(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(transport, "FULL_CHECK_TICKS", 3)
     monkeypatch.setattr(link_module, "PING_AFTER_S", 0.1)
     monkeypatch.setattr(transport, "IDLE_TICK_S", 0.02)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
         second.send(first, b"a reply")
@@ -300,8 +279,6 @@ def test_idle_link_is_closed_gracefully(
         monkeypatch.setattr(link_module, "IDLE_TIMEOUT_S", 0.3)
         await until_async(lambda: second.transport._peers.link_to(first.address) is not link)
         assert not link.is_lost
-
-    run_with_two(main)
 
 
 @needs_tcp_counters
@@ -318,7 +295,7 @@ def test_backlog_behind_a_closed_receive_window_takes_long_even_on_loopback() ->
             assert tcp.read_unsent_s(sender) > link_module.UNSENT_S
 
 
-def test_kernel_backlog_defers_bulk_data_but_not_writes(
+async def test_kernel_backlog_defers_bulk_data_but_not_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     unsent_s, polls = [1.0], []
@@ -328,13 +305,10 @@ def test_kernel_backlog_defers_bulk_data_but_not_writes(
         return unsent_s[0]
 
     monkeypatch.setattr(tcp, "read_unsent_s", read_unsent_s)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second, b"bulk", is_bulk=True)
         await until_async(lambda: len(polls) >= 2)
         first.transport.send(second.address, b"write", Lane.WRITES)
         await until_async(lambda: second.frames == [b"write"])
         unsent_s[0] = 0.0
         await until_async(lambda: second.frames == [b"write", b"bulk"])
-
-    run_with_two(main)

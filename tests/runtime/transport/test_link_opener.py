@@ -7,7 +7,7 @@ import pytest
 
 from kvgossip.runtime.transport import dial_scheduler, link_opener, peer_state, websocket
 from kvgossip.runtime.transport.websocket import AcceptedSocket, DialedSocket
-from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, run_with_two, wait_ticks
+from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, wait_ticks
 from tests.suites import cases
 from tests.waiting import until_async
 
@@ -46,22 +46,19 @@ async def test_dialing_two_names_of_one_peer_opens_one_link() -> None:
 
 
 @pytest.mark.parametrize("is_intercepted", [False, True])
-def test_a_link_needs_the_same_certificate_on_both_sides(
+async def test_a_link_needs_the_same_certificate_on_both_sides(
     monkeypatch: pytest.MonkeyPatch, is_intercepted: bool
 ) -> None:
     """A decrypting relay presents its own certificate to the dialer."""
     presented, seen = b"1" * 32, (b"2" if is_intercepted else b"1") * 32
     monkeypatch.setattr(AcceptedSocket, "certificate_hash", property(lambda sock: presented))
     monkeypatch.setattr(DialedSocket, "certificate_hash", property(lambda sock: seen))
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second, b"there")
         await until_async(lambda: bool(second.frames or first.failed))
         assert bool(first.failed) == is_intercepted
         if is_intercepted:
             assert "decrypts" in first.transport.last_dial_result(second.address).reason
-
-    run_with_two(main)
 
 
 async def test_link_from_a_restarted_peer_replaces_the_old_one() -> None:
@@ -77,7 +74,7 @@ async def test_link_from_a_restarted_peer_replaces_the_old_one() -> None:
             await until_async(lambda: restarted.frames == [b"seen"])
 
 
-def test_inbound_link_does_not_wait_for_a_hung_outbound_dial(
+async def test_inbound_link_does_not_wait_for_a_hung_outbound_dial(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The lower address waits only for a dial that has sent its proof, and cancels any other."""
@@ -85,8 +82,7 @@ def test_inbound_link_does_not_wait_for_a_hung_outbound_dial(
     monkeypatch.setattr(link_opener, "OUTBOUND_WAIT_S", NEVER_S)
     monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", NEVER_S)
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", NEVER_S)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         lower, higher = sorted((first, second), key=lambda peer: peer.address)
         hang_dials(lower)
         lower.send(higher, b"down")
@@ -97,11 +93,9 @@ def test_inbound_link_does_not_wait_for_a_hung_outbound_dial(
         assert not lower.failed
         assert not higher.failed
 
-    run_with_two(main)
-
 
 @pytest.mark.slow
-def test_handshake_hangs_during_a_partition_and_then_completes(
+async def test_handshake_hangs_during_a_partition_and_then_completes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The dial outlives the frames that wait for it, and no second dial joins it."""
@@ -110,8 +104,7 @@ def test_handshake_hangs_during_a_partition_and_then_completes(
     monkeypatch.setattr(websocket, "OPENING_TIMEOUT_S", NEVER_S)
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", NEVER_S)
     monkeypatch.setattr(dial_scheduler, "OVERLAP_INTERVAL_S", 0.0)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         second.faults.replace(to=[first.address], from_=[first.address])
         first.send(second)
         state = first.transport._peers[second.address]
@@ -130,5 +123,3 @@ def test_handshake_hangs_during_a_partition_and_then_completes(
         first.send(second, b"there")
         await until_async(lambda: second.frames == [b"there"])
         assert first.event_names() == ["peer-unreachable", "peer-reached"]
-
-    run_with_two(main)

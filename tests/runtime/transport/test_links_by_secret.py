@@ -15,7 +15,7 @@ from kvgossip.security.tls.certificate import CertificateFiles
 from kvgossip.security.tls.contexts import PortTls, ReloadableTls
 from kvgossip.security.tls.self_signed import make_self_signed
 from tests.middleboxes import Alerter, Blackhole, Decrypter, Denier, Resetter, Stripper, Tap, TlsBlocker
-from tests.runtime.nodes import LoopbackNode, alive_count, start_cluster, start_nodes
+from tests.runtime.nodes import alive_count, start_cluster, start_node
 from tests.runtime.peers import LoopbackPeer
 from tests.security.certificates import write_authority, write_certificate
 from tests.suites import cases
@@ -113,10 +113,8 @@ async def test_ca_requirement_is_logged_on_both_sides(tmp_path: Path) -> None:
 async def test_nodes_with_a_secret_use_tls_without_certificate_warnings(tmp_path: Path) -> None:
     (tmp_path / "secret").write_bytes(SECRET)
     async with AsyncExitStack() as stack:
-        first = LoopbackNode("n1", secret_file=tmp_path / "secret")
-        await start_nodes(stack, first)
-        second = LoopbackNode("n2", secret_file=tmp_path / "secret", seeds=(first.peer,))
-        await start_nodes(stack, second)
+        first = await start_node(stack, "n1", secret_file=tmp_path / "secret")
+        second = await start_node(stack, "n2", secret_file=tmp_path / "secret", seeds=(first.peer,))
         await until_async(lambda: alive_count(first) == alive_count(second) == 2)
         assert first.links()[second.peer].is_encrypted
         assert second.links()[first.peer].is_encrypted

@@ -9,16 +9,15 @@ from kvgossip.runtime.telemetry.watchdog import LoopLag
 from kvgossip.runtime.transport import peer_state
 from kvgossip.runtime.transport.dial_scheduler import DIALS_PER_S_MAX, HALF_RATE_LAG_S, DialBudget
 from kvgossip.wire.handling import Lane
-from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, run_with_two
+from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials
 from tests.waiting import until_async
 
 
-def test_queued_frames_time_out_without_a_dial_and_later_ones_fail_fast(
+async def test_queued_frames_time_out_without_a_dial_and_later_ones_fail_fast(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.3)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         take = first.transport._dial_scheduler._budget.take
         first.transport._dial_scheduler._budget.take = lambda now_s: False  # type: ignore[method-assign]
         first.send(second)
@@ -36,11 +35,9 @@ def test_queued_frames_time_out_without_a_dial_and_later_ones_fail_fast(
         assert first.failed[second.address] == 2
         assert first.event_names() == ["peer-unreachable", "peer-reached"]
 
-    run_with_two(main)
 
-
-def test_the_periodic_check_of_the_peers_outlives_an_exception(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+async def test_the_periodic_check_of_the_peers_outlives_an_exception(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer():
         lags_s: list[float] = []
 
         def fail_once(lag_s: float) -> None:
@@ -52,14 +49,11 @@ def test_the_periodic_check_of_the_peers_outlives_an_exception(monkeypatch: pyte
         monkeypatch.setattr(first.transport._dial_scheduler, "record_lag", fail_once)
         await until_async(lambda: len(lags_s) > 1)
 
-    run_with_two(main)
-
 
 @pytest.mark.slow
-def test_loop_lag_extends_the_queue_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_loop_lag_extends_the_queue_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.1)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         hang_dials(first)
         first.send(second)
         time.sleep(0.6)  # stalls the loop
@@ -67,16 +61,13 @@ def test_loop_lag_extends_the_queue_timeout(monkeypatch: pytest.MonkeyPatch) -> 
         await until_async(lambda: first.failed[second.address] == 1)
         assert time.monotonic() - stall_end_s > 0.5
 
-    run_with_two(main)
-
 
 @pytest.mark.slow
-def test_old_hung_dial_does_not_shorten_the_queue_timeout(
+async def test_old_hung_dial_does_not_shorten_the_queue_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", NEVER_S)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         higher, lower = sorted((first, second), key=lambda peer: peer.address, reverse=True)
         hang_dials(higher)
         higher.send(lower, b"first")
@@ -93,15 +84,12 @@ def test_old_hung_dial_does_not_shorten_the_queue_timeout(
         await until_async(lambda: bool(higher.failed))
         assert time.monotonic() - sent_s > 0.35
 
-    run_with_two(main)
 
-
-def test_frames_left_by_a_graceful_close_time_out_normally(
+async def test_frames_left_by_a_graceful_close_time_out_normally(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.2)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
         await until_async(lambda: second.frames == [b"hello"])
         hang_dials(first)
@@ -110,8 +98,6 @@ def test_frames_left_by_a_graceful_close_time_out_normally(
         first.transport._peers[second.address].queue.push(b"left", Lane.CONTROL)
         await closing
         await until_async(lambda: first.failed[second.address] == 1)
-
-    run_with_two(main)
 
 
 # -- the dial budget

@@ -11,7 +11,7 @@ from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.transport import link_opener, remote_lookup
 from kvgossip.runtime.transport.websocket import _ResolverAdapter
-from tests.runtime.peers import LoopbackPeer, run_with_two
+from tests.runtime.peers import LoopbackPeer
 from tests.waiting import until_async
 
 
@@ -43,13 +43,13 @@ def test_restriction_applies_only_without_secret_and_peer_listen() -> None:
 
 
 @pytest.mark.parametrize("is_dialer", [True, False])
-def test_public_peer_is_rejected_and_logged_on_both_sides(
+async def test_public_peer_is_rejected_and_logged_on_both_sides(
     monkeypatch: pytest.MonkeyPatch, is_dialer: bool
 ) -> None:
     checked_hosts = []
     monkeypatch.setattr(link_opener, "is_public_address", lambda host: checked_hosts.append(host) is None)
 
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         (first if is_dialer else second).transport._connector._opener._rejects_public_peers = True
         first.send(second, b"secret")
         await until_async(
@@ -58,22 +58,17 @@ def test_public_peer_is_rejected_and_logged_on_both_sides(
         for node in (first, second):
             assert "--secret-file" in str(node.events[0].fields["reason"])
         assert not second.received
-
-    run_with_two(main)
     assert checked_hosts
     assert set(checked_hosts) == {"127.0.0.1"}
 
 
-def test_remote_lookup_ignores_public_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_remote_lookup_ignores_public_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(remote_lookup, "is_public_address", lambda host: True)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         endpoint = Endpoint.parse(second.address)
         assert await first.transport.remote_lookup.query(endpoint, "localhost") == ["127.0.0.1"]
         second.transport.remote_lookup._rejects_public_peers = True
         assert await first.transport.remote_lookup.query(endpoint, "localhost") is None
-
-    run_with_two(main)
 
 
 def test_private_addresses_of_a_name_are_preferred() -> None:

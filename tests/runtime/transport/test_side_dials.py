@@ -17,7 +17,7 @@ from kvgossip.runtime.transport.handlers import TransportConfig
 from kvgossip.runtime.transport.side_dials import FAILURES_MIN, SideDialer
 from kvgossip.wire.handling import Lane
 from tests.kernel import needs_tcp_counters
-from tests.runtime.peers import NEVER_S, LoopbackPeer, run_with_two, wait_ticks
+from tests.runtime.peers import NEVER_S, LoopbackPeer, wait_ticks
 from tests.waiting import until_async
 
 STUCK = tcp.Retransmission(bytes_acked=100, timeout_count=1, silent_s=0.3)
@@ -252,20 +252,18 @@ async def check_replaced(first: LoopbackPeer, second: LoopbackPeer):
 
 @pytest.mark.usefixtures("_no_timeouts")
 @pytest.mark.parametrize("are_both_stuck", [False, True])
-def test_a_stuck_link_is_replaced_once_and_both_ends_are_told(are_both_stuck):
-    async def main(first, second):
+async def test_a_stuck_link_is_replaced_once_and_both_ends_are_told(are_both_stuck):
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         await connect_and_go_idle(first, second)
         get_stuck(first, second)
         if are_both_stuck:
             get_stuck(second, first)
         await check_replaced(first, second)
 
-    run_with_two(main)
-
 
 @pytest.mark.usefixtures("_no_timeouts")
-def test_a_link_that_recovers_during_the_handshake_is_kept():
-    async def main(first, second):
+async def test_a_link_that_recovers_during_the_handshake_is_kept():
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         await connect_and_go_idle(first, second)
         link, dialer = get_stuck(first, second), first.transport._connector._opener._dialer
         connect = dialer.connect
@@ -280,13 +278,11 @@ def test_a_link_that_recovers_during_the_handshake_is_kept():
         await until_async(lambda: link.read_retransmission() is None and not peer.is_dialing)
         assert (peer.link, second.connected.total()) == (link, 1)
 
-    run_with_two(main)
-
 
 @pytest.mark.usefixtures("_no_timeouts")
 @pytest.mark.parametrize("lacks", ["budget", "cpu"])
-def test_side_dials_obey_the_limits_of_the_node(monkeypatch, lacks):
-    async def main(first, second):
+async def test_side_dials_obey_the_limits_of_the_node(monkeypatch, lacks):
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         await connect_and_go_idle(first, second)
         if lacks == "budget":
             first.transport._dial_scheduler._budget.take = lambda now_s: False
@@ -297,13 +293,11 @@ def test_side_dials_obey_the_limits_of_the_node(monkeypatch, lacks):
         await wait_ticks(first, 3)
         probe.assert_not_called()
 
-    run_with_two(main)
-
 
 @pytest.mark.usefixtures("_no_timeouts")
 @pytest.mark.parametrize("is_sender_blocking", [False, True])
-def test_a_fault_rule_at_either_end_makes_the_link_stuck(is_sender_blocking):
-    async def main(first, second):
+async def test_a_fault_rule_at_either_end_makes_the_link_stuck(is_sender_blocking):
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         await connect_and_go_idle(first, second)
         blocking, other = (first, second) if is_sender_blocking else (second, first)
         blocking.faults.replace(to=[other.address], from_=[other.address])
@@ -311,5 +305,3 @@ def test_a_fault_rule_at_either_end_makes_the_link_stuck(is_sender_blocking):
         await until_async(lambda: first.faults.frames_dropped_to + second.faults.frames_dropped_from)
         blocking.faults.replace(to=[], from_=[])
         await check_replaced(first, second)
-
-    run_with_two(main)

@@ -14,12 +14,12 @@ from kvgossip.runtime.transport import address_recheck, connector, dial_schedule
 from kvgossip.runtime.transport.rejection_messages import peer_label
 from kvgossip.runtime.transport.send_queue import BULK_BYTES_MAX
 from kvgossip.runtime.transport.websocket import PeerDialer, PeerSocket
-from tests.runtime.peers import NEVER_S, LoopbackPeer, run_with_two
+from tests.runtime.peers import NEVER_S, LoopbackPeer
 from tests.waiting import until_async
 
 
-def test_a_frame_arrives_with_the_advertised_address_of_its_sender() -> None:
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+async def test_a_frame_arrives_with_the_advertised_address_of_its_sender() -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second, b"there")
         await until_async(lambda: second.received == [(first.address, b"there")])
         second.send(first, b"back")
@@ -28,8 +28,6 @@ def test_a_frame_arrives_with_the_advertised_address_of_its_sender() -> None:
         assert second.connected == {first.address: 1}
         assert first.transport.counters()["dials"] == 1
         assert second.transport.counters()["dials"] == 0
-
-    run_with_two(main)
 
 
 def test_first_frame_dials_immediately_at_any_clock_resolution() -> None:
@@ -43,8 +41,8 @@ def test_first_frame_dials_immediately_at_any_clock_resolution() -> None:
     asyncio.run(main())
 
 
-def test_frames_of_a_lane_arrive_in_order_without_duplicates() -> None:
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+async def test_frames_of_a_lane_arrive_in_order_without_duplicates() -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         frames = [b"%d" % index * 50 for index in range(3_000)]
         # Both peers share a loop, so nothing is read during a burst. gVisor's TCP can stall once about 1,300
         # segments are unread, and a link that is aborted for that may lose frames.
@@ -53,8 +51,6 @@ def test_frames_of_a_lane_arrive_in_order_without_duplicates() -> None:
                 first.send(second, frame)
             await until_async(lambda end=end: len(second.received) >= end)
         assert second.frames == frames
-
-    run_with_two(main)
 
 
 async def test_peer_dialed_by_an_alias_is_reachable_under_both_addresses(
@@ -186,8 +182,8 @@ def test_port_that_was_never_open_gets_the_loopback_hint(monkeypatch: pytest.Mon
     run(main())
 
 
-def test_queue_overflow_is_reported_and_the_other_frames_arrive() -> None:
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+async def test_queue_overflow_is_reported_and_the_other_frames_arrive() -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         frame = b"x" * (512 << 10)
         count = BULK_BYTES_MAX // len(frame) + 4
         for index in range(count):
@@ -197,18 +193,14 @@ def test_queue_overflow_is_reported_and_the_other_frames_arrive() -> None:
         assert dropped >= 4
         await until_async(lambda: len(second.received) == count - dropped)
 
-    run_with_two(main)
 
-
-def test_control_overtakes_bulk() -> None:
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+async def test_control_overtakes_bulk() -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         for index in range(6):
             first.send(second, b"bulk%d" % index + b"x" * 500_000, is_bulk=True)
         first.send(second, b"control")
         await until_async(lambda: len(second.received) == 7)
         assert second.frames[0] == b"control"
-
-    run_with_two(main)
 
 
 async def test_recovery_of_an_unreachable_alias_is_logged_under_that_alias(

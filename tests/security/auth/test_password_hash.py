@@ -22,13 +22,6 @@ def test_password_hash_verifies_and_is_salted() -> None:
     )
 
 
-@pytest.mark.parametrize("cost", ["20:8:1", "31:8:1", "14:64000:1", "14:8:1000000", "30:64000:1"])
-def test_excessive_scrypt_parameters_are_rejected(cost: str) -> None:
-    salt_and_key = str(PasswordHash.from_password("x", log_n=1, r=1, p=1)).split(":", 4)[4]
-    with pytest.raises(CredentialFormatError, match="time or memory"):
-        PasswordHash.parse(f"scrypt:{cost}:{salt_and_key}")
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("cost", ["1:1:100000", *map(slow, ["1:100000:1", "15:1:60", "17:8:1"])])
 def test_accepted_scrypt_parameters_can_be_computed(cost: str) -> None:
@@ -36,11 +29,18 @@ def test_accepted_scrypt_parameters_can_be_computed(cost: str) -> None:
     assert not PasswordHash.parse(f"scrypt:{cost}:{salt_and_key}").verify("open sesame")
 
 
-@pytest.mark.parametrize("cost", ["16:1:1", "999999999999:8:1", "0:8:1", "-1:8:1", "14:0:1", "14:8:0"])
-def test_invalid_scrypt_parameters_are_rejected(cost: str) -> None:
+@pytest.mark.parametrize(
+    ("costs", "cause"),
+    [
+        (["20:8:1", "31:8:1", "14:64000:1", "14:8:1000000", "30:64000:1"], "time or memory"),
+        (["16:1:1", "999999999999:8:1", "0:8:1", "-1:8:1", "14:0:1", "14:8:0"], "damaged"),
+    ],
+)
+def test_excessive_and_invalid_scrypt_parameters_are_rejected(costs: list[str], cause: str) -> None:
     salt_and_key = str(PasswordHash.from_password("x", log_n=1, r=1, p=1)).split(":", 4)[4]
-    with pytest.raises(CredentialFormatError, match="damaged"):
-        PasswordHash.parse(f"scrypt:{cost}:{salt_and_key}")
+    for cost in costs:
+        with pytest.raises(CredentialFormatError, match=cause):
+            PasswordHash.parse(f"scrypt:{cost}:{salt_and_key}")
 
 
 def test_tokens_are_long_unique_and_hashed_with_sha256() -> None:
