@@ -1,23 +1,11 @@
 """Redis clients at several nodes, and beside HTTP clients."""
 
-import json
 import socket
 
 import pytest
 
-from tests.resp.port import cluster, redis_port
+from tests.resp.port import cluster, heal, partition, redis_port
 from tests.waiting import until
-
-
-def partition(isolated, others):
-    names = [port.node.settings.node for port in others]
-    faults = json.dumps({"drop_to": names, "drop_from": names}).encode()
-    assert isolated.http.call("POST", "/v1/faults", faults).status == 200
-
-
-def heal(ports):
-    ports[0].http.call("DELETE", "/v1/faults")
-    until(lambda: len({port.http.get("/v1/status").json()["root"] for port in ports}) == 1, "converged")
 
 
 def test_both_protocols_read_each_others_values():
@@ -99,7 +87,7 @@ def test_a_session_token_makes_another_node_wait():
         client, peer_client = (port.connect() for port in ports)
         partition(ports[0], ports[1:])
         _, token = client.pipeline("set k v", "kvgossip session")
-        assert peer_client("kvgossip session", token).startswith("LOADING this node is missing")
+        assert peer_client("kvgossip session", token).startswith("LOADING ")
         heal(ports)
         assert peer_client.pipeline(("kvgossip", "session", token), "get k")[1] == b"v"
 

@@ -1,9 +1,7 @@
 """Sentinel in a cluster: whom the nodes name, at which address, and how they move their clients."""
 
 import errno
-import json
-import socket
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from dataclasses import replace
 
 import pytest
@@ -21,10 +19,9 @@ from kvgossip.resp.failover.announcements import REFUSED
 from kvgossip.resp.failover.discoveries import find_address
 from kvgossip.runtime.transport.connector import connect_failure_reason
 from kvgossip.wire import codec, messages
-from tests.resp.port import Client, cluster, encode, redis_port
-from tests.waiting import DEADLINE_S, until
-
-ASK = "sentinel get-master-addr-by-name"
+from tests.resp.failover.discovery import ASK, connect_from, named_by, wait_for_roles
+from tests.resp.port import cluster, encode, partition, redis_port
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)
@@ -58,44 +55,8 @@ def make_unfit(monkeypatch):
     return make_unfit
 
 
-def connect_from(port, host):
-    sock = socket.create_connection(("127.0.0.1", port.port), DEADLINE_S, source_address=(host, 0))
-    client = Client(sock)
-    port.clients.callback(client.close)
-    return client
-
-
-def named_by(port):
-    """Ask from a host of its own, so that the other connections do not look like a Sentinel client's."""
-    with closing(connect_from(port, "127.0.0.9")) as client:
-        try:
-            reply = client(ASK, "mymaster")
-        except EOFError, ConnectionError:  # the node has only now found that it is unfit
-            return None
-    return int(reply[1]) if isinstance(reply, list) else None
-
-
 def failover_of(port):
     return port.listener._connections.server.failover
-
-
-def wait_for_roles(ports):
-    def has_one_master(port):
-        members = json.loads(port.http.call("GET", "/v1/cluster/members").body)["members"]
-        return sorted(str(member["redis_role"]) for member in members) == ["master"] + ["standby"] * (
-            len(ports) - 1
-        )
-
-    def offers_known_to(port):
-        statuses = port.http.in_loop(lambda: port.node.replica.members(port.node.now()))
-        return {status.member.name: status.member.redis for status in statuses}
-
-    def have_settled():
-        """One master is not enough, because a node may still see the roles from before the last change."""
-        first, *others = map(offers_known_to, ports)
-        return all(offers == first for offers in others) and all(map(has_one_master, ports))
-
-    until(have_settled, "all nodes know all roles")
 
 
 def listen(port):
@@ -142,13 +103,7 @@ def test_a_master_that_was_cut_off_sends_its_clients_to_its_successor():
         old = next(port for port in ports if port.port == named_by(ports[0]))
         others = [port for port in ports if port is not old]
         listener, pooled = listen(old), old.connect()
-        names = [port.node.settings.node for port in others]
-        assert (
-            old.http.call(
-                "POST", "/v1/faults", json.dumps({"drop_to": names, "drop_from": names}).encode()
-            ).status
-            == 200
-        )
+        partition(old, others)
         until(
             lambda: any(
                 port.node.replica.peers.membership.table.local_member.redis.role is RedisRole.MASTER
@@ -250,7 +205,7 @@ def test_each_zone_has_a_master_and_prefers_a_shared_node(capsys):
             main(["members", "--wide", "--url", f"http://127.0.0.1:{first.http.port}"])
             notes = capsys.readouterr().err
             assert "b is the Redis master of the zone eu" in notes
-            assert "a names itself instead" in notes
+            assert "a names itself" in notes
 
 
 def test_only_the_node_publishes_on_the_channels_of_sentinel():

@@ -5,6 +5,7 @@ import json
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
+from typing import Any
 
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.entry import Entry
@@ -22,50 +23,20 @@ FAST_TUNING = Tuning(
 )
 
 
-class LoopbackNode(Node):
-    """A node on ephemeral ports, whose log is captured in ``lines``."""
+def loopback_settings(name: str, **settings: Any) -> Settings:
+    """Return the settings of a node on ephemeral loopback ports."""
+    return Settings(node=name, **{"listen": "127.0.0.1:0", "peer_listen": "127.0.0.1:0"} | settings)
 
-    def __init__(
-        self,
-        name: str,
-        *,
-        seeds: tuple[str, ...] = (),
-        data_dir: Path | None = None,
-        trace: Path | None = None,
-        peer_listen: str = "127.0.0.1:0",
-        cluster: str = "test",
-        tuning: Tuning = FAST_TUNING,
-        tag: tuple[str, ...] = (),
-        secret_file: Path | None = None,
-        listen: str = "127.0.0.1:0",
-        tls_cert: Path | None = None,
-        peer_tls_cert: Path | None = None,
-        wait_for_seeds: float | None = None,
-        zone: str = "",
-        peer_compression: str = "auto",
-    ) -> None:
-        settings = Settings(
-            node=name,
-            cluster=cluster,
-            listen=listen,
-            peer_listen=peer_listen,
-            seeds=seeds,
-            data_dir=data_dir,
-            trace=trace,
-            allow_faults=True,
-            tuning=tuning,
-            tag=tag,
-            secret_file=secret_file,
-            tls_cert=tls_cert,
-            peer_tls_cert=peer_tls_cert,
-            wait_for_seeds=wait_for_seeds,
-            zone=zone,
-            peer_compression=peer_compression,
-        )
+
+class LoopbackNode(Node):
+    """A node with short timers and fault injection, whose log is captured in ``lines``."""
+
+    def __init__(self, name: str, *, cluster: str = "test", **settings: Any) -> None:
+        settings = {"allow_faults": True, "tuning": FAST_TUNING} | settings
         self.name = name
         self.lines = io.StringIO()
         self.log = Log(node=name, cluster=cluster, stream=self.lines)
-        super().__init__(settings, log=self.log)
+        super().__init__(loopback_settings(name, cluster=cluster, **settings), log=self.log)
 
     def __repr__(self) -> str:
         if not self.is_ready:
@@ -74,7 +45,7 @@ class LoopbackNode(Node):
 
     @property
     def peer(self) -> Address:
-        return self.replica.members(self.now())[0].member.peer
+        return peer_of(self)
 
     @property
     def root(self) -> str:
@@ -117,22 +88,23 @@ async def start_nodes(stack: AsyncExitStack, *nodes: LoopbackNode) -> None:
         stack.push_async_callback(node.stop)
 
 
+async def start_node(stack: AsyncExitStack, name: str, **settings: Any) -> LoopbackNode:
+    node = LoopbackNode(name, **settings)
+    await start_nodes(stack, node)
+    return node
+
+
 async def start_cluster(stack: AsyncExitStack, count: int) -> list[LoopbackNode]:
     """Start nodes with the first as their seed, and wait until all see each other as alive."""
-    nodes = [LoopbackNode("n1")]
-    await start_nodes(stack, nodes[0])
-    for index in range(2, count + 1):
-        node = LoopbackNode(f"n{index}", seeds=(nodes[0].peer,))
-        await start_nodes(stack, node)
-        nodes.append(node)
+    first = await start_node(stack, "n1")
+    nodes = [first, *[await start_node(stack, f"n{n}", seeds=(first.peer,)) for n in range(2, count + 1)]]
     await until_async(lambda: all(alive_count(node) == count for node in nodes))
     return nodes
 
 
 async def pair_on_disk(stack: AsyncExitStack, directory: Path) -> tuple[LoopbackNode, LoopbackNode]:
     """Start two connected nodes. The second stores data in ``directory``, and the caller stops it."""
-    first = LoopbackNode("n1")
-    await start_nodes(stack, first)
+    first = await start_node(stack, "n1")
     second = LoopbackNode("n2", seeds=(first.peer,), data_dir=directory)
     await second.start()
     await until_async(lambda: alive_count(first) == alive_count(second) == 2)
@@ -145,5 +117,9 @@ def converged(*nodes: LoopbackNode) -> Convergence:
     return Convergence(len(roots) == 1, roots.explain)
 
 
-def alive_count(node: LoopbackNode) -> int:
+def states(node: Node) -> dict[str, str]:
+    return {status.member.name: status.state for status in node.replica.members(node.now())}
+
+
+def alive_count(node: Node) -> int:
     return sum(member.state == "alive" for member in node.replica.members(node.now()))

@@ -27,11 +27,10 @@ from kvgossip.resp.server import start_redis
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.health import assess
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry import resource_usage
 from kvgossip.runtime.telemetry.log import Log, LogHandler
 from kvgossip.store.sqlite.store import SqliteStore
-from tests.runtime.nodes import FAST_TUNING, kv
+from tests.runtime.nodes import FAST_TUNING, kv, loopback_settings
 from tests.security.certificates import write_certificate
 from tests.suites import cases
 from tests.waiting import DEADLINE_S, until, until_async
@@ -77,8 +76,9 @@ class Trial:
 
     async def start(self, **settings: Any) -> Node:
         tuning = replace(FAST_TUNING, vitals_interval_ms=100, seed_interval_ms=100)
-        defaults = {"listen": "127.0.0.1:0", "peer_listen": "127.0.0.1:0", "data_dir": None, "tuning": tuning}
-        self.node = Node(Settings(node="n1", cluster="test", **defaults | settings), log=self.log)
+        self.node = Node(
+            loopback_settings("n1", cluster="test", **{"tuning": tuning} | settings), log=self.log
+        )
         await self.node.start()
         self.stack.push_async_callback(self.node.stop)
         return self.node
@@ -338,35 +338,30 @@ def test_an_activity_outlives_a_passing_error(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("activity", ["logging", "measuring-resources", "compacting"])
-def test_a_lasting_error_is_a_health_problem(
+async def test_a_lasting_error_is_a_health_problem(
     activity: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
-    async def main() -> None:
-        trial = Trial(tmp_path, monkeypatch, errno.EIO)
-        async with trial.running():
-            node = await trial.start(data_dir=tmp_path / "data" if activity == "compacting" else None)
+    trial = Trial(tmp_path, monkeypatch, errno.EIO)
+    async with trial.running():
+        node = await trial.start(data_dir=tmp_path / "data" if activity == "compacting" else None)
 
-            def details() -> list[str]:
-                node.compactor.request()  # which also logs a line
-                return [
-                    found.detail for found in assess(node).findings if found.problem == "activity-failing"
-                ]
+        def details() -> list[str]:
+            node.compactor.request()  # which also logs a line
+            return [found.detail for found in assess(node).findings if found.problem == "activity-failing"]
 
-            owner, name = {
-                "logging": (trial.lines, "write"),
-                "measuring-resources": (node.resource_meter, "measure_disk"),
-                "compacting": (SqliteStore, "compact"),
-            }[activity]
-            with monkeypatch.context() as patch:
-                patch.setattr(owner, name, fail)
-                cause = " ([Errno 5] Input/output error)" if activity == "logging" else ""
-                assert (await until_async(details))[0].endswith(f": {activity}{cause}")
-            await until_async(lambda: not details())
-
-    run(main())
+        owner, name = {
+            "logging": (trial.lines, "write"),
+            "measuring-resources": (node.resource_meter, "measure_disk"),
+            "compacting": (SqliteStore, "compact"),
+        }[activity]
+        with monkeypatch.context() as patch:
+            patch.setattr(owner, name, fail)
+            cause = " ([Errno 5] Input/output error)" if activity == "logging" else ""
+            assert (await until_async(details))[0].endswith(f": {activity}{cause}")
+        await until_async(lambda: not details())
 
 
 @pytest.mark.slow

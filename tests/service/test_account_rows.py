@@ -1,9 +1,7 @@
 """No client can read, forge or undo the rows of the replicated accounts, and a damaged row fails closed."""
 
 import json
-from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
 from urllib.parse import quote
 
 import pytest
@@ -20,15 +18,15 @@ from kvgossip.runtime.accounts.enforcement import DAMAGED_REASON
 from kvgossip.security.auth.ledger import AccountChange, Edit
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
-from tests.api.history.test_history import time_between_writes
+from tests.api.history.times import time_between_writes
 from tests.resp.port import Port
 from tests.runtime.nodes import FAST_TUNING
 from tests.security.accounts import token
 from tests.service.account_cluster import (
     AccountCluster,
     call,
+    cluster_per_test,
     login_statuses,
-    on_loop,
     open_request,
     redis_as,
     wait_replicating,
@@ -38,10 +36,7 @@ from tests.waiting import until
 FORGED = json.dumps({"name": "forged", "length": 1, "lines": {token("forged"): 1, "operate": 1}}).encode()
 
 
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[AccountCluster]:
-    with AccountCluster(tmp_path) as cluster:
-        yield cluster
+cluster = cluster_per_test
 
 
 @pytest.fixture
@@ -58,8 +53,8 @@ def port(cluster: AccountCluster) -> Port:
 def rows_of(port: Port) -> dict[bytes, bytes]:
     end = Key(ROW_PREFIX + b"\xff")
     return dict(
-        on_loop(
-            port, lambda: port.node.replica.rows.scan_bytes(ROW_PREFIX, end, rows_max=99, bytes_max=1 << 20)
+        port.in_loop(
+            lambda: port.node.replica.rows.scan_bytes(ROW_PREFIX, end, rows_max=99, bytes_max=1 << 20)
         )
     )
 
@@ -178,7 +173,7 @@ def test_an_undecodable_row_suspends_the_node_and_hides_no_revocation(cluster: A
             port = cluster.start("n0", accounts=file, is_on_disk=True)
         assert port.node.accounts.problem == DAMAGED_REASON
         assert login_statuses("admin", port) + login_statuses("app", port) == [503, 503]
-        on_loop(port, port.node.accounts.confirm)
+        port.in_loop(port.node.accounts.confirm)
         assert [login_statuses(name, port)[0] for name in ("admin", "app", "odd")] == [200, 401, 401]
 
 

@@ -20,7 +20,17 @@ from kvgossip.runtime.read_cache import LISTING_BYTES_MAX, CachedResponse, Prefi
 from kvgossip.service import ranges, read_recorder
 from tests.api.fake_authenticator import TrustingAuthenticator
 from tests.api.server import memory_node
-from tests.service.test_cached_collections import HOUR_MS, SESSION, front_ends
+from tests.runtime.nodes import peer_of
+from tests.service.cached_reads import (
+    CONNECTIONS,
+    HOUR_MS,
+    SESSION,
+    body_of,
+    count_hits,
+    each_connection,
+    front_ends,
+    put,
+)
 from tests.suites import cases
 
 NAMES = ("a", "a/", "a/1", "a/2", "a/b/1", "a0", "b/1", "é +/1")
@@ -28,30 +38,12 @@ PREFIXES = ("", "a", "a/", "a%2Fb/", "b/", "%C3%A9+%2B")
 FORMATS = ("", "&values", "&keys", "&count", "&keys&separator=/", "&values&limit=1", "&limit=3")
 RANGES = ("", "", "&reverse", "&start=a/1&end=a0", "&end=b%00", "&start=a/2&reverse")
 GRANTS = ("read", "read", "read a/", "read a/1", "read b")
-CONNECTIONS = ("Connection: keep-alive", "Connection: close")
-each_connection = pytest.mark.parametrize("connection", CONNECTIONS)
-
-
-def put(name, body=b"v", expires_ms=0):
-    return Write(make_key(Kind.KV, name.encode()), None if body is None else Value(body, "", expires_ms))
-
-
-def body_of(response):
-    return json.loads(response.partition(b"\r\n\r\n")[2])
 
 
 async def wait_for(condition):
     async with asyncio.timeout(60):
         while not condition():
             await asyncio.sleep(0)
-
-
-async def count_hits(ends, *request):
-    """Send a request four times. If it can be cached, the last two are hits."""
-    before = ends.node.read_cache.hit_count
-    for _ in range(4):
-        assert (await ends.http(*request)).startswith(b"HTTP/1.1 200")
-    return ends.node.read_cache.hit_count - before
 
 
 def draw_change(rng, start_ms):
@@ -79,7 +71,7 @@ async def compare(seed):
     rng, guard = Random(seed), TrustingAuthenticator()
     async with front_ends(guard) as ends:
         node, requests = ends.node, draw_requests(rng)
-        seeds = (node.replica.members(node.now())[0].member.peer,)
+        seeds = (peer_of(node),)
         peer = memory_node("n2", seeds=seeds, tuning=Tuning(frontier_interval_ms=HOUR_MS))
         await peer.start()
         try:
@@ -139,49 +131,43 @@ def test_that_comparison_catches_a_skipped_step(monkeypatch, name):
 
 
 @each_connection
-def test_only_local_listings_within_the_size_limit_are_cached(connection):
-    async def main():
-        async with front_ends() as ends:
-            await ends.node.change(
-                [put("fits", b"x" * (LISTING_BYTES_MAX - 300)), put("large", b"x" * LISTING_BYTES_MAX)]
-            )
-            for target in ("kv", "mv?conflicts", "kv?prefix=fits&values", "kv?count&max-wait=1"):
-                assert await count_hits(ends, target, connection) == 2, target
-            for query in ("prefix=large&values", "copies=majority", "replicas=1", "max-staleness=60"):
-                assert await count_hits(ends, f"kv?{query}", connection) == 0, query
-            await ends.node.change([put("fit"), put("fitt")])
-            assert await count_hits(ends, "kv?prefix=fits&values", connection) == 4
-            await ends.node.change([put("fits too", b"x" * 300)])
-            assert await count_hits(ends, "kv?prefix=fits&values", connection) == 0
-
-    asyncio.run(main())
+async def test_only_local_listings_within_the_size_limit_are_cached(connection):
+    async with front_ends() as ends:
+        await ends.node.change(
+            [put("fits", b"x" * (LISTING_BYTES_MAX - 300)), put("large", b"x" * LISTING_BYTES_MAX)]
+        )
+        for target in ("kv", "mv?conflicts", "kv?prefix=fits&values", "kv?count&max-wait=1"):
+            assert await count_hits(ends, target, connection) == 2, target
+        for query in ("prefix=large&values", "copies=majority", "replicas=1", "max-staleness=60"):
+            assert await count_hits(ends, f"kv?{query}", connection) == 0, query
+        await ends.node.change([put("fit"), put("fitt")])
+        assert await count_hits(ends, "kv?prefix=fits&values", connection) == 4
+        await ends.node.change([put("fits too", b"x" * 300)])
+        assert await count_hits(ends, "kv?prefix=fits&values", connection) == 0
 
 
 @each_connection
 @pytest.mark.parametrize("dots_max", [1, 100], ids=["unindexed", "indexed"])
-def test_a_key_that_appears_behind_a_scan_is_in_the_next_listing(monkeypatch, connection, dots_max):
-    async def main():
-        monkeypatch.setattr(listing_index, "DOTS_MAX", dots_max)
-        async with front_ends() as ends:
-            await ends.node.change([put("a/1", None), put("a/2", None)])
-            await ends.http("kv?prefix=a/&keys", connection)
-            read_page_steps, changes = ranges.read_page_steps, [put("a/new")]
+async def test_a_key_that_appears_behind_a_scan_is_in_the_next_listing(monkeypatch, connection, dots_max):
+    monkeypatch.setattr(listing_index, "DOTS_MAX", dots_max)
+    async with front_ends() as ends:
+        await ends.node.change([put("a/1", None), put("a/2", None)])
+        await ends.http("kv?prefix=a/&keys", connection)
+        read_page_steps, changes = ranges.read_page_steps, [put("a/new")]
 
-            async def read_and_write(*arguments, **keywords):
-                page = await read_page_steps(*arguments, **keywords)
-                if changes:
-                    await ends.node.change([changes.pop()])
-                return page
+        async def read_and_write(*arguments, **keywords):
+            page = await read_page_steps(*arguments, **keywords)
+            if changes:
+                await ends.node.change([changes.pop()])
+            return page
 
-            monkeypatch.setattr(ranges, "read_page_steps", read_and_write)
-            for keys in ([], ["a/new"]):
-                assert body_of(await ends.http("kv?prefix=a/&keys", connection))["keys"] == keys
-
-    asyncio.run(main())
+        monkeypatch.setattr(ranges, "read_page_steps", read_and_write)
+        for keys in ([], ["a/new"]):
+            assert body_of(await ends.http("kv?prefix=a/&keys", connection))["keys"] == keys
 
 
 @pytest.mark.parametrize("is_in_clock", [True, False])
-def test_a_session_gets_all_deletes_of_a_listing_with_many_tombstones(monkeypatch, is_in_clock):
+async def test_a_session_gets_all_deletes_of_a_listing_with_many_tombstones(monkeypatch, is_in_clock):
     summarize = read_recorder.ReadRecorder._summarize_dots
 
     def summarize_without_clock(recorder):
@@ -189,46 +175,40 @@ def test_a_session_gets_all_deletes_of_a_listing_with_many_tombstones(monkeypatc
             patch.setattr(recorder._node.replica.group_commit, "committed_clock", NodeClock({}))
             summarize(recorder)
 
-    async def main():
-        async with front_ends() as ends:
-            node, deletes = ends.node, [put(f"a/{number}", None) for number in range(200)]
-            await node.change([put(f"a/{number}") for number in range(200)])
-            await node.change([*deletes, put("a/expired", expires_ms=ends.start_ms + HOUR_MS)])
-            ends.wall_ms += HOUR_MS
-            with monkeypatch.context() as patch:
-                patch.setattr(read_recorder, "DOTS_MAX", 50)
-                patch.setattr(scan, "view_of", None)  # none of these rows needs a view
-                patch.setattr(scan, "View", None)
-                if not is_in_clock:
-                    patch.setattr(read_recorder.ReadRecorder, "_summarize_dots", summarize_without_clock)
-                assert await count_hits(ends, "kv?prefix=a/") == (2 if is_in_clock else 0)
-                token = SESSION.search(await ends.http("kv?prefix=a/", "Kv-Session: new"))[0]
-            observed = decode_session(node.secret, token.decode()).observed.join(
-                node.replica.horizon_state.effective.seen
-            )
-            assert all(observed.covers(node.replica.rows.get(delete.key).dot) for delete in deletes)
-
-    asyncio.run(main())
+    async with front_ends() as ends:
+        node, deletes = ends.node, [put(f"a/{number}", None) for number in range(200)]
+        await node.change([put(f"a/{number}") for number in range(200)])
+        await node.change([*deletes, put("a/expired", expires_ms=ends.start_ms + HOUR_MS)])
+        ends.wall_ms += HOUR_MS
+        with monkeypatch.context() as patch:
+            patch.setattr(read_recorder, "DOTS_MAX", 50)
+            patch.setattr(scan, "view_of", None)  # none of these rows needs a view
+            patch.setattr(scan, "View", None)
+            if not is_in_clock:
+                patch.setattr(read_recorder.ReadRecorder, "_summarize_dots", summarize_without_clock)
+            assert await count_hits(ends, "kv?prefix=a/") == (2 if is_in_clock else 0)
+            token = SESSION.search(await ends.http("kv?prefix=a/", "Kv-Session: new"))[0]
+        observed = decode_session(node.secret, token.decode()).observed.join(
+            node.replica.horizon_state.effective.seen
+        )
+        assert all(observed.covers(node.replica.rows.get(delete.key).dot) for delete in deletes)
 
 
-def test_garbage_collection_invalidates_a_listing():
-    async def main():
-        node = memory_node(tuning=Tuning(frontier_interval_ms=50))
-        await node.start()
-        try:
-            key = put("a/1").key
-            await node.change([put("a/1")])
-            await node.change([put("a/1", None)])
-            recorder = read_recorder.ReadRecorder(node, 0)
-            assert scan.Scan(make_key(Kind.KV, b"a/")).step(recorder, 0).dots
-            recorder.store(b"listing", CachedResponse(()))
-            assert node.read_cache.find(b"listing") is not None
-            await wait_for(lambda: node.replica.rows.get(key) is None)
-            assert node.read_cache.find(b"listing") is None
-        finally:
-            await node.stop()
-
-    asyncio.run(main())
+async def test_garbage_collection_invalidates_a_listing():
+    node = memory_node(tuning=Tuning(frontier_interval_ms=50))
+    await node.start()
+    try:
+        key = put("a/1").key
+        await node.change([put("a/1")])
+        await node.change([put("a/1", None)])
+        recorder = read_recorder.ReadRecorder(node, 0)
+        assert scan.Scan(make_key(Kind.KV, b"a/")).step(recorder, 0).dots
+        recorder.store(b"listing", CachedResponse(()))
+        assert node.read_cache.find(b"listing") is not None
+        await wait_for(lambda: node.replica.rows.get(key) is None)
+        assert node.read_cache.find(b"listing") is None
+    finally:
+        await node.stop()
 
 
 def test_the_prefix_tree_equals_a_linear_search():

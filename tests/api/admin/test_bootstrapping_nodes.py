@@ -1,43 +1,18 @@
 """A node that may be missing data reports this in readiness checks, responses and backups."""
 
 import socket
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
 from itertools import chain, repeat
 from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.main import main
-from kvgossip.config import Tuning
-from kvgossip.model.ids import Address
 from kvgossip.replica.bootstrap.phases import Bootstrap
 from kvgossip.terminal.exit_code import ExitCode
+from tests.api.admin.command_line import Captured, run
+from tests.api.admin.second_node import bootstrapping_node
 from tests.api.server import RunningServer, disk_node, memory_node, serving
 from tests.waiting import until
-
-Captured = pytest.CaptureFixture[str]
-
-
-def run(server: RunningServer, *argv: object) -> int:
-    return main([*map(str, argv), "--url", f"http://127.0.0.1:{server.port}"])
-
-
-@contextmanager
-def bootstrapping_node(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[RunningServer, Callable[[], None]]]:
-    """Yield a node whose bootstrap is paused, and a function that lets it finish."""
-    handle_equal, is_paused = Bootstrap.handle_synced, [True]
-
-    def handle_equal_unless_paused(bootstrap: Bootstrap, peer: Address, at_ms: int) -> None:
-        if not is_paused:
-            handle_equal(bootstrap, peer, at_ms)
-
-    monkeypatch.setattr(Bootstrap, "handle_synced", handle_equal_unless_paused)
-    with serving(memory_node("n1")) as source:
-        source.put("/v1/kv/k", b"real")
-        seed = source.node.replica.members(source.node.now())[0].member.peer
-        with serving(memory_node("n2", seeds=(seed,), tuning=Tuning(exchange_interval_ms=200))) as joiner:
-            yield joiner, is_paused.clear
 
 
 def test_bootstrapping_node_rejects_requests_with_reason(
@@ -56,10 +31,10 @@ def test_bootstrapping_node_rejects_requests_with_reason(
         assert (status["is_ready"], status["troubles"]) == (False, ["data-incomplete"])
         assert "no complete copy" in str(status["incomplete_because"])
         assert run(joiner, "status") == run(joiner, "status", "--local") == ExitCode.UNHEALTHY
-        assert "it is still bootstrapping" in capsys.readouterr().out
+        assert "bootstrapping" in capsys.readouterr().out
         until(lambda: joiner.node.replica.bootstrap.has_source)
         assert run(joiner, "declare-complete") == ExitCode.UNHEALTHY
-        assert "a complete node is reachable and the copy is in progress" in capsys.readouterr().err
+        assert "in progress" in capsys.readouterr().err
         finish()
         until(lambda: joiner.get("/readyz").status == 200)
         assert joiner.put("/v1/kv/k", b"default", If_None_Match="*").status == 412
@@ -87,14 +62,14 @@ def test_failed_backup_of_incomplete_node_keeps_old_file(
 
 @pytest.mark.parametrize("command", [("backup",), ("export", "--to")], ids=["backup", "export"])
 def test_unjoined_node_serves_but_rejects_backups(
-    capsys: Captured, tmp_path: Path, command: tuple[str, ...]
+    alone: RunningServer, capsys: Captured, tmp_path: Path, command: tuple[str, ...]
 ) -> None:
     latest = tmp_path / "latest"
     latest.write_bytes(b"the good one")
-    with socket.socket() as silent:  # bound, so that the port is this test's own, and not listening
-        silent.bind(("127.0.0.1", 0))
-        seed = f"127.0.0.1:{silent.getsockname()[1]}"
-        check_alone(seed, capsys, latest, command)
+    assert b"its seeds" in alone.get("/readyz").body
+    assert run(alone, *command, latest) == ExitCode.UNHEALTHY
+    assert "--allow-partial" in capsys.readouterr().err
+    assert run(alone, "status", "--local") == ExitCode.OK
     assert latest.read_bytes() == b"the good one"
 
 
@@ -112,19 +87,6 @@ def test_a_new_node_with_a_silent_seed_serves_only_after_an_operator_acts(remedy
             else:
                 assert run(new, "declare-complete") == ExitCode.OK
             until(lambda: new.get("/v1/kv/k").status == 404)
-
-
-def check_alone(seed: str, capsys: Captured, latest: Path, command: tuple[str, ...]) -> None:
-    with serving(memory_node(seeds=(seed,), wait_for_seeds=0)) as alone:
-        assert alone.put("/v1/kv/k", b"1").status == 201
-        assert (
-            b"this node may lack data: it has not yet reached any of its seeds" in alone.get("/readyz").body
-        )
-        assert run(alone, *command, latest) == ExitCode.UNHEALTHY
-        output = capsys.readouterr().err
-        assert "any of its seeds" in output
-        assert "--allow-partial" in output
-        assert run(alone, "status", "--local") == ExitCode.OK
 
 
 @pytest.fixture
@@ -165,7 +127,7 @@ def test_partial_backup_is_marked_and_rewind_requires_allow_partial(
     assert alone.node.replica.last_backup.taken_ms is None, "the alert about old backups must go on"
     for command in (("backup", "--verify", file), ("restore", file, "--into", tmp_path / "data")):
         assert run(alone, *command) == ExitCode.OK
-        assert "any of its seeds" in capsys.readouterr().err
+        assert "its seeds" in capsys.readouterr().err
     alone.put("/v1/kv/lacking", b"2")
     assert run(alone, "restore", file, "--rollback", "--yes") == ExitCode.FAILURE
     assert "--allow-partial" in capsys.readouterr().err

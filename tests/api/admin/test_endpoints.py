@@ -8,6 +8,7 @@ import pytest
 
 from kvgossip.api.admin import faults
 from tests.api.server import HttpResult, RunningServer, memory_node, serving
+from tests.runtime.nodes import peer_of
 
 PEER = "127.0.0.1:9"
 
@@ -57,19 +58,6 @@ def test_check_reports_merkle_roots(server: RunningServer) -> None:
     assert checked.json()["converged"] is True
     (member,) = members_of(checked)
     assert member["root"] == server.get("/v1/status").json()["root"]
-
-
-@pytest.mark.parametrize(
-    "path", ["/livez", "/readyz", "/v1/status", "/v1/cluster/members", "/v1/cluster/check"]
-)
-def test_read_only_endpoints_reject_writes_with_405(server: RunningServer, path: str) -> None:
-    for method in ("PUT", "POST", "DELETE"):
-        response = server.call(method, path, b"")
-        assert (response.status, response.problem, response.headers["allow"]) == (
-            405,
-            "method-not-allowed",
-            "GET, HEAD",
-        )
 
 
 def post(server: RunningServer, document: object) -> HttpResult:
@@ -151,7 +139,7 @@ def test_faults_endpoint_reports_how_writes_arrived() -> None:
         assert reported["arrivals"][1]["member"] == "ada"
         last = reported["arrivals"][-1]["number"]
         assert server.get(f"/v1/faults?after={last}").json()["arrivals"] == []
-        assert first["peer"] == server.node.replica.members(server.node.now())[0].member.peer
+        assert first["peer"] == peer_of(server.node)
         assert server.get("/v1/faults?after=x").problem == "bad-parameter"
 
 

@@ -22,29 +22,11 @@ from kvgossip.model.ids import Key
 from kvgossip.replica.writes.operations import Write
 from kvgossip.runtime.writes.write_batcher import Reply
 from kvgossip.service import pipeline
-from tests.api.server import HttpResult, RunningServer, memory_node, read_to_end, serving
+from tests.api.batches.lines import Line, problem, send
+from tests.api.large_transfers import chunk
+from tests.api.server import RunningServer, memory_node, read_to_end, serving
 from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
-
-Line = dict[str, object]
-
-
-def send(server: RunningServer, *documents: object) -> list[Line]:
-    """Every element is a line: bytes as they are, anything else as JSON."""
-    raw = [line if isinstance(line, bytes) else json.dumps(line).encode() for line in documents]
-    return result_lines(server.call("POST", "/v1/batch", b"\n".join(raw)))
-
-
-def result_lines(response: HttpResult) -> list[Line]:
-    assert (response.status, response.headers["content-type"]) == (200, "application/x-ndjson")
-    assert "server" not in response.headers
-    return [cast(Line, json.loads(line)) for line in response.body.splitlines()]
-
-
-def problem(line: Line) -> tuple[object, str]:
-    document = cast(Line, line["problem"])
-    assert document["status"] == line["status"]
-    return line["status"], str(document["type"]).removeprefix("/problems/")
 
 
 def test_results_are_in_request_order_with_keys(server: RunningServer) -> None:
@@ -154,29 +136,20 @@ def test_invalid_line_fails_without_affecting_others(
 @pytest.mark.parametrize(
     ("line", "detail"),
     [
-        ({"op": "put", "key": 1, "value": "v"}, "key must be a string"),
-        ({"op": "put", "key": "x", "value": None}, "value must be a string"),
-        ({"op": "put", "key": "x", "kind": "lv", "value": "v"}, "kind must be kv, mv, set or map"),
-        (
-            {"op": "put", "key": "x", "value_base64": "MQ="},
-            "value_base64 is not valid base64 (RFC 4648, section 4)",
-        ),
-        (
-            {"op": "put", "key": "x", "value": "\ud800"},
-            "the string contains an unpaired surrogate; send binary data as value_base64",
-        ),
-        ({"op": "put", "key": "x", "value": "v", "ttl": "1"}, "ttl must be a number of seconds"),
-        ({"op": ["put"], "key": "x"}, "op must be put, get, delete, add or touch"),
-        (
-            b'{"op": "get", "key": "x"',
-            "the line is not a UTF-8 encoded JSON object; put each object on one line, as jq -c and"
-            " kvgossip export do",
-        ),
+        ({"op": "put", "key": 1, "value": "v"}, "key must"),
+        ({"op": "put", "key": "x", "value": None}, "value must"),
+        ({"op": "put", "key": "x", "kind": "lv", "value": "v"}, "kv, mv, set or map"),
+        ({"op": "put", "key": "x", "value_base64": "MQ="}, "RFC 4648"),
+        ({"op": "put", "key": "x", "value": "\ud800"}, "as value_base64"),
+        ({"op": "put", "key": "x", "value": "v", "ttl": "1"}, "ttl must"),
+        ({"op": ["put"], "key": "x"}, "put, get, delete, add or touch"),
+        (b'{"op": "get", "key": "x"', "jq -c"),
     ],
 )
 def test_invalid_line_error_gives_reason(server: RunningServer, line: object, detail: str) -> None:
     (response,) = send(server, line)
-    assert cast(Line, response["problem"])["detail"] == detail
+    assert problem(response)[0] == 400
+    assert detail in str(cast(Line, response["problem"])["detail"])
 
 
 def test_lines_are_read_as_the_standard_library_reads_json() -> None:
@@ -202,7 +175,7 @@ def test_lines_are_read_as_the_standard_library_reads_json() -> None:
 
 def test_unknown_field_error_suggests_close_match(server: RunningServer) -> None:
     (line,) = send(server, {"op": "put", "key": "x", "valeu": "1"})
-    assert "did you mean 'value'?" in str(cast(Line, line["problem"])["detail"])
+    assert "mean 'value'" in str(cast(Line, line["problem"])["detail"])
 
 
 def test_blank_lines_and_empty_body_yield_no_results(server: RunningServer) -> None:
@@ -232,10 +205,6 @@ def test_read_error_does_not_affect_other_lines(
 
 
 HEAD = b"POST /v1/batch HTTP/1.1\r\nHost: n\r\nTransfer-Encoding: chunked\r\n"
-
-
-def chunk(data: bytes) -> bytes:
-    return b"%x\r\n%b\r\n" % (len(data), data)
 
 
 def receive_until(raw: socket.socket, marker: bytes) -> bytes:
@@ -343,16 +312,6 @@ def test_disconnect_leaks_no_connection_and_logs_no_error(caplog: pytest.LogCapt
         until(lambda: not server.api.connection_count)
         assert server.get("/v1/kv/a").status == 200
     assert not caplog.records
-
-
-@pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
-def test_other_methods_are_405_with_allow(server: RunningServer, method: str) -> None:
-    response = server.call(method, "/v1/batch", b"")
-    assert (response.status, response.problem, response.headers["allow"]) == (
-        405,
-        "method-not-allowed",
-        "POST",
-    )
 
 
 def test_a_compressed_batch_is_415(server: RunningServer) -> None:

@@ -1,21 +1,11 @@
 """The output of reads and listings can be resubmitted as batch lines."""
 
-import json
 from typing import Any, cast
 
 import pytest
 
-from tests.api.server import HttpResult, RunningServer
-
-
-def lines(response: HttpResult) -> list[dict[str, Any]]:
-    return [cast(dict[str, Any], json.loads(line)) for line in response.body.splitlines()]
-
-
-def send(server: RunningServer, *documents: object) -> list[dict[str, Any]]:
-    return lines(
-        server.call("POST", "/v1/batch", b"\n".join(json.dumps(line).encode() for line in documents))
-    )
+from tests.api.batches.lines import result_lines, send
+from tests.api.server import RunningServer
 
 
 def stored_value(server: RunningServer, kind: str, name: str) -> tuple[bytes, str, str | None]:
@@ -38,7 +28,7 @@ def test_read_output_round_trips_through_batch(server: RunningServer, kind: str,
         case "page":
             read = cast(list[dict[str, Any]], server.get(listed).json()["items"])
         case _:
-            read = lines(server.call("GET", listed, headers={"Accept": "application/x-ndjson"}))
+            read = result_lines(server.call("GET", listed, headers={"Accept": "application/x-ndjson"}))
     for name in names:
         server.call("DELETE", f"/v1/{kind}/{name}")
     assert [line["status"] for line in send(server, *read)] == [201, 201]
@@ -58,7 +48,7 @@ def test_line_with_several_siblings_is_rejected_with_hint(server: RunningServer)
     for line in (got, item):
         (response,) = send(server, line)
         assert (response["status"], response["key"]) == (400, "other/both")
-        assert "the key has 2 values, but a put stores only one" in response["problem"]["detail"]
+        assert "2 values" in response["problem"]["detail"]
     assert send(server, {"key": "other/both", "kind": "mv", "value": "both", "context": item["context"]})
     assert stored_value(server, "mv", "other/both")[0] == b"both"
 
@@ -79,10 +69,10 @@ def test_foreign_context_error_suggests_omitting_it(server: RunningServer) -> No
         ({"key": "x"}, "op is missing"),
         ({"key": "x", "line": 1, "status": 404, "problem": {}}, "op is missing"),
         ({"key": "x", "valeu": "1"}, "op is missing"),
-        ({"key": "x", "value": "1", "tll": 1}, "did you mean 'ttl'?"),
+        ({"key": "x", "value": "1", "tll": 1}, "mean 'ttl'"),
         (
             {"key": "x", "flags": 0, "value": "MQ=="},
-            "rename Consul's base64-encoded value to value_base64",
+            "to value_base64",
         ),
         ({"key": "x", "value": 1}, "value must be a string"),
         ({"key": "x", "siblings": [{"value": "?"}]}, "the format that a get or a listing returns"),

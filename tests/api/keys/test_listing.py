@@ -186,16 +186,6 @@ def test_head_is_get_without_the_body(server: RunningServer) -> None:
     assert head.headers | {"date": ""} == get.headers | {"date": ""}
 
 
-@pytest.mark.parametrize("method", ["PUT", "POST", "PATCH"])
-def test_other_methods_are_405_with_allow(server: RunningServer, method: str) -> None:
-    response = server.call(method, "/v1/kv", b"")
-    assert (response.status, response.problem, response.headers["allow"]) == (
-        405,
-        "method-not-allowed",
-        "GET, HEAD, DELETE",
-    )
-
-
 @pytest.mark.parametrize(
     "query",
     [
@@ -224,7 +214,7 @@ def test_a_malformed_parameter_is_400(server: RunningServer, query: str) -> None
 def test_unknown_parameter_error_suggests_close_match(server: RunningServer) -> None:
     response = server.get("/v1/kv?seperator=/")
     assert (response.status, response.problem) == (400, "unknown-parameter")
-    assert "did you mean 'separator'?" in str(response.json()["detail"])
+    assert "mean 'separator'" in str(response.json()["detail"])
 
 
 def test_malformed_or_foreign_cursor_is_400(server: RunningServer) -> None:

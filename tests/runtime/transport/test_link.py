@@ -13,14 +13,13 @@ import pytest
 
 from kvgossip.config import FRAME_BYTES_MAX
 from kvgossip.model.ids import Address
-from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import frame_scheduler, tcp, transport
 from kvgossip.runtime.transport import link as link_module
 from kvgossip.runtime.transport.link import KeepaliveAction
 from kvgossip.runtime.transport.websocket import DialedSocket
 from kvgossip.wire.handling import Lane
 from tests.kernel import needs_tcp_counters
-from tests.runtime.peers import NEVER_S, LoopbackPeer, run_with_two
+from tests.runtime.peers import NEVER_S, LoopbackPeer
 from tests.suites import slow
 from tests.waiting import until_async
 
@@ -35,8 +34,8 @@ def quick_silence(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("quick_silence")
-def test_silent_link_is_aborted_and_reopened_after_the_partition_heals() -> None:
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+async def test_silent_link_is_aborted_and_reopened_after_the_partition_heals() -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
         first.faults.replace(to=[second.address], from_=[second.address])
@@ -52,12 +51,10 @@ def test_silent_link_is_aborted_and_reopened_after_the_partition_heals() -> None
         first.send(second, b"found")
         await until_async(lambda: second.frames == [b"hello", b"found"])
 
-    run_with_two(main)
-
 
 @needs_tcp_counters
 @pytest.mark.parametrize("acknowledged_s", [0.0, 30 * NEVER_S])
-def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
+async def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
     monkeypatch: pytest.MonkeyPatch, acknowledged_s: float
 ) -> None:
     monkeypatch.setattr(link_module, "ACKED_GRACE_S", acknowledged_s)
@@ -72,8 +69,7 @@ def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
         await ping(sock)
 
     monkeypatch.setattr(DialedSocket, "ping", counting_ping)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
         link = first.transport._peers.link_to(second.address)
@@ -89,52 +85,45 @@ def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
         assert first.transport.connected_peers() == [second.address]
         assert (pings > 0) == (acknowledged_s == 0)
 
-    run_with_two(main)
-
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick_silence")
 @pytest.mark.parametrize("frames", [1, slow(50)])
-def test_frozen_peer_is_detected_despite_tcp_acks_and_reconnects_when_resumed(
+async def test_frozen_peer_is_detected_despite_tcp_acks_and_reconnects_when_resumed(
     monkeypatch: pytest.MonkeyPatch, frames: int
 ) -> None:
     """One frame fits into the peer's socket buffer and is acknowledged. Fifty do not."""
     monkeypatch.setattr(link_module, "ACKED_GRACE_S", 0.4)
-
-    async def main() -> None:
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "tests.runtime.echo_peer", cwd=ROOT, stdout=asyncio.subprocess.PIPE
-        )
-        try:
-            assert process.stdout is not None
-            address = Address((await process.stdout.readline()).decode().strip())
-            async with LoopbackPeer() as first:
-                first.send(address)
-                await until_async(lambda: first.frames == [b"hello"])
-                process.send_signal(signal.SIGSTOP)
-                for index in range(frames):
-                    first.send(address, b"%d" % index + b"x" * 100_000, is_bulk=True)
-                await until_async(lambda: not first.transport.connected_peers())
-                assert first.transport.counters()["links_silent"] == 1
-                process.send_signal(signal.SIGCONT)
-                await until_async(lambda: first.connected[address] == 2)
-        finally:
-            process.kill()
-            await process.wait()
-
-    run(main())
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", "tests.runtime.echo_peer", cwd=ROOT, stdout=asyncio.subprocess.PIPE
+    )
+    try:
+        assert process.stdout is not None
+        address = Address((await process.stdout.readline()).decode().strip())
+        async with LoopbackPeer() as first:
+            first.send(address)
+            await until_async(lambda: first.frames == [b"hello"])
+            process.send_signal(signal.SIGSTOP)
+            for index in range(frames):
+                first.send(address, b"%d" % index + b"x" * 100_000, is_bulk=True)
+            await until_async(lambda: not first.transport.connected_peers())
+            assert first.transport.counters()["links_silent"] == 1
+            process.send_signal(signal.SIGCONT)
+            await until_async(lambda: first.connected[address] == 2)
+    finally:
+        process.kill()
+        await process.wait()
 
 
 @pytest.mark.linux
 @pytest.mark.parametrize("ending", ["longer silence", "end of the snapshot"])
-def test_link_with_a_snapshot_outlasts_the_silence_timeout(
+async def test_link_with_a_snapshot_outlasts_the_silence_timeout(
     monkeypatch: pytest.MonkeyPatch, ending: str
 ) -> None:
     monkeypatch.setattr(link_module, "SILENCE_TIMEOUT_S", NEVER_S)
     monkeypatch.setattr(link_module, "KEPT_GRACE_S", 2 * NEVER_S)
     monkeypatch.setattr(tcp, "read_progress", lambda sock: tcp.Progress(0, 0, has_unacked_data=True))
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
         peer, now_s = first.transport._peers.get(second.address), asyncio.get_running_loop().time()
@@ -152,11 +141,9 @@ def test_link_with_a_snapshot_outlasts_the_silence_timeout(
             assert options["TCP_USER_TIMEOUT"] == tcp.USER_TIMEOUT_MS
         assert link.is_lost
 
-    run_with_two(main)
 
-
-def test_local_stall_does_not_abort_links() -> None:
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+async def test_local_stall_does_not_abort_links() -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
         link = first.transport._peers.link_to(second.address)
@@ -170,12 +157,10 @@ def test_local_stall_does_not_abort_links() -> None:
         assert first.transport.counters()["links_silent"] == 0
         assert first.transport.counters()["dials"] == 1
 
-    run_with_two(main)
-
 
 @pytest.mark.parametrize("direction", ["to", "from"])
-def test_injected_fault_drops_and_counts_frames_in_one_direction(direction: str) -> None:
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+async def test_injected_fault_drops_and_counts_frames_in_one_direction(direction: str) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second, b"before")
         await until_async(lambda: second.frames == [b"before"])
         if direction == "to":
@@ -189,13 +174,10 @@ def test_injected_fault_drops_and_counts_frames_in_one_direction(direction: str)
         assert second.frames == [b"before"]
         assert not first.failed
 
-    run_with_two(main)
 
-
-def test_reader_yields_between_expensive_frames(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_reader_yields_between_expensive_frames(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(frame_scheduler, "thread_time", lambda: 0.0)  # the node is not busy with clients
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
         iterations = 0
@@ -213,42 +195,34 @@ def test_reader_yields_between_expensive_frames(monkeypatch: pytest.MonkeyPatch)
             iterations += 1
         assert len(set(handled_at)) == 10, handled_at
 
-    run_with_two(main)
 
-
-def test_the_large_frames_of_all_links_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_large_frames_of_all_links_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(frame_scheduler, "monotonic", lambda: 0.0)  # so no pause ends early on a busy machine
     monkeypatch.setattr(frame_scheduler, "thread_time", lambda: 0.0)
     monkeypatch.setattr(frame_scheduler, "WAIT_S_MAX", NEVER_S)
+    async with LoopbackPeer() as receiver, LoopbackPeer() as first, LoopbackPeer() as second:
+        for sender in (first, second):
+            sender.send(receiver)
+        await until_async(lambda: len(receiver.frames) == 2)
+        iterations = 0
+        handled_at: list[int] = []
 
-    async def main() -> None:
-        async with LoopbackPeer() as receiver, LoopbackPeer() as first, LoopbackPeer() as second:
-            for sender in (first, second):
-                sender.send(receiver)
-            await until_async(lambda: len(receiver.frames) == 2)
-            iterations = 0
-            handled_at: list[int] = []
+        def slow_handler(sender: Address, data: bytes) -> None:
+            time.sleep(2 * frame_scheduler.EXPENSIVE_FRAME_S)
+            handled_at.append(iterations)
 
-            def slow_handler(sender: Address, data: bytes) -> None:
-                time.sleep(2 * frame_scheduler.EXPENSIVE_FRAME_S)
-                handled_at.append(iterations)
-
-            receiver.on_frame = slow_handler
-            for sender in (first, second) * 4:
-                sender.send(receiver, bytes(frame_scheduler.EXPENSIVE_FRAME_BYTES))
-            while len(handled_at) < 8:
-                await asyncio.sleep(0)
-                iterations += 1
-            assert min(b - a for a, b in pairwise(handled_at)) >= frame_scheduler.PAUSE_ITERATIONS - 1, (
-                handled_at
-            )
-
-    run(main())
+        receiver.on_frame = slow_handler
+        for sender in (first, second) * 4:
+            sender.send(receiver, bytes(frame_scheduler.EXPENSIVE_FRAME_BYTES))
+        while len(handled_at) < 8:
+            await asyncio.sleep(0)
+            iterations += 1
+        assert min(b - a for a, b in pairwise(handled_at)) >= frame_scheduler.PAUSE_ITERATIONS - 1, handled_at
 
 
 @pytest.mark.usefixtures("quick_redial")
-def test_maximum_size_frame_passes_and_a_larger_one_closes_the_link() -> None:
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+async def test_maximum_size_frame_passes_and_a_larger_one_closes_the_link() -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second, b"x" * FRAME_BYTES_MAX, is_bulk=True)
         await until_async(lambda: len(second.received) == 1)
         first.send(second, b"x" * (FRAME_BYTES_MAX + 1), is_bulk=True)
@@ -258,13 +232,11 @@ def test_maximum_size_frame_passes_and_a_larger_one_closes_the_link() -> None:
         await until_async(lambda: second.frames[-1] == b"after")
         assert len(second.frames) == 2
 
-    run_with_two(main)
-
 
 @needs_tcp_counters
 @pytest.mark.usefixtures("quick_silence")
 @pytest.mark.parametrize("is_reply", [True, False])
-def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: bool) -> None:
+async def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: bool) -> None:
     monkeypatch.setattr(link_module, "ACKED_GRACE_S", 0.0)
     monkeypatch.setattr(link_module, "REPLY_WINDOW_S", NEVER_S)
     monkeypatch.setattr(link_module, "SILENCE_TIMEOUT_S", NEVER_S)
@@ -278,8 +250,7 @@ def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: 
         await ping(sock)
 
     monkeypatch.setattr(DialedSocket, "ping", counting_ping)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
         second.send(first, b"are you there?")
@@ -292,17 +263,14 @@ def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: 
         await until_async(lambda: not link.keepalive.is_awaiting_response)
         assert bool(pings) != is_reply
 
-    run_with_two(main)
 
-
-def test_idle_link_is_closed_gracefully(
+async def test_idle_link_is_closed_gracefully(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(transport, "FULL_CHECK_TICKS", 3)
     monkeypatch.setattr(link_module, "PING_AFTER_S", 0.1)
     monkeypatch.setattr(transport, "IDLE_TICK_S", 0.02)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
         second.send(first, b"a reply")
@@ -311,8 +279,6 @@ def test_idle_link_is_closed_gracefully(
         monkeypatch.setattr(link_module, "IDLE_TIMEOUT_S", 0.3)
         await until_async(lambda: second.transport._peers.link_to(first.address) is not link)
         assert not link.is_lost
-
-    run_with_two(main)
 
 
 @needs_tcp_counters
@@ -329,7 +295,7 @@ def test_backlog_behind_a_closed_receive_window_takes_long_even_on_loopback() ->
             assert tcp.read_unsent_s(sender) > link_module.UNSENT_S
 
 
-def test_kernel_backlog_defers_bulk_data_but_not_writes(
+async def test_kernel_backlog_defers_bulk_data_but_not_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     unsent_s, polls = [1.0], []
@@ -339,13 +305,10 @@ def test_kernel_backlog_defers_bulk_data_but_not_writes(
         return unsent_s[0]
 
     monkeypatch.setattr(tcp, "read_unsent_s", read_unsent_s)
-
-    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second, b"bulk", is_bulk=True)
         await until_async(lambda: len(polls) >= 2)
         first.transport.send(second.address, b"write", Lane.WRITES)
         await until_async(lambda: second.frames == [b"write"])
         unsent_s[0] = 0.0
         await until_async(lambda: second.frames == [b"write", b"bulk"])
-
-    run_with_two(main)

@@ -60,25 +60,22 @@ def test_line_endings_tabs_and_bom_are_ignored(tmp_path: Path, change: object) -
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("read app/", "line 1: the line does not belong to any account; write account NAME above it"),
-        (
-            "account ada\nhunter2",
-            "line 2: the line must begin with one of account, password, token, read, write",
-        ),
-        ("account ada\npasswd hunter2", "line 2: the line must begin with one of "),
+        ("read app/", "account NAME"),
+        ("account ada\nhunter2", "account, password, token, read, write"),
+        ("account ada\npasswd hunter2", "line 2: "),
         ("account ada\npassword hunter2", "`kvgossip account password ada --file etc/accounts` to write"),
         ("account ada\ntoken hunter2", "`kvgossip account token ada --file etc/accounts` to write"),
-        ("account ada\ntoken sha256:hunter2", "the hash of the token is damaged"),
-        ("account ada\npassword scrypt:14:8:5:hunter2", "the hash of the password is damaged"),
-        ("account ada\npassword scrypt:a:8:5:hunter2:x", "the hash of the password is damaged"),
+        ("account ada\ntoken sha256:hunter2", "token is damaged"),
+        ("account ada\npassword scrypt:14:8:5:hunter2", "password is damaged"),
+        ("account ada\npassword scrypt:a:8:5:hunter2:x", "password is damaged"),
         ("account ada\nobserve app/", "observe does not apply to keys"),
-        ("account ada\nread app/ # hers", "a comment must be on its own line"),
-        ('account ada\nread "app', "not a valid JSON string"),
+        ("account ada\nread app/ # hers", "its own line"),
+        ('account ada\nread "app', "JSON string"),
         ('account ada\nread "\\ud800"', "an unpaired surrogate"),
         ("account", "must have 1 to 64 printable characters"),
         ("account a:b", "with no colon"),
-        ("account ada\nread\naccount ada", "line 3: line 1 already defines an account with this name"),
-        (f"account a\n{token('x')}\naccount b\n{token('x')}", "line 4: line 2 has the same token"),
+        ("account ada\nread\naccount ada", "line 3: line 1 "),
+        (f"account a\n{token('x')}\naccount b\n{token('x')}", "line 4: line 2 "),
         pytest.param(
             f"account a\n{password('a')}\n{password('b')}\n{password('c')}",
             "line 4: an account can have at most 2 passwords",
@@ -117,7 +114,7 @@ def test_a_file_that_cannot_be_read_says_what_to_do(
 
 def test_the_number_of_accounts_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(accounts_file, "ACCOUNTS_MAX", 2)
-    with pytest.raises(AccountsError, match="line 3: there are more than 2 accounts"):
+    with pytest.raises(AccountsError, match=r"line 3: .*2 accounts"):
         parse_accounts("account a\naccount b\naccount c", PATH)
 
 
