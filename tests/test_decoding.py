@@ -22,8 +22,7 @@ from kvgossip.security.tls.certificate import Certificate, CertificateFiles
 from kvgossip.store.directory.files import ACCOUNTS, CA_CERT, CA_KEY
 from kvgossip.tools.apply import files as apply_files
 from kvgossip.tools.data.export_format import read_values
-from tests.formats.reading import read
-from tests.formats.test_config_files import SAMPLES
+from tests.formats.reading import SAMPLES, read
 from tests.security.certificates import write_authority, write_pair
 
 WAYS = {

@@ -16,13 +16,13 @@ from kvgossip.runtime.node import Node
 from kvgossip.terminal.exit_code import CommandError, ExitCode
 from kvgossip.tools.remote.client import Client
 from kvgossip.tools.remote.guards import check_complete
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving, url_of
 from tests.cli.in_process import run_in_process
 from tests.waiting import DEADLINE_S
 
 
 def url(*servers: RunningServer) -> str:
-    return ",".join(f"http://127.0.0.1:{server.port}" for server in servers)
+    return ",".join(url_of(server) for server in servers)
 
 
 @pytest.fixture

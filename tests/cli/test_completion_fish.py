@@ -9,6 +9,7 @@ import pytest
 from kvgossip.cli.flags.command_settings import commands_of
 from kvgossip.cli.main import build_parser, main
 from kvgossip.terminal.exit_code import ExitCode
+from tests.cli.commands import Captured
 
 pytestmark = pytest.mark.skipif(not shutil.which("fish"), reason="needs fish")
 
@@ -19,7 +20,7 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-def script(capfd: pytest.CaptureFixture[str]) -> str:
+def script(capfd: Captured) -> str:
     assert main(["completion", "fish"]) == ExitCode.OK
     return capfd.readouterr().out
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
+from tests.cli.commands import Captured
 
 
 @pytest.mark.parametrize("has_pip", [True, False])
@@ -26,7 +27,7 @@ def test_the_advice_fits_the_environment(
     has_pip: bool,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
+    capsys: Captured,
 ) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setitem(sys.modules, module, None)

@@ -11,13 +11,13 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 from kvgossip.terminal.exit_code import ExitCode
+from tests.cli.in_process import run_in_process
+from tests.cli.node_processes import EPHEMERAL_PORTS
 from tests.cli.processes import command
 from tests.faults.calls import WriteLoad, call, check_writes_survive, converged, status
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.slow
-
-Captured = pytest.CaptureFixture[str]
 
 
 @pytest.fixture
@@ -35,11 +35,9 @@ def start(*nodes: NodeProcess) -> None:
         node.wait_ready(DEADLINE_S)
 
 
-def run_command(capfd: Captured, *argv: str) -> tuple[int, str]:
-    """The exit code of a command, and all that it printed."""
-    capfd.readouterr()
-    code = main(argv)
-    return code, "".join(capfd.readouterr())
+def run_command(*argv: str) -> tuple[int, str]:
+    done = run_in_process(*argv)
+    return done.returncode, done.stdout + done.stderr
 
 
 def metric(node: NodeProcess, name: str) -> float:
@@ -56,9 +54,7 @@ def events(node: NodeProcess, name: str) -> list[dict[str, str]]:
     return [event for event in map(json.loads, lines) if event["event"] == name]
 
 
-def test_a_node_with_a_wrong_secret_is_not_healthy_until_it_has_the_right_one(
-    cluster: LocalCluster, capfd: Captured
-) -> None:
+def test_a_node_with_a_wrong_secret_is_not_healthy_until_it_has_the_right_one(cluster: LocalCluster) -> None:
     first, second = cluster.nodes
     correct_command = [*second.command]
     wrong = cluster.directory / "wrong"
@@ -71,7 +67,7 @@ def test_a_node_with_a_wrong_secret_is_not_healthy_until_it_has_the_right_one(
     ):
         until(lambda: status(second)["refused_because"], "the seed has responded")
         for subcommand in ("status", "check"):
-            code, text = run_command(capfd, subcommand, "--url", second.url)
+            code, text = run_command(subcommand, "--url", second.url)
             assert code == ExitCode.UNHEALTHY
             assert "the other nodes have a different secret; compare --secret-file" in text
             assert "nodes hold the same data" not in text
@@ -101,9 +97,7 @@ def test_a_node_with_a_wrong_secret_is_not_healthy_until_it_has_the_right_one(
         )
 
 
-def test_mismatched_secrets_are_reported_without_advising_forget(
-    cluster: LocalCluster, capfd: Captured
-) -> None:
+def test_mismatched_secrets_are_reported_without_advising_forget(cluster: LocalCluster) -> None:
     first, second = cluster.nodes
     start(first, second)
     until(lambda: status(second)["has_joined"], "they are one cluster")
@@ -115,24 +109,24 @@ def test_mismatched_secrets_are_reported_without_advising_forget(
     until(lambda: not status(second)["has_joined"], "its only seed refuses it")
     expected = "the other nodes have a different secret; compare --secret-file"
     for node in (first, second):
-        code, text = run_until_output(capfd, expected, "check", "--url", node.url)
+        code, text = run_until_output(expected, "check", "--url", node.url)
         assert code == ExitCode.UNHEALTHY
         assert "kvgossip forget" not in text
         assert not any(line.startswith("converged") for line in text.splitlines())
         for argv in (("backup",), ("export", "--to")):
-            code, text = run_command(capfd, *argv, str(cluster.directory / "saved"), "--url", node.url)
+            code, text = run_command(*argv, str(cluster.directory / "saved"), "--url", node.url)
             assert code == ExitCode.UNHEALTHY, "the others may hold what it lacks"
             assert "rejected by most members, which have a different secret" in text
-    assert run_command(capfd, "status", "--url", second.url)[0] == ExitCode.UNHEALTHY
+    assert run_command("status", "--url", second.url)[0] == ExitCode.UNHEALTHY
     assert metric(second, "joined") == 0
 
 
-def run_until_output(capfd: Captured, expected: str, *argv: str) -> tuple[int, str]:
+def run_until_output(expected: str, *argv: str) -> tuple[int, str]:
     """Repeat a command until its output contains ``expected``, and return that result."""
     responses: list[tuple[int, str]] = []
 
     def has_expected_output() -> bool:
-        responses.append(run_command(capfd, *argv))
+        responses.append(run_command(*argv))
         return expected in responses[-1][1]
 
     until(has_expected_output, f"{argv[0]} says: {expected}")
@@ -151,26 +145,26 @@ def test_cluster_name_mismatch_is_logged_by_both_nodes(cluster: LocalCluster) ->
         assert expected in event["reason"]
 
 
-def test_confusing_client_and_peer_ports_is_explained(cluster: LocalCluster, capfd: Captured) -> None:
+def test_confusing_client_and_peer_ports_is_explained(cluster: LocalCluster) -> None:
     first, second = cluster.nodes
     second.command[second.command.index("--seeds") + 1] = first.api
     second.command += ["--wait-for-seeds", "0"]
     start(first, second)
     for subcommand in (["get", "x"], ["status"], ["list"], ["events"], ["forget", "n9"]):
-        code, text = run_command(capfd, *subcommand, "--url", f"http://{first.peer}")
+        code, text = run_command(*subcommand, "--url", f"http://{first.peer}")
         assert (code, "this is the peer port" in text) == (ExitCode.USAGE, True), text
     until(lambda: "a node's client port" in str(status(second)["seeds"]), "the seed was tried")
-    code, text = run_command(capfd, "status", "--url", second.url)
+    code, text = run_command("status", "--url", second.url)
     assert code == ExitCode.UNHEALTHY
     assert "unreachable (that is a node's client port" in text
 
 
-def test_404_from_another_server_is_not_a_missing_key(capfd: Captured) -> None:
+def test_404_from_another_server_is_not_a_missing_key() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         thread = Thread(target=respond_404, args=(server,), daemon=True)
         thread.start()
         url = f"http://127.0.0.1:{server.getsockname()[1]}"
-        code, text = run_command(capfd, "get", "x", "--url", url)
+        code, text = run_command("get", "x", "--url", url)
         thread.join(DEADLINE_S)
     assert (code, text) == (
         ExitCode.USAGE,
@@ -202,11 +196,10 @@ def respond_404(server: socket.socket) -> None:
 )
 def test_startup_error_suggests_a_fix(flags: tuple[str, ...], expected: str, tmp_path: Path) -> None:
     (tmp_path / "file").write_text("x")
-    free = ("--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         formatted = [flag.format(taken=address, folder=tmp_path) for flag in flags]
-        with command("serve", *free, *formatted) as process:
+        with command("serve", *EPHEMERAL_PORTS, *formatted) as process:
             _, err = process.communicate(timeout=DEADLINE_S)
     assert process.returncode in (ExitCode.FAILURE, ExitCode.USAGE)
     last = err.splitlines()[-1]
@@ -215,11 +208,11 @@ def test_startup_error_suggests_a_fix(flags: tuple[str, ...], expected: str, tmp
     assert "Errno" not in last
 
 
-def test_missing_node_member_and_seeds_are_explained(cluster: LocalCluster, capfd: Captured) -> None:
+def test_missing_node_member_and_seeds_are_explained(cluster: LocalCluster) -> None:
     first, second = cluster.nodes
     start(first)
-    code, text = run_command(capfd, "status", "--url", second.url)
+    code, text = run_command("status", "--url", second.url)
     assert (code, "connection refused" in text, "Errno" in text) == (ExitCode.UNREACHABLE, True, False)
-    code, text = run_command(capfd, "forget", "n9", "--url", first.url)
+    code, text = run_command("forget", "n9", "--url", first.url)
     assert (code, "'n9'" in text, "kvgossip members" in text) == (ExitCode.NOT_FOUND, True, True)
-    assert "start it with --seeds" in run_command(capfd, "check", "--url", first.url)[1]
+    assert "start it with --seeds" in run_command("check", "--url", first.url)[1]

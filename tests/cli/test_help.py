@@ -2,13 +2,13 @@
 
 import re
 import shlex
-import sys
 
 import pytest
 
 from kvgossip.cli.flags.command_settings import commands_of
 from kvgossip.cli.main import GROUPS, build_parser, main
 from kvgossip.terminal.exit_code import ExitCode
+from tests.cli.commands import Captured, exit_code
 from tests.cli.processes import command
 from tests.suites import cases
 from tests.waiting import DEADLINE_S
@@ -38,17 +38,13 @@ def test_every_argument_says_what_it_is(path: str) -> None:
         assert action.help, f"{path}: {action.dest}"
 
 
-def help_text(capsys: pytest.CaptureFixture[str], *argv: str) -> str:
-    with pytest.raises(SystemExit) as exit_info:
-        sys.exit(main(argv))
-    assert exit_info.value.code == ExitCode.OK
+def help_text(capsys: Captured, *argv: str) -> str:
+    assert exit_code(*argv) == ExitCode.OK
     return capsys.readouterr().out
 
 
 @pytest.mark.parametrize("flag", ["--help", "-h"])
-def test_the_overview_fits_one_screen_and_points_to_the_full_list(
-    flag: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_the_overview_fits_one_screen_and_points_to_the_full_list(flag: str, capsys: Captured) -> None:
     text = help_text(capsys, flag)
     assert len(text.splitlines()) < 24, "the next prompt needs a line too"
     assert max(map(len, text.splitlines())) <= 80
@@ -59,9 +55,7 @@ def test_the_overview_fits_one_screen_and_points_to_the_full_list(
         PARSER.parse_args(words)
 
 
-def test_help_lists_every_command_in_its_group(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_help_lists_every_command_in_its_group(monkeypatch: pytest.MonkeyPatch, capsys: Captured) -> None:
     monkeypatch.setenv("COLUMNS", "80")
     text = help_text(capsys, "help")
     assert max(map(len, text.splitlines())) <= 80
@@ -75,7 +69,7 @@ def test_help_lists_every_command_in_its_group(
 
 @cases(("path", "flags"), [([], []), ([], ["--url", "http://a"]), (["account"], []), (["sim"], [])], quick=1)
 def test_a_missing_command_prints_the_commands_and_is_a_usage_error(
-    path: list[str], flags: list[str], capsys: pytest.CaptureFixture[str]
+    path: list[str], flags: list[str], capsys: Captured
 ) -> None:
     expected = help_text(capsys, *path, "--help")
     with pytest.raises(SystemExit) as exit_info:
@@ -97,6 +91,6 @@ def test_a_terminal_that_is_not_utf_8_gets_escapes() -> None:
     assert '"key": \\u2026' in out
 
 
-def test_the_footer_lists_every_exit_code(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_footer_lists_every_exit_code(capsys: Captured) -> None:
     _, _, footer = help_text(capsys, "help").partition("Exit codes:")
     assert {int(code) for code in re.findall(r"\d+", footer)} == set(ExitCode)

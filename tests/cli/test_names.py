@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving, url_of
 from tests.cli.processes import ROOT
 from tests.cli.terminal import on_terminal
 from tests.suites import cases
@@ -19,7 +19,7 @@ NAMES = ["-dash", " space ", "a\\b", "a\nb", "a\\nb", "tab\t", "ü", "\x1b[2J"]
 @pytest.fixture
 def populated_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
     with serving(memory_node(tag=("city=Zürich",))) as server:
-        monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
+        monkeypatch.setenv("KVGOSSIP_URL", url_of(server))
         for name in NAMES:
             server.put("/v1/kv/" + "".join(f"%{byte:02x}" for byte in name.encode()), name.encode())
         yield server

@@ -10,7 +10,8 @@ from kvgossip.cli.main import main
 from kvgossip.formats.text import pluralize
 from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.terminal.output import escape, print_rows, write_value
-from tests.api.server import RunningServer
+from tests.api.server import RunningServer, url_of
+from tests.cli.commands import exit_code
 
 Captured = pytest.CaptureFixture[bytes]
 OutputOf = Callable[..., str]
@@ -20,7 +21,7 @@ OutputOf = Callable[..., str]
 def expected(server: RunningServer, capfdbinary: Captured) -> OutputOf:
     def run(*argv: str) -> str:
         capfdbinary.readouterr()
-        main([*argv, "--url", f"http://127.0.0.1:{server.port}"])
+        main([*argv, "--url", url_of(server)])
         return capfdbinary.readouterr().out.decode()
 
     return run
@@ -92,9 +93,7 @@ def test_unprintable_characters_are_escaped(text: str, expected: str) -> None:
 
 
 def test_an_unknown_output_is_a_usage_error() -> None:
-    with pytest.raises(SystemExit) as exit_info:
-        main(["members", "-o", "xml"])
-    assert exit_info.value.code == ExitCode.USAGE
+    assert exit_code("members", "-o", "xml") == ExitCode.USAGE
 
 
 def test_pluralize_matches_the_count() -> None:

@@ -16,9 +16,7 @@ from kvgossip.tools.remote.client import Client
 from kvgossip.tools.remote.nodes import SINGLE_NODE_COMMANDS, Nodes
 from tests.api.server import RunningServer, url_of
 from tests.api.stub_server import UNREACHABLE_URL, hang_up, problem, respond_with, stub_server
-
-Captured = pytest.CaptureFixture[str]
-
+from tests.cli.commands import Captured, exit_code
 
 READS = (("get", "several"), ("list",), ("members",), ("check",))
 
@@ -89,7 +87,7 @@ def test_write_that_may_have_been_stored_is_not_resent(server: RunningServer) ->
 
 
 def test_errors_mention_unknown_outcomes_and_untried_urls(
-    capfd: pytest.CaptureFixture[str],
+    capfd: Captured,
 ) -> None:
     with stub_server(hang_up) as node:
         assert main(["set", "a", "1", "--url", node.url]) == ExitCode.UNREACHABLE
@@ -263,9 +261,7 @@ def test_connect_timeout_is_shorter_if_another_node_is_available(
 
 @pytest.mark.parametrize("text", ["0", "0ms", "-1", "soon", "2d", "nan", "1e999"])
 def test_invalid_timeout_is_rejected(text: str) -> None:
-    with pytest.raises(SystemExit) as exit_info:
-        main(["get", "x", f"--timeout={text}"])
-    assert exit_info.value.code == ExitCode.USAGE
+    assert exit_code("get", "x", f"--timeout={text}") == ExitCode.USAGE
 
 
 def test_str_and_repr_of_nodes_redact_passwords() -> None:

@@ -1,38 +1,23 @@
 """A command whose output is lost prints one line and exits with 1, however stdout is buffered."""
 
 import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from kvgossip.cli.main import main
-from tests.api.server import RunningServer
-from tests.waiting import DEADLINE_S
+from tests.api.server import RunningServer, url_of
+from tests.cli.shell import shell
 
 DISK_FULL = (1, "kvgossip: stdout: No space left on device\n")
 
 
 @pytest.fixture(scope="module")
 def url(server: RunningServer) -> str:
-    url = f"http://127.0.0.1:{server.port}"
+    url = url_of(server)
     for key, value in (("small", "1"), ("dir/key", "1"), ("large", "x" * 200_000)):
         assert main(["set", key, value, "--url", url]) == 0
     return url
-
-
-def shell(line: str, url: str, *, unbuffered: str = "", stdout: int | None = None) -> tuple[int, str]:
-    result = subprocess.run(
-        ["sh", "-c", f'kvgossip() {{ exec "$0" -m kvgossip "$@"; }}; {line}', sys.executable],
-        input='{"op": "put", "key": "new", "value": "1"}\n',
-        stdout=stdout,
-        stderr=subprocess.PIPE,
-        text=True,
-        env={**os.environ, "PYTHONUNBUFFERED": unbuffered, "KVGOSSIP_URL": url},
-        timeout=DEADLINE_S,
-    )
-    return result.returncode, result.stderr
 
 
 @pytest.mark.linux

@@ -17,14 +17,14 @@ from kvgossip.client.http.pool import ConnectionPool
 from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.terminal.streams import STDIN_IS_CLOSED
 from kvgossip.tools.remote.client import Client
-from tests.api.server import RunningServer
+from tests.api.server import RunningServer, url_of
 from tests.cli.in_process import run_in_process
-from tests.cli.test_stdout import shell
+from tests.cli.shell import shell
 
 
 @pytest.fixture
 def url(server: RunningServer) -> str:
-    return f"http://127.0.0.1:{server.port}"
+    return url_of(server)
 
 
 @pytest.fixture

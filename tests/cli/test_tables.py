@@ -10,7 +10,8 @@ from termios import TIOCSWINSZ
 import pytest
 
 from kvgossip.terminal.output import print_rows, table_lines
-from tests.api.server import RunningServer
+from tests.api.server import RunningServer, url_of
+from tests.cli.commands import Captured
 from tests.cli.processes import ROOT
 from tests.suites import cases
 from tests.waiting import DEADLINE_S
@@ -82,7 +83,7 @@ def test_default_tables_fit_an_80_column_terminal(server: RunningServer, argv: t
     controller, terminal = os.openpty()
     ioctl(terminal, TIOCSWINSZ, struct.pack("HHHH", 24, 80, 0, 0))
     environment = {name: value for name, value in os.environ.items() if name not in ("COLUMNS", "LINES")}
-    url = f"http://127.0.0.1:{server.port}"
+    url = url_of(server)
     command = [sys.executable, "-m", "kvgossip", *argv, "--url", url]
     result = subprocess.run(command, stdout=terminal, env=environment, cwd=ROOT, timeout=DEADLINE_S)
     lines = os.read(controller, 65_536).decode().splitlines()
@@ -94,9 +95,7 @@ def test_default_tables_fit_an_80_column_terminal(server: RunningServer, argv: t
     assert "…" not in "".join(lines)
 
 
-def test_plain_lines_do_not_depend_on_the_terminal(
-    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_plain_lines_do_not_depend_on_the_terminal(monkeypatch: pytest.MonkeyPatch, capfd: Captured) -> None:
     monkeypatch.setenv("COLUMNS", "10")
     print_rows("plain", HEADER, ROWS)
     assert capfd.readouterr().out == "".join("\t".join(row) + "\n" for row in ROWS)

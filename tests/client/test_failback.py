@@ -51,7 +51,7 @@ from tests.client.test_unhealthy_nodes import (  # noqa: F401
     run,
 )
 from tests.middleboxes import Tap, running
-from tests.tools.mirror.test_acceptance import Mirror
+from tests.tools.mirror.sites import Mirror
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.usefixtures("findings")

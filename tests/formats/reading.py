@@ -29,3 +29,29 @@ def assert_values(file: FileKeys, expected: dict[str, object]) -> None:
     """Compare as JSON, in which 1, 1.0 and true differ."""
     values = {name_of(key).decode(): decode(value.body, value.content_type) for key, (value,), _ in file.keys}
     assert json.dumps(values, sort_keys=True) == json.dumps(expected, sort_keys=True)
+
+
+TYPED = {"name": "café", "db/port": 5432, "db/tls": True, "db/zones": ["a", 0.5], "db/motd": "a\nb\n"}
+SAMPLES = {
+    "a.yml": (
+        "---\nname: café\ndb:\n  port: 5432\n  tls: true\n  zones: [a, 0.5]\n  motd: |\n    a\n    b\n",
+        TYPED,
+    ),
+    "a.json": (
+        '{"name": "café",\n"db": {"port": 5432, "tls": true, "zones": ["a", 0.5], "motd": "a\\nb\\n"}}\n',
+        TYPED,
+    ),
+    "a.toml": (
+        'name = "caf\\u00e9"\n[db]\nport = 5_432\ntls = true\n'
+        'zones = [\n"a", # ]\n0.5]\nmotd = """\na\nb\n"""\n',
+        TYPED,
+    ),
+    "a.ini": (
+        "; all\nName = café\n[primary]\nhost = db1\nskip-dns\n[replica] ; b\nhost: 50%\n  more\n",
+        {"Name": "café", "primary/host": "db1", "primary/skip-dns": "", "replica/host": "50%\nmore"},
+    ),
+    "a.properties": (
+        "! all\ndb.url=https\\://a\nname caf\\u00e9\nchannel=alerts #ops\nlist.a=a,\\\n  b\nport=80\n",
+        {"db.url": "https://a", "name": "café", "channel": "alerts #ops", "list.a": "a,b", "port": "80"},
+    ),
+}

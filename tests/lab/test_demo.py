@@ -24,29 +24,13 @@ from kvgossip.lab.demo.client import DemoClient, DemoError
 from kvgossip.lab.demo.verification import ExpectedState, VerificationResult, compare_all, find_corpus
 from kvgossip.lab.demo.view import DemoView, LiveView, StatusRow
 from kvgossip.lab.local_cluster import ClusterError, LocalCluster
-from tests.api.server import RunningServer
+from tests.api.server import RunningServer, url_of
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.docs.markdown import read, scripts
+from tests.lab.leftovers import check_nothing_is_left, nodes_in
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.slow
-
-
-def nodes_in(directory: Path) -> list[int]:
-    """Processes whose command line names ``directory``."""
-    found = []
-    for path in Path("/proc").glob("[0-9]*/cmdline"):
-        try:
-            if os.fsencode(directory) in path.read_bytes() and b"serve" in path.read_bytes():
-                found.append(int(path.parent.name))
-        except OSError:
-            continue
-    return found
-
-
-def check_nothing_is_left(directory: Path) -> None:
-    assert list(directory.iterdir()) == []
-    assert nodes_in(directory) == []
 
 
 def test_demo_verifies_all_keys_and_cleans_up(tmp_path: Path) -> None:
@@ -296,7 +280,7 @@ def test_every_kind_of_mismatch_is_reported(server: RunningServer, tmp_path: Pat
     state.record("gone", "n1", write_response(1, "01"), None)
 
     async def compare() -> VerificationResult:
-        node = SimpleNamespace(name="n1", url=f"http://127.0.0.1:{server.port}")
+        node = SimpleNamespace(name="n1", url=url_of(server))
         with closing(DemoClient(node)) as client:  # type: ignore[arg-type]
             return await compare_all([client], state)
 

@@ -12,8 +12,8 @@ from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, memory_node, serving
-from tests.cli.cluster.test_cluster_warnings import reactions
-from tests.cli.cluster.test_fault_rules import TUNING, members, output
+from tests.cli.cluster.status import TUNING, members, reactions
+from tests.cli.commands import output
 from tests.waiting import until
 
 

@@ -14,7 +14,8 @@ from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.remote.seed_warning import unreached_seeds_warning
 from kvgossip.wire.messages import MemberRecord
 from tests.api.server import RunningServer, memory_node, serving
-from tests.cli.cluster.test_fault_rules import output
+from tests.cli.cluster.status import reactions
+from tests.cli.commands import output
 from tests.runtime.nodes import FAST_TUNING
 from tests.suites import cases
 from tests.waiting import until
@@ -33,10 +34,6 @@ def add_absent(server: RunningServer, name: str, *, is_stopped: bool = True) -> 
     claim = alive.departed(will_return=True) if is_stopped else alive.with_state(MemberState.DOWN)
     server.loop.call_soon_threadsafe(table.merge_record, MemberRecord(member, claim), 0)
     until(lambda: table.peers)
-
-
-def reactions(server: RunningServer) -> dict[str, list[str]]:
-    return {each["problem"]: each["reactions"] for each in server.get("/v1/status").json()["health"]}
 
 
 def test_a_lost_majority_warns_after_startup_until_the_member_is_forgotten(

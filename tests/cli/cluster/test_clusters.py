@@ -7,7 +7,7 @@ import signal
 from contextlib import ExitStack
 from pathlib import Path
 from subprocess import Popen
-from urllib.request import Request, urlopen
+from urllib.request import urlopen
 
 import pytest
 
@@ -15,21 +15,21 @@ from kvgossip.cli.main import main
 from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.store.directory.files import LOST_LOG
 from kvgossip.terminal.exit_code import ExitCode
-from tests.cli.processes import command, read_until, signal_and_wait
+from tests.cli.cluster.status import members
+from tests.cli.commands import Captured, exit_code
+from tests.cli.node_processes import ANY, EPHEMERAL_PORTS, get_json, keys, put, ready_url
+from tests.cli.processes import command, signal_and_wait
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.slow
 
-ANY = "127.0.0.1:0"
 QUICK_RETRIES = {"KVGOSSIP_TUNING_SEED_INTERVAL_MS": "300"}
 
 
-def test_data_directory_of_another_cluster_is_rejected_until_renamed(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str]
-) -> None:
-    arguments = ("serve", "--listen", ANY, "--peer-listen", ANY, "--data-dir", tmp_path / "data")
+def test_data_directory_of_another_cluster_is_rejected_until_renamed(tmp_path: Path, capfd: Captured) -> None:
+    arguments = ("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path / "data")
     with command(*arguments, "--cluster", "staging") as process:
-        url = url_of(process)
+        url = ready_url(process)
         assert main(["put", "k", "--value", "kept", "--url", url]) == ExitCode.OK
         assert signal_and_wait(process, signal.SIGTERM) == 0
     with command(*arguments, "--cluster", "prod") as process:
@@ -41,17 +41,17 @@ def test_data_directory_of_another_cluster_is_rejected_until_renamed(
         assert "kvgossip rename prod" in line
     assert main(["rename", "prod", "--data-dir", str(tmp_path / "data")]) == ExitCode.OK
     with command(*arguments, "--cluster", "prod") as process:
-        url = url_of(process)
+        url = ready_url(process)
         capfd.readouterr()
         assert main(["get", "k", "--url", url]) == ExitCode.OK
         assert capfd.readouterr().out == "kept"
 
 
 def test_a_node_takes_the_name_of_its_cluster_from_its_directory(tmp_path: Path) -> None:
-    arguments = ("serve", "--listen", ANY, "--peer-listen", ANY, "--data-dir", tmp_path / "data")
+    arguments = ("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path / "data")
     for flags in (("--cluster", "staging"), ()):
         with command(*arguments, *flags) as process:
-            assert get_json(url_of(process), "/v1/status")["cluster"] == "staging"
+            assert get_json(ready_url(process), "/v1/status")["cluster"] == "staging"
             process.send_signal(signal.SIGTERM)
             _, err = process.communicate(timeout=DEADLINE_S)
         lines = [json.loads(line) for line in err.splitlines()]
@@ -60,16 +60,14 @@ def test_a_node_takes_the_name_of_its_cluster_from_its_directory(tmp_path: Path)
 
 def test_there_is_nothing_to_rename_without_a_data_directory(tmp_path: Path) -> None:
     assert main(["rename", "prod", "--data-dir", str(tmp_path)]) == ExitCode.FAILURE
-    with pytest.raises(SystemExit) as refusal:
-        main(["rename", "", "--data-dir", str(tmp_path)])
-    assert refusal.value.code == ExitCode.USAGE
+    assert exit_code("rename", "", "--data-dir", str(tmp_path)) == ExitCode.USAGE
 
 
 def test_a_name_with_a_space_is_quoted_in_the_command_that_is_proposed(tmp_path: Path) -> None:
     data = tmp_path / "my data"
-    arguments = ("serve", "--listen", ANY, "--peer-listen", ANY, "--data-dir", data)
+    arguments = ("serve", *EPHEMERAL_PORTS, "--data-dir", data)
     with command(*arguments) as process:
-        url_of(process)
+        ready_url(process)
         assert signal_and_wait(process, signal.SIGTERM) == 0
     with command(*arguments, "--cluster", "my shop") as process:
         _, err = process.communicate(timeout=DEADLINE_S)
@@ -77,7 +75,7 @@ def test_a_name_with_a_space_is_quoted_in_the_command_that_is_proposed(tmp_path:
 
 
 def test_unreadable_data_directory_is_reported(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Captured
 ) -> None:
     real_stat = os.stat
 
@@ -95,8 +93,8 @@ def test_unreadable_data_directory_is_reported(
 def test_rename_preserves_the_data_loss_marker(tmp_path: Path) -> None:
     """After data loss, the node must use a new writer ID (``replica/writes/writer_id.py``)."""
     data = tmp_path / "data"
-    with command("serve", "--listen", ANY, "--peer-listen", ANY, "--data-dir", data) as process:
-        url_of(process)
+    with command("serve", *EPHEMERAL_PORTS, "--data-dir", data) as process:
+        ready_url(process)
         assert signal_and_wait(process, signal.SIGTERM) == 0
     (data / LOST_LOG).write_text("a repair lost 1 rows")
     assert main(["rename", "prod", "--data-dir", str(data)]) == ExitCode.OK
@@ -108,9 +106,9 @@ def test_changing_the_secret_preserves_merkle_root_and_etags(tmp_path: Path) -> 
     for number in (1, 2):
         secret = tmp_path / f"secret {number}"
         secret.write_text(f"the secret number {number} of this test")
-        arguments = ("--listen", ANY, "--peer-listen", ANY, "--data-dir", tmp_path / "data")
+        arguments = (*EPHEMERAL_PORTS, "--data-dir", tmp_path / "data")
         with command("serve", *arguments, "--secret-file", secret) as process:
-            url = url_of(process)
+            url = ready_url(process)
             if number == 1:
                 put(url, "k")
             with urlopen(f"{url}/v1/kv/k", timeout=DEADLINE_S) as response:
@@ -121,8 +119,8 @@ def test_changing_the_secret_preserves_merkle_root_and_etags(tmp_path: Path) -> 
 
 def test_status_explains_a_failed_join() -> None:
     [unused_address] = free_addresses(1)
-    with command("serve", "--listen", ANY, "--peer-listen", ANY) as process:
-        url = url_of(process)
+    with command("serve", *EPHEMERAL_PORTS) as process:
+        url = ready_url(process)
         assert main(["join", unused_address, "--url", url]) == ExitCode.OK
 
         def seed() -> dict[str, str]:
@@ -145,7 +143,7 @@ def test_reused_address_does_not_merge_clusters_without_an_explicit_join() -> No
             if seeds:
                 arguments += ["--seeds", ",".join(seeds)]
             process = running.enter_context(command(*arguments, env=QUICK_RETRIES))
-            return process, url_of(process)
+            return process, ready_url(process)
 
         _, first_url = start("n1", addresses[0])
         _, second_url = start("n2", addresses[1], addresses[0])
@@ -181,34 +179,7 @@ def test_reused_address_does_not_merge_clusters_without_an_explicit_join() -> No
         )
 
 
-def url_of(process: Popen[str]) -> str:
-    return read_until(process, "is ready").partition("API ")[2].partition(",")[0]
-
-
-def get_json(url: str, path: str) -> dict[str, object]:
-    with urlopen(url + path, timeout=DEADLINE_S) as response:
-        found: dict[str, object] = json.load(response)
-        return found
-
-
-def members(url: str) -> list[object]:
-    found = get_json(url, "/v1/cluster/members")["members"]
-    assert isinstance(found, list)
-    return found
-
-
 def foreign_node_count(url: str) -> int:
     counters = get_json(url, "/v1/status")["counters"]
     assert isinstance(counters, dict)
     return int(counters.get("strangers_met", 0))
-
-
-def put(url: str, name: str) -> str:
-    urlopen(Request(f"{url}/v1/kv/{name}", b"x", method="PUT"), timeout=DEADLINE_S).close()
-    return name
-
-
-def keys(url: str) -> set[str]:
-    found = get_json(url, "/v1/kv?keys&limit=1000")["keys"]
-    assert isinstance(found, list)
-    return set(found)

@@ -7,9 +7,6 @@ import signal
 import stat
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
-from dataclasses import dataclass
 from io import BytesIO, TextIOWrapper
 from pathlib import Path
 
@@ -18,67 +15,18 @@ import pytest
 from kvgossip.cli.cluster.invite import _format_lifetime
 from kvgossip.cli.host.accept_invitation import _read_text, command_line_without_invitation
 from kvgossip.cli.main import main
-from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.runtime.invitations import client
 from kvgossip.runtime.invitations.store import InvitationStore
 from kvgossip.security.invitation import InvitationError
 from kvgossip.terminal.exit_code import ExitCode
-from tests.cli.in_process import run_in_process
+from tests.cli.commands import Captured
+from tests.cli.node_processes import NodeSpec, Start, stop
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.secret_rotation import rotation_files
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.slow
-
-
-@dataclass
-class NodeSpec:
-    """The name, addresses and data directory of a local node."""
-
-    name: str
-    api: str
-    peer: str
-    data_dir: Path
-
-    @property
-    def flags(self) -> tuple[object, ...]:
-        return (
-            *("serve", "--node", self.name, "--listen", self.api, "--peer-listen", self.peer),
-            *("--data-dir", self.data_dir),
-        )
-
-    def run(self, *argv: object, **env: str) -> subprocess.CompletedProcess[str]:
-        """Run a command against this node."""
-        return run_in_process(*argv, env={"KVGOSSIP_URL": f"http://{self.api}", **env})
-
-    def invite(self, *flags: object) -> str:
-        """The text of a new invitation."""
-        result = self.run("invite", *flags)
-        assert result.returncode == 0, result.stderr
-        return result.stdout.split()[-1]
-
-
-Start = Callable[..., subprocess.Popen[str]]
-
-
-@pytest.fixture
-def nodes(tmp_path: Path) -> list[NodeSpec]:
-    addresses = free_addresses(6)
-    return [NodeSpec(f"n{i + 1}", addresses[i], addresses[i + 3], tmp_path / f"n{i + 1}") for i in range(3)]
-
-
-@pytest.fixture
-def start() -> Iterator[Start]:
-    """Start a node, and wait until it is ready. It ends with the test."""
-    with ExitStack() as cleanup:
-
-        def start(node: NodeSpec, *flags: object) -> subprocess.Popen[str]:
-            process = cleanup.enter_context(command(*node.flags, *flags))
-            read_until(process, "is ready")
-            return process
-
-        yield start
 
 
 def rejected_start(node: NodeSpec, *flags: object, **env: str) -> str:
@@ -99,9 +47,9 @@ def write_secret(directory: Path, text: str = "a secret of the cluster") -> Path
 
 
 def test_first_invitation_creates_the_secret_and_admits_a_new_node(
-    nodes: list[NodeSpec], start: Start, tmp_path: Path
+    node_specs: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:
-    n1, n2, _ = nodes
+    n1, n2, _ = node_specs
     first = start(n1)
     assert n1.run("set", "greeting", "hello").returncode == 0
     result = n1.run("invite")
@@ -124,7 +72,7 @@ def test_first_invitation_creates_the_secret_and_admits_a_new_node(
         read_until(second, "is ready")
         wait_for_value(n2, "greeting", "hello")
         assert (n2.data_dir / "secret").read_bytes() == secret.read_bytes()
-        assert signal_and_wait(second, signal.SIGTERM) == 0
+        stop(second)
 
     start(n2)  # the seeds come only from the data directory
     assert n1.run("set", "greeting", "again").returncode == 0
@@ -134,9 +82,9 @@ def test_first_invitation_creates_the_secret_and_admits_a_new_node(
 
 
 def test_the_printed_command_starts_the_node_in_the_given_zone(
-    nodes: list[NodeSpec], start: Start, tmp_path: Path
+    node_specs: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:
-    n1, n2, _ = nodes
+    n1, n2, _ = node_specs
     start(n1, "--secret-file", write_secret(tmp_path), "--zone", "berlin")
     assert "--zone" not in n1.run("invite").stdout
     zone = "-São Paulo's $HOME"
@@ -146,18 +94,18 @@ def test_the_printed_command_starts_the_node_in_the_given_zone(
         process = start(n2, *flags)
         members = json.loads(n2.run("members", "-o", "json").stdout)["members"]
         assert [member["zone"] for member in members if member["is_self"]] == [zone]
-        assert signal_and_wait(process, signal.SIGTERM) == 0
+        stop(process)
     assert " --zone paris --invitation " in n1.run("invite", "--zone", "paris").stdout
 
 
 def test_invitation_works_across_a_step_in_the_rotation_of_a_wrapped_secret(
-    nodes: list[NodeSpec], start: Start, tmp_path: Path
+    node_specs: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:
-    n1, n2, _ = nodes
+    n1, n2, _ = node_specs
     secret = write_secret(tmp_path, "a secret of the cluster,\nwrapped\n")
     first = start(n1, "--secret-file", secret)
     invitation = n1.invite()
-    assert signal_and_wait(first, signal.SIGTERM) == 0
+    stop(first)
     secret.write_bytes(rotation_files(tmp_path, secret.read_bytes(), b"the next secret,\nwrapped\n")[0])
     start(n1, "--secret-file", secret)
     start(n2, "--invitation", invitation)
@@ -166,9 +114,9 @@ def test_invitation_works_across_a_step_in_the_rotation_of_a_wrapped_secret(
 
 
 def test_revoked_expired_and_used_invitations_are_listed_and_rejected(
-    nodes: list[NodeSpec], start: Start, tmp_path: Path
+    node_specs: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:
-    n1, n2, n3 = nodes
+    n1, n2, n3 = node_specs
     start(n1, "--secret-file", write_secret(tmp_path))
     revoked, expired, used = n1.invite("--ttl", "2d"), n1.invite("--ttl", "0.001s"), n1.invite()
     assert n1.run("invite", "--revoke", revoked[:8]).stdout == f"revoked {revoked[:8]}\n"
@@ -198,19 +146,19 @@ def test_revoked_expired_and_used_invitations_are_listed_and_rejected(
 
 
 def test_invitation_is_ignored_by_a_member_or_a_node_with_a_secret(
-    nodes: list[NodeSpec], start: Start, tmp_path: Path
+    node_specs: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:
     """A systemd unit or a container passes the same invitation on every start."""
-    n1, n2, n3 = nodes
+    n1, n2, n3 = node_specs
     start(n1, "--secret-file", write_secret(tmp_path))
     text = n1.invite()
     file = tmp_path / "line"
     file.write_text(f"kvgossip serve --data-dir data --invitation {text}\n")
-    assert signal_and_wait(start(n2, "--invitation-file", file), signal.SIGTERM) == 0
+    stop(start(n2, "--invitation-file", file))
     for env in ({"KVGOSSIP_INVITATION": text}, {"KVGOSSIP_INVITATION_FILE": "/nowhere"}):
         with command(*n2.flags, env=env) as again:
             read_until(again, "is ready")
-            assert signal_and_wait(again, signal.SIGTERM) == 0
+            stop(again)
             assert again.stderr is not None
             assert (
                 f"ignoring the invitation, because the node in {n2.data_dir} is already a member"
@@ -218,17 +166,13 @@ def test_invitation_is_ignored_by_a_member_or_a_node_with_a_secret(
             )
     with command(*n3.flags, "--secret-file", tmp_path / "secret-file", "--invitation", text) as process:
         read_until(process, "is ready")
-        assert signal_and_wait(process, signal.SIGTERM) == 0
+        stop(process)
         assert process.stderr is not None
         assert "this node already has a secret" in process.stderr.read()
 
     assert n2.run("rename", "staging", "--data-dir", n2.data_dir).returncode == 0
     start(n2)
     assert json.loads(n2.run("status", "-o", "json").stdout)["cluster"] == "staging"
-
-
-def stop(process: subprocess.Popen[str]) -> None:
-    assert signal_and_wait(process, signal.SIGTERM) == 0
 
 
 def as_of_last_release(invitation: str) -> str:
@@ -238,9 +182,9 @@ def as_of_last_release(invitation: str) -> str:
 
 @pytest.mark.parametrize("is_recorded", [True, False], ids=["recorded", "joined-under-0.17.0"])
 def test_a_member_refuses_only_an_invitation_that_is_known_to_be_for_another_cluster(
-    nodes: list[NodeSpec], start: Start, tmp_path: Path, is_recorded: bool
+    node_specs: list[NodeSpec], start: Start, tmp_path: Path, is_recorded: bool
 ) -> None:
-    n1, n2, n3 = nodes
+    n1, n2, n3 = node_specs
     secret = write_secret(tmp_path)
     first = start(n1, "--secret-file", secret)
     assert n1.run("set", "a", "b").returncode == 0
@@ -265,9 +209,9 @@ def test_a_member_refuses_only_an_invitation_that_is_known_to_be_for_another_clu
 
 
 def test_an_invitation_stays_a_nodes_own_when_the_cluster_id_changes(
-    nodes: list[NodeSpec], start: Start, tmp_path: Path
+    node_specs: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:
-    n1, secret = nodes[0], write_secret(tmp_path)
+    n1, secret = node_specs[0], write_secret(tmp_path)
     first = start(n1, "--secret-file", secret)
     assert n1.run("set", "a", "b").returncode == 0
     earlier = n1.invite()
@@ -277,8 +221,8 @@ def test_an_invitation_stays_a_nodes_own_when_the_cluster_id_changes(
     assert n1.invite().rpartition(",")[2] != earlier.rpartition(",")[2]
 
 
-def test_the_founder_ignores_its_own_invitation(nodes: list[NodeSpec], start: Start) -> None:
-    n1 = nodes[0]
+def test_the_founder_ignores_its_own_invitation(node_specs: list[NodeSpec], start: Start) -> None:
+    n1 = node_specs[0]
     assert n1.run("init", "--data-dir", n1.data_dir).returncode == 0
     first = start(n1)
     invitation = n1.invite("--data-dir", n1.data_dir)
@@ -287,10 +231,10 @@ def test_the_founder_ignores_its_own_invitation(nodes: list[NodeSpec], start: St
 
 
 def test_restored_node_joins_after_the_secret_is_copied(
-    nodes: list[NodeSpec], start: Start, tmp_path: Path
+    node_specs: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:
     """Backups omit the secret, and a cluster built by invitations has no --secret-file."""
-    n1, n2, _ = nodes
+    n1, n2, _ = node_specs
     n1.data_dir.mkdir()
     shutil.copy(write_secret(tmp_path), n1.data_dir / "secret")
     start(n1)
@@ -305,9 +249,9 @@ def test_restored_node_joins_after_the_secret_is_copied(
 
 
 def test_restore_as_new_cluster_discards_the_invited_cluster_name(
-    nodes: list[NodeSpec], start: Start, tmp_path: Path
+    node_specs: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:
-    n1, n2, _ = nodes
+    n1, n2, _ = node_specs
     start(n1)
     assert n1.run("backup", tmp_path / "saved").returncode == 0
     n2.data_dir.mkdir()
@@ -319,18 +263,18 @@ def test_restore_as_new_cluster_discards_the_invited_cluster_name(
 
 
 def test_node_with_data_or_another_cluster_name_cannot_redeem_an_invitation(
-    nodes: list[NodeSpec], start: Start, tmp_path: Path
+    node_specs: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:
-    n1, n2, n3 = nodes
+    n1, n2, n3 = node_specs
     start(n1, "--secret-file", write_secret(tmp_path))
     text = n1.invite()
     second = start(n2)
     assert n2.run("set", "mine", "kept").returncode == 0
-    assert signal_and_wait(second, signal.SIGTERM) == 0
+    stop(second)
     assert "holds data or members of another cluster: use an empty --data-dir" in rejected_start(
         n2, "--invitation", text
     )
-    assert signal_and_wait(start(n3, "--cluster", "other"), signal.SIGTERM) == 0
+    stop(start(n3, "--cluster", "other"))
     assert "this node belongs to other: use an empty --data-dir" in rejected_start(n3, "--invitation", text)
     n4 = NodeSpec("n4", n3.api, n3.peer, tmp_path / "n4")
     message = rejected_start(n4, "--cluster", "third", "--invitation", text)
@@ -347,36 +291,38 @@ def test_node_with_data_or_another_cluster_name_cannot_redeem_an_invitation(
     ],
 )
 def test_invalid_invitation_gives_a_one_line_error(
-    nodes: list[NodeSpec], flags: tuple[object, ...], message: str
+    node_specs: list[NodeSpec], flags: tuple[object, ...], message: str
 ) -> None:
-    result = nodes[0].run(*nodes[0].flags, *flags)
+    result = node_specs[0].run(*node_specs[0].flags, *flags)
     assert result.returncode in (ExitCode.USAGE, ExitCode.FAILURE)
     assert message in result.stderr
     assert len(result.stderr.splitlines()) == 1
 
 
-def test_an_invitation_needs_a_directory_and_a_node_that_is_up(nodes: list[NodeSpec], tmp_path: Path) -> None:
-    text = f"cf3841cc{'00' * 16}@{nodes[1].peer}"
-    result = nodes[0].run("serve", "--in-memory", "--invitation", text)
+def test_an_invitation_needs_a_directory_and_a_node_that_is_up(
+    node_specs: list[NodeSpec], tmp_path: Path
+) -> None:
+    text = f"cf3841cc{'00' * 16}@{node_specs[1].peer}"
+    result = node_specs[0].run("serve", "--in-memory", "--invitation", text)
     assert result.returncode == ExitCode.USAGE
     assert "an invitation needs a directory" in result.stderr
-    result = nodes[0].run(*nodes[0].flags, "--invitation", text)
+    result = node_specs[0].run(*node_specs[0].flags, "--invitation", text)
     assert result.returncode == ExitCode.UNREACHABLE
     assert "connection refused" in result.stderr
     assert "0000" not in result.stderr
 
 
-def test_invitation_key_is_redacted_in_all_output(nodes: list[NodeSpec]) -> None:
+def test_invitation_key_is_redacted_in_all_output(node_specs: list[NodeSpec]) -> None:
     key = "5e" * 16
     for argv in (("--print-config",), ("--print-config", "--wrong"), ("--wrong",)):
-        result = nodes[0].run("serve", "--invitation", f"cf3841cc{key}@n1:7701", *argv)
+        result = node_specs[0].run("serve", "--invitation", f"cf3841cc{key}@n1:7701", *argv)
         assert "cf3841cc***@n1:7701" in result.stdout + result.stderr or "--wrong" in result.stderr
         assert key not in result.stdout + result.stderr
-    result = nodes[0].run("serve", f"--invitaton=cf3841cc{key}@n1:7701")
+    result = node_specs[0].run("serve", f"--invitaton=cf3841cc{key}@n1:7701")
     assert key not in result.stderr
 
 
-def test_invite_and_join_work_with_environment_variables_only(nodes: list[NodeSpec]) -> None:
+def test_invite_and_join_work_with_environment_variables_only(node_specs: list[NodeSpec]) -> None:
     """As in a container, there are no flags. The peer port is on all interfaces, which needs the opt-out."""
 
     def environment(node: NodeSpec) -> dict[str, str]:
@@ -389,7 +335,7 @@ def test_invite_and_join_work_with_environment_variables_only(nodes: list[NodeSp
             "KVGOSSIP_DATA_DIR": str(node.data_dir),
         }
 
-    n1, n2, _ = nodes
+    n1, n2, _ = node_specs
     with command("serve", env={**environment(n1), "KVGOSSIP_OPEN_PEERS": "true"}) as first:
         read_until(first, "is ready")
         created = n1.run("invite", "--at", n1.peer, KVGOSSIP_URL="", **environment(n1))
@@ -407,14 +353,14 @@ def test_an_invitation_can_come_from_stdin(monkeypatch: pytest.MonkeyPatch) -> N
     assert _read_text(Path("-")) == "kvgossip serve --invitation X\n"
 
 
-def test_interrupted_join_does_not_start_a_separate_cluster(nodes: list[NodeSpec]) -> None:
-    nodes[0].data_dir.mkdir()
-    (nodes[0].data_dir / "applicant").write_text("a" * 32)
-    assert "start it with the same --invitation again, or delete" in rejected_start(nodes[0])
+def test_interrupted_join_does_not_start_a_separate_cluster(node_specs: list[NodeSpec]) -> None:
+    node_specs[0].data_dir.mkdir()
+    (node_specs[0].data_dir / "applicant").write_text("a" * 32)
+    assert "start it with the same --invitation again, or delete" in rejected_start(node_specs[0])
 
 
-def test_print_config_shows_settings_from_the_data_directory(nodes: list[NodeSpec]) -> None:
-    node = nodes[0]
+def test_print_config_shows_settings_from_the_data_directory(node_specs: list[NodeSpec]) -> None:
+    node = node_specs[0]
     node.data_dir.mkdir()
     (node.data_dir / "secret").write_text("a secret of the cluster")
     (node.data_dir / "joined.toml").write_text('cluster = "kv"\nseeds = ["n1:7701"]\n')
@@ -433,9 +379,9 @@ def test_print_config_shows_settings_from_the_data_directory(nodes: list[NodeSpe
 
 
 def test_invite_fails_in_a_multi_node_cluster_without_a_secret(
-    nodes: list[NodeSpec], start: Start, monkeypatch: pytest.MonkeyPatch
+    node_specs: list[NodeSpec], start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    n1, n2, _ = nodes
+    n1, n2, _ = node_specs
     start(n1)
     second = start(n2, "--seeds", n1.peer)
     assert n2.run("set", "a", "b").returncode == 0
@@ -455,9 +401,9 @@ def test_invite_fails_in_a_multi_node_cluster_without_a_secret(
 
 
 def test_invite_requires_access_to_the_data_directory(
-    nodes: list[NodeSpec], start: Start, tmp_path: Path
+    node_specs: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:
-    n1, n2, _ = nodes
+    n1, n2, _ = node_specs
     with command("serve", "--in-memory", "--listen", n1.api, "--peer-listen", n1.peer) as in_memory:
         read_until(in_memory, "is ready")
         assert "has no data directory in which to store a secret" in n1.run("invite").stderr
@@ -470,13 +416,13 @@ def test_invite_requires_access_to_the_data_directory(
 
 
 def test_unverifiable_invitation_is_revoked_and_not_printed(
-    nodes: list[NodeSpec],
+    node_specs: list[NodeSpec],
     start: Start,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-    capfd: pytest.CaptureFixture[str],
+    capfd: Captured,
 ) -> None:
-    n1 = nodes[0]
+    n1 = node_specs[0]
     start(n1, "--secret-file", write_secret(tmp_path))
 
     def fail(*_: object, **kwargs: object) -> None:
@@ -492,9 +438,9 @@ def test_unverifiable_invitation_is_revoked_and_not_printed(
 
 
 def test_invite_mentions_required_tls_and_account_flags(
-    nodes: list[NodeSpec], start: Start, tmp_path: Path
+    node_specs: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:
-    n1, n2, _ = nodes
+    n1, n2, _ = node_specs
     certificate, ca = write_certificate(tmp_path / "n1.pem"), write_authority(tmp_path)
     accounts = tmp_path / "accounts"
     result = n1.run("account", "add", "ops", "--operate", "--token", "--accounts", accounts)
@@ -542,14 +488,14 @@ def test_suggested_restart_command_omits_the_invitation(argv: list[str]) -> None
 
 
 def test_an_invitation_that_cannot_be_printed_is_saved(
-    nodes: list[NodeSpec], start: Start, tmp_path: Path
+    node_specs: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:
-    start(nodes[0])
+    start(node_specs[0])
     script = 'TMPDIR="$1" "$0" -m kvgossip invite --url "$2" >/dev/full'
-    argv = ["sh", "-c", script, sys.executable, str(tmp_path), f"http://{nodes[0].api}"]
+    argv = ["sh", "-c", script, sys.executable, str(tmp_path), f"http://{node_specs[0].api}"]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert done.returncode == ExitCode.FAILURE, done.stderr
     (saved,) = tmp_path.glob("kvgossip-invitation-*")
     assert str(saved) in done.stderr
     assert stat.S_IMODE(saved.stat().st_mode) == 0o600
-    start(nodes[1], "--invitation", saved.read_text().split()[-1])
+    start(node_specs[1], "--invitation", saved.read_text().split()[-1])

@@ -7,8 +7,9 @@ from kvgossip.cli.main import main
 from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.tools.remote.seed_warning import explain_not_joined
 from tests.api.admin.second_node import QUICK
-from tests.api.server import memory_node, serving
-from tests.cli.cluster.test_check import HEALTHY
+from tests.api.server import memory_node, serving, url_of
+from tests.cli.cluster.status import HEALTHY
+from tests.cli.commands import Captured
 from tests.waiting import until
 
 
@@ -33,7 +34,7 @@ def test_check_names_the_links_that_a_silent_member_needs() -> None:
 
 
 @pytest.mark.slow
-def test_status_and_check_name_only_seeds_that_were_never_reached(capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_and_check_name_only_seeds_that_were_never_reached(capsys: Captured) -> None:
     [absent] = free_addresses(1)
     with (
         serving(memory_node("n1", tuning=QUICK)) as n1,
@@ -42,5 +43,5 @@ def test_status_and_check_name_only_seeds_that_were_never_reached(capsys: pytest
         until(lambda: n2.node.has_joined and n2.node.is_ready and n2.node.why_incomplete is None)
         for argv in (["status"], ["check", "--wait", "3m"]):
             for output in ("table", "plain", "json"):
-                assert main([*argv, "-o", output, "--url", f"http://127.0.0.1:{n2.port}"]) == 0
+                assert main([*argv, "-o", output, "--url", url_of(n2)]) == 0
                 assert f"never reached seed {absent} since" in capsys.readouterr().err

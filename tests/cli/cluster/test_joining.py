@@ -8,7 +8,7 @@ from threading import Thread
 import pytest
 
 from kvgossip.lab.local_cluster import LocalCluster
-from tests.cli.host.test_serve import EPHEMERAL_PORTS
+from tests.cli.node_processes import EPHEMERAL_PORTS
 from tests.cli.processes import command, read_until
 from tests.faults.calls import WriteLoad, check_writes_survive, converged, members
 from tests.waiting import DEADLINE_S, until

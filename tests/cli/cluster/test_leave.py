@@ -1,9 +1,7 @@
 """Real processes: SIGTERM is announced, SIGKILL is not, and a node that comes back is alive."""
 
-import json
 import os
 import signal
-from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -12,20 +10,10 @@ from kvgossip import Client
 from kvgossip.cli.main import main
 from kvgossip.lab.local_cluster import free_addresses
 from tests.api.server import memory_node, serving
+from tests.cli.commands import Captured
+from tests.cli.node_processes import EPHEMERAL_PORTS, ready_url, wait_for_state
 from tests.cli.processes import command, read_until, signal_and_wait
-from tests.waiting import DEADLINE_S, until
-
-
-def state_at(url: str, name: str) -> str | None:
-    connection = HTTPConnection(url.removeprefix("http://"), timeout=DEADLINE_S)
-    connection.request("GET", "/v1/cluster/members")
-    members = json.loads(connection.getresponse().read())["members"]
-    connection.close()
-    return next((str(member["state"]) for member in members if member["name"] == name), None)
-
-
-def wait_for(url: str, name: str, state: str) -> None:
-    until(lambda: state_at(url, name) == state, f"{name} is {state}")
+from tests.waiting import DEADLINE_S
 
 
 @pytest.mark.slow
@@ -36,29 +24,22 @@ def test_a_terminated_node_has_left_a_killed_one_is_down_and_both_come_back(tmp_
     restart_flags = ("--seeds", peer, "--data-dir", tmp_path / "data")
     quick_probes = {"KVGOSSIP_TUNING_PROBE_INTERVAL_MS": "200", "KVGOSSIP_TUNING_PROBE_TIMEOUT_MS": "80"}
     with command(*first_arguments, env=quick_probes) as first:
-        url = read_until(first, "is ready").split("API ")[1].split(",")[0]
+        url = ready_url(first)
         for number, state in ((signal.SIGTERM, "left"), (signal.SIGKILL, "down")):
             with command(*second_arguments, *restart_flags) as second:
                 read_until(second, "is ready")
-                wait_for(url, "n2", "alive")
+                wait_for_state(url, "n2", "alive")
                 assert signal_and_wait(second, number) == (0 if number is signal.SIGTERM else -number)
-            wait_for(url, "n2", state)
-
-
-ON_FREE_PORTS = ("serve", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0")
-
-
-def url_in(ready_line: str) -> str:
-    return ready_line.split("API ")[1].split(",")[0]
+            wait_for_state(url, "n2", state)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("flags", [(), ("--wait", "3m")])
 def test_a_single_node_leaves_after_a_failed_join(
-    flags: tuple[str, ...], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    flags: tuple[str, ...], tmp_path: Path, capsys: Captured
 ) -> None:
-    with command(*ON_FREE_PORTS, "--data-dir", tmp_path / "data") as node:
-        url = url_in(read_until(node, "is ready"))
+    with command("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path / "data") as node:
+        url = ready_url(node)
         assert main(["set", "a", "1", "--url", url]) == 0
         assert main(["join", *free_addresses(1), "--url", url]) == 0
         assert main(["leave", *flags, "--url", url]) == 0
@@ -67,7 +48,7 @@ def test_a_single_node_leaves_after_a_failed_join(
 
 @pytest.mark.slow
 def test_leave_wait_times_out_in_a_partition_and_then_drains_over_a_slow_link(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, capsys: Captured
 ) -> None:
     """The backlog takes eight seconds at the limit, which is more than a plain leave allows."""
     with serving(memory_node("hq", zone="hq", allow_faults=True)) as hq:
@@ -76,7 +57,7 @@ def test_leave_wait_times_out_in_a_partition_and_then_drains_over_a_slow_link(
         flags += ("--zone", "branch", "--repair-bandwidth", "400kbit", "--data-dir", tmp_path / "data")
         flags += ("--seeds", hq.node.peer_bound)
         with command(*flags) as branch:
-            url = url_in(read_until(branch, "is ready"))
+            url = ready_url(branch)
             assert main(["set", "first", "1", "--url", url]) == 0
             assert main(["check", "--members", "2", "--wait", "3m", "--url", url]) == 0
             hq.loop.call_soon_threadsafe(lambda: hq.node.faults.replace(to=[peer], from_=[peer]))
@@ -87,7 +68,7 @@ def test_leave_wait_times_out_in_a_partition_and_then_drains_over_a_slow_link(
             assert "branch keeps running" in capsys.readouterr().err
             assert main(["set", "last", "1", "--url", url]) == 0
         with command(*flags) as branch:  # after a crash, only anti-entropy can deliver the backlog
-            url = url_in(read_until(branch, "is ready"))
+            url = ready_url(branch)
             hq.loop.call_soon_threadsafe(lambda: hq.node.faults.replace(to=[], from_=[]))
             assert main(["leave", "--wait", "2m", "--url", url]) == 0
             assert branch.wait(DEADLINE_S) == 0

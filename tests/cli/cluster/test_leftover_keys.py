@@ -12,7 +12,7 @@ from kvgossip.replica.bootstrap import phase_waits
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.terminal.exit_code import ExitCode
-from tests.api.server import disk_node, memory_node, serving
+from tests.api.server import disk_node, memory_node, serving, url_of
 from tests.waiting import until
 
 
@@ -30,7 +30,7 @@ def test_a_node_stays_unready_and_names_both_remedies_until_a_join(production, t
     seed = str(production.node.peer_bound)
     settings = replace(disk_node(tmp_path).settings, seeds=(seed,))
     with serving(Node(settings, log=Log(node="n1", cluster="kvgossip", stream=StringIO()))) as trial:
-        url = ("--url", f"http://127.0.0.1:{trial.port}")
+        url = ("--url", url_of(trial))
         until(lambda: b"kvgossip join" in trial.get("/v1/kv/leftover").body)
         assert trial.get("/readyz").status == 503
         assert main(["status", *url]) == ExitCode.UNHEALTHY

@@ -8,7 +8,8 @@ import pytest
 from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import memory_node, serving
-from tests.cli.cluster.test_fault_rules import TUNING, members, output
+from tests.cli.cluster.status import TUNING, members
+from tests.cli.commands import output
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow

@@ -21,10 +21,10 @@ from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.wire.messages import MemberRecord
 from tests.api.admin.second_node import QUICK, joined, members_of
 from tests.api.server import RunningServer, memory_node, serving, url_of
+from tests.cli.commands import Captured
+from tests.cli.node_processes import ready_url
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S, until
-
-Captured = pytest.CaptureFixture[str]
 
 
 @pytest.fixture
@@ -165,7 +165,7 @@ def test_status_lists_down_members_and_forget_all_down_restores_the_majority(
 
 def test_forget_names_the_members_that_it_could_not_forget_yet(capfd: Captured) -> None:
     with serving(memory_node(tuning=Tuning(suspicion_mult=60))) as node:
-        url = f"http://127.0.0.1:{node.port}"
+        url = url_of(node)
         inject_members(node, ("alpha", MemberState.LEFT), ("alpha", MemberState.SUSPECT))
         assert main(["forget", "alpha", "--url", url]) == ExitCode.OK
         assert "another node named alpha is suspect and remains a member" in capfd.readouterr().err
@@ -243,7 +243,7 @@ def test_leave_makes_the_node_leave_and_exit(capfd: Captured) -> None:
         command(*arguments, "n1", "--peer-listen", peer, "--tag", "a=b", "--zone", "z") as first,
         command(*arguments, "n2", "--peer-listen", free_addresses(1)[0], "--seeds", peer) as second,
     ):
-        n1, n2 = (read_until(node, "is ready").split("API ")[1].split(",")[0] for node in (first, second))
+        n1, n2 = ready_url(first), ready_url(second)
         until(lambda: member_summary(n2, capfd, "n1") == ["alive", "z", {"a": "b"}])
         until(lambda: member_summary(n1, capfd, "n2") == ["alive", "", {}])
         assert main(["leave", "--url", n2]) == ExitCode.OK
@@ -266,7 +266,7 @@ def test_leave_prints_how_many_writes_a_paused_peer_has_not_confirmed_and_exits_
         command(*arguments, "n1", "--peer-listen", peer) as first,
         command(*arguments, "n2", "--peer-listen", free_addresses(1)[0], "--seeds", peer) as second,
     ):
-        _, n2 = (read_until(node, "is ready").split("API ")[1].split(",")[0] for node in (first, second))
+        _, n2 = ready_url(first), ready_url(second)
         until(lambda: member_summary(n2, capfd, "n1") == ["alive", "", {}])
         first.send_signal(signal.SIGSTOP)
         try:

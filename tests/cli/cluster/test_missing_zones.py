@@ -9,17 +9,11 @@ import pytest
 from kvgossip.model.ids import Address
 from kvgossip.runtime.transport.peer_state import LinkState
 from tests.api.admin.second_node import QUICK, joined, members_of
-from tests.api.server import RunningServer, memory_node, serving, url_of
-from tests.cli.in_process import run_in_process
+from tests.api.server import RunningServer, memory_node, serving
+from tests.cli.commands import successful_output
 from tests.waiting import until
 
 ADVICE = "start the nodes of each site with their own --zone"
-
-
-def output(server: RunningServer, *command: str) -> str:
-    done = run_in_process(*command, "--url", url_of(server))
-    assert done.returncode == 0, done
-    return " ".join(done.stdout.split())
 
 
 def emulate_distance(monkeypatch: pytest.MonkeyPatch, server: RunningServer, nearby: str) -> None:
@@ -39,19 +33,19 @@ def test_missing_zones_are_only_a_warning(monkeypatch: pytest.MonkeyPatch) -> No
     log = StringIO()
     with serving(memory_node(tuning=QUICK, log_to=log)) as first, joined(first) as second:
         emulate_distance(monkeypatch, first, "n2")
-        assert "zone" not in output(first, "status")
+        assert "zone" not in successful_output(first, "status")
         with joined(first, "n3"):
-            until(lambda: ADVICE in output(first, "status"))
-            assert ADVICE in output(first, "status", "--local")
-            assert ADVICE in output(second, "check", "--wait", "3m")
-            assert "zones-missing" in output(first, "members")
+            until(lambda: ADVICE in successful_output(first, "status"))
+            assert ADVICE in successful_output(first, "status", "--local")
+            assert ADVICE in successful_output(second, "check", "--wait", "3m")
+            assert "zones-missing" in successful_output(first, "members")
             assert b'kvgossip_trouble{kind="zones-missing"} 1.0' in first.get("/metrics").body
             health = first.get("/v1/status").json()["health"]
             assert isinstance(health, list)
             assert [each["reactions"] for each in health if each["problem"] == "zones-missing"] == [[]]
             assert first.get("/readyz").status == 200
             assert "zones-missing" not in str(members_of(second)["n1"]["troubles"])
-        until(lambda: "zone" not in output(first, "status"))
+        until(lambda: "zone" not in successful_output(first, "status"))
     events = [json.loads(line) for line in log.getvalue().splitlines()]
     logged = [(event["level"], event["member"]) for event in events if event["event"] == "zones-missing"]
     assert logged == [("warning", "n3")]
@@ -70,4 +64,4 @@ def test_a_node_with_a_zone_does_not_warn(monkeypatch: pytest.MonkeyPatch) -> No
 
             monkeypatch.setattr(meter, "read", count_reading)
             until(lambda: len(readings) > 3)  # the node looks for missing zones once per reading
-            assert ADVICE not in output(first, "status")
+            assert ADVICE not in successful_output(first, "status")

@@ -9,6 +9,8 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.security.tls import contexts
 from kvgossip.security.tls.certificate_authority import load_certificate
+from tests.api.server import url_of
+from tests.cli.commands import Captured
 from tests.resp.port import redis_port
 from tests.security.chains import Issued, save
 from tests.waiting import until
@@ -17,7 +19,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_expiring_ca_and_refused_file_are_reported_by_a_healthy_node(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, capfd: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(contexts, "POLL_INTERVAL_S", 0.01)
     root = Issued("Company", days=(-900, 2))
@@ -27,7 +29,7 @@ def test_expiring_ca_and_refused_file_are_reported_by_a_healthy_node(
         ports = port.node.reloadable_tls()
 
         def status(*flags: str) -> str:
-            assert main(["status", "--url", f"http://127.0.0.1:{port.http.port}", *flags]) == 0
+            assert main(["status", "--url", url_of(port.http), *flags]) == 0
             return capfd.readouterr().out
 
         def all_ports_serve(issued: Issued) -> bool:

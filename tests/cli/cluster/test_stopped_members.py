@@ -14,7 +14,8 @@ from kvgossip.cli.main import main
 from kvgossip.client.errors import TooFewReplicasError
 from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.terminal.exit_code import ExitCode
-from tests.cli.cluster.test_leave import ON_FREE_PORTS, url_in, wait_for
+from tests.cli.commands import Captured
+from tests.cli.node_processes import EPHEMERAL_PORTS, ready_url, wait_for_state
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S
 
@@ -38,21 +39,23 @@ def put(url: str, query: str) -> tuple[int, str, str]:
 
 
 def test_a_stopped_member_is_counted_and_named_until_it_is_forgotten(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, capsys: Captured
 ) -> None:
     (peer,) = free_addresses(1)
     with command("serve", "--listen", "127.0.0.1:0", "--peer-listen", peer, "--node", "n1") as first:
-        url = url_in(read_until(first, "is ready"))
+        url = ready_url(first)
 
         def run(*arguments: str, code: ExitCode = ExitCode.OK) -> str:
             assert main([*arguments, "--url", url]) == code
             return "".join(capsys.readouterr())
 
-        with command(*ON_FREE_PORTS, "--node", NAME, "--seeds", peer, "--data-dir", tmp_path) as second:
+        with command(
+            "serve", *EPHEMERAL_PORTS, "--node", NAME, "--seeds", peer, "--data-dir", tmp_path
+        ) as second:
             read_until(second, "is ready")
-            wait_for(url, NAME, "alive")
+            wait_for_state(url, NAME, "alive")
             assert signal_and_wait(second, signal.SIGTERM) == 0
-        wait_for(url, NAME, "left")
+        wait_for_state(url, NAME, "left")
 
         for query in ("copies=majority&max-wait=0.05", "copies=all&max-wait=0.05&ttl=60"):
             status, copies, missing = put(url, query)
@@ -85,15 +88,15 @@ def test_other_departures_are_not_counted(kind: str, tmp_path: Path) -> None:
     flags: list[str | Path] = [] if kind == "in-memory" else ["--data-dir", tmp_path]
     flags += ["--tag", "kvgossip.ephemeral=true"] if kind == "ephemeral" else []
     with command("serve", "--listen", "127.0.0.1:0", "--peer-listen", peer, "--node", "n1") as first:
-        url = url_in(read_until(first, "is ready"))
-        with command(*ON_FREE_PORTS, "--node", "n2", "--seeds", peer, *flags) as second:
-            second_url = url_in(read_until(second, "is ready"))
-            wait_for(url, "n2", "alive")
+        url = ready_url(first)
+        with command("serve", *EPHEMERAL_PORTS, "--node", "n2", "--seeds", peer, *flags) as second:
+            second_url = ready_url(second)
+            wait_for_state(url, "n2", "alive")
             if kind == "leave":
                 assert main(["leave", "--url", second_url]) == ExitCode.OK
             else:
                 signal_and_wait(second, signal.SIGTERM)
-            wait_for(url, "n2", "left")
+            wait_for_state(url, "n2", "left")
         assert put(url, "copies=all") == (201, "1/1", "")
 
 

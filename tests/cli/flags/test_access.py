@@ -22,8 +22,8 @@ from kvgossip.runtime.telemetry.log import Log
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, serving
 from tests.api.stub_server import problem, respond_with, stub_server
+from tests.cli.commands import Captured
 
-Captured = pytest.CaptureFixture[str]
 TOKEN = "s3cret-t0ken"
 
 

@@ -15,9 +15,9 @@ from kvgossip.config import Tuning
 from kvgossip.runtime.settings import Settings
 from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.terminal.variables import PREFIX
+from tests.cli.commands import Captured, exit_code, printed, settings_error
 from tests.suites import cases
 
-Captured = pytest.CaptureFixture[str]
 Write = Callable[[str], str]
 
 TABLES: dict[str, tuple[Setting, ...]] = {
@@ -33,20 +33,6 @@ def write(tmp_path: Path) -> Write:
         return str(path)
 
     return write
-
-
-def printed(capfd: Captured, *argv: str) -> dict[str, str]:
-    """The lines of ``--print-config`` that set a key: the value and its source, by key."""
-    capfd.readouterr()
-    assert main([*argv, "--print-config"]) == ExitCode.OK
-    lines = capfd.readouterr().out.splitlines()
-    return dict(line.split(" = ", 1) for line in lines if " = " in line)
-
-
-def usage_error(capfd: Captured, *argv: str) -> str:
-    capfd.readouterr()
-    assert main([*argv, "--print-config"]) == ExitCode.USAGE
-    return capfd.readouterr().err
 
 
 def test_flags_win_over_the_environment_over_the_file_over_the_default(
@@ -127,9 +113,7 @@ def test_a_duration_has_a_unit_or_is_in_seconds(capfd: Captured, text: str, mill
 
 @pytest.mark.parametrize("text", ["", "d", "7y", "soon", "inf"])
 def test_invalid_duration_is_rejected(text: str) -> None:
-    with pytest.raises(SystemExit) as exit_info:
-        main(["serve", "--print-config", "--forget-after", text])
-    assert exit_info.value.code == ExitCode.USAGE
+    assert exit_code("serve", "--print-config", "--forget-after", text) == ExitCode.USAGE
 
 
 def test_profile_changes_tuning_defaults_but_not_explicit_settings(capfd: Captured, write: Write) -> None:
@@ -201,7 +185,7 @@ def test_unknown_variable_is_rejected_with_a_suggestion(
     capfd: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KVGOSSIP_LISEN", "x")
-    assert "KVGOSSIP_LISEN is not a setting: did you mean KVGOSSIP_LISTEN?" in usage_error(capfd, "get")
+    assert "KVGOSSIP_LISEN is not a setting: did you mean KVGOSSIP_LISTEN?" in settings_error(capfd, "get")
 
 
 @cases(
@@ -230,9 +214,9 @@ def test_invalid_file_gives_a_one_line_error(
     file = tmp_path / "settings.toml"
     file.write_bytes(text.encode("utf-8", "surrogateescape"))
     if text.startswith("output"):
-        assert "'xml' is not one of table, json, plain" in usage_error(capfd, "get", "--config", str(file))
+        assert "'xml' is not one of table, json, plain" in settings_error(capfd, "get", "--config", str(file))
         return
-    err = usage_error(capfd, "serve", "--config", str(file))
+    err = settings_error(capfd, "serve", "--config", str(file))
     assert message in err
     assert err.count("\n") == 1 or "TOML" in err
 
@@ -261,7 +245,7 @@ def test_wrong_encoding_or_curly_quotes_are_explained(
 ) -> None:
     file = tmp_path / "settings.toml"
     file.write_bytes(content)
-    assert message in usage_error(capfd, "serve", "--config", str(file))
+    assert message in settings_error(capfd, "serve", "--config", str(file))
 
 
 def test_variables_are_stripped_of_bom_and_carriage_returns(
@@ -302,7 +286,7 @@ def test_a_tilde_is_the_home_directory_wherever_a_path_comes_from(
 def test_quoted_path_is_rejected(capfd: Captured, monkeypatch: pytest.MonkeyPatch) -> None:
     """Docker does not strip quotes from the values in an env file."""
     monkeypatch.setenv("KVGOSSIP_DATA_DIR", '"/data"')
-    assert 'KVGOSSIP_DATA_DIR: the path "/data" includes quotation marks' in usage_error(capfd, "serve")
+    assert 'KVGOSSIP_DATA_DIR: the path "/data" includes quotation marks' in settings_error(capfd, "serve")
 
 
 @pytest.mark.parametrize("path", TABLES)
@@ -342,7 +326,7 @@ def test_a_variable_is_named_after_its_flag_and_not_after_its_dest(
     if is_setting:
         assert printed(capfd, "watch")["exec"] == f'"reload"  # environment {name}'
     else:
-        assert f"{name} is not a setting" in usage_error(capfd, "watch", "--print-config")
+        assert f"{name} is not a setting" in settings_error(capfd, "watch", "--print-config")
 
 
 def test_the_tuning_profile_selects_no_spring_profile(
@@ -354,7 +338,7 @@ def test_the_tuning_profile_selects_no_spring_profile(
 
 
 def test_missing_file_is_rejected(capfd: Captured) -> None:
-    assert "/nowhere cannot be read: No such file" in usage_error(capfd, "get", "--config", "/nowhere")
+    assert "/nowhere cannot be read: No such file" in settings_error(capfd, "get", "--config", "/nowhere")
 
 
 @pytest.mark.parametrize(
@@ -368,7 +352,7 @@ def test_invalid_variable_is_rejected(
     capfd: Captured, monkeypatch: pytest.MonkeyPatch, name: str, value: str, message: str
 ) -> None:
     monkeypatch.setenv(name, value)
-    assert f"{name}: {message}" in usage_error(capfd, "get")
+    assert f"{name}: {message}" in settings_error(capfd, "get")
 
 
 def test_invalid_tuning_makes_serve_exit_with_2(capfd: Captured, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -422,12 +406,14 @@ def test_several_urls_may_be_an_array_and_no_message_has_their_password(
 ) -> None:
     file = write('url = ["http://a", "http://ops:secret@b"]\n')
     assert printed(capfd, "get", "--config", file)["url"] == f'"http://a,http://***@b"  # file {file}'
-    assert "secret" not in usage_error(capfd, "get", "--config", write('url = ["http://ops:secret@b", 1]\n'))
+    assert "secret" not in settings_error(
+        capfd, "get", "--config", write('url = ["http://ops:secret@b", 1]\n')
+    )
 
 
 @pytest.mark.slow
 def test_the_repair_bandwidth_takes_a_unit_as_a_flag_a_variable_and_a_key(
-    capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    capfd: Captured, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     assert printed(capfd, "serve")["repair_bytes_per_s"].startswith("0 ")
     file = tmp_path / "kvgossip.toml"
@@ -450,7 +436,7 @@ def test_printed_defaults_can_be_read_back(tmp_path: Path, capsys: Captured, nam
 
 @pytest.mark.parametrize("argv", [["restore", "backup", "--rollback", "--yes"], ["import", "app.env"]])
 def test_an_empty_prefix_from_a_variable_or_a_file_does_not_select_all_keys(
-    argv: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    argv: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Captured
 ) -> None:
     assert main([*argv, "--print-config"]) == 0
     (tmp_path / "printed").write_text(capsys.readouterr().out)

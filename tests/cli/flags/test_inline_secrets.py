@@ -12,13 +12,14 @@ import pytest
 
 import kvgossip
 from kvgossip.cli.flags.command_settings import commands_of
-from kvgossip.cli.main import build_parser, main
+from kvgossip.cli.main import build_parser
 from kvgossip.client.errors import SettingError
 from kvgossip.runtime.settings import SettingsError
 from kvgossip.security.auth.password_hash import make_token
 from kvgossip.security.invitation import Invitation
+from tests.cli.commands import Captured, exit_code
+from tests.cli.node_processes import EPHEMERAL_PORTS
 
-Captured = pytest.CaptureFixture[str]
 MARK = "c0ffee42"
 """A part of every secret, and of each of its lines."""
 LINE = f"{MARK}Zm9v+mFy" * 4
@@ -64,7 +65,7 @@ FILE_FLAGS = {
     and (action.metavar == "FILE" or (action.type is Path and action.metavar not in ("DIR", "FOLDER")))
 }
 """Every flag that names a file to read, with the first command that has it."""
-SERVE = ("serve", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0")
+SERVE = ("serve", *EPHEMERAL_PORTS)
 HTTPS = "https://127.0.0.1:1"
 
 
@@ -75,11 +76,7 @@ def _in_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def run(capsys: Captured, *words: str) -> tuple[object, str]:
-    try:
-        code: object = main(words)
-    except SystemExit as stop:
-        code = stop.code
-    return code, "".join(capsys.readouterr())
+    return exit_code(*words), "".join(capsys.readouterr())
 
 
 @pytest.mark.parametrize(("dest", "flag"), FILE_FLAGS)

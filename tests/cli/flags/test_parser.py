@@ -7,24 +7,21 @@ import pytest
 from kvgossip.cli.flags.parser import ALIASES, move_command_first, subcommands_of
 from kvgossip.cli.main import build_parser, main
 from kvgossip.terminal.exit_code import ExitCode
-from tests.api.server import RunningServer
+from tests.api.server import RunningServer, url_of
+from tests.cli.commands import Captured, exit_code
 from tests.suites import cases
-
-Captured = pytest.CaptureFixture[str]
 
 
 def usage_error(capfd: Captured, *argv: str) -> str:
     """The last line of a usage error."""
-    with pytest.raises(SystemExit) as exit_info:
-        main(argv)
-    assert exit_info.value.code == ExitCode.USAGE
+    assert exit_code(*argv) == ExitCode.USAGE
     return capfd.readouterr().err.splitlines()[-1]
 
 
 @pytest.mark.slow
 def test_options_may_precede_the_command(server: RunningServer, capfd: Captured) -> None:
     server.put("/v1/kv/words", b"x")
-    url = f"http://127.0.0.1:{server.port}"
+    url = url_of(server)
     for argv in (["--url", url, "get", "words"], [f"--url={url}", "--timeout", "5s", "get", "words"]):
         assert main(argv) == ExitCode.OK
         assert capfd.readouterr().out == "x"
@@ -98,7 +95,7 @@ def test_options_may_appear_between_positional_arguments(argv: str) -> None:
 def test_optional_positional_may_be_omitted_or_follow_an_option(
     server: RunningServer, capfd: Captured
 ) -> None:
-    url = f"http://127.0.0.1:{server.port}"
+    url = url_of(server)
     assert main(["diff", url, "--prefix", "words/", "--url", url]) == ExitCode.OK
     assert main(["diff", url, "--prefix", "words/", url]) == ExitCode.OK
 
@@ -106,7 +103,7 @@ def test_optional_positional_may_be_omitted_or_follow_an_option(
 def test_aliases_run_their_command(server: RunningServer, capfd: Captured) -> None:
     server.put("/v1/kv/short/a", b"x")
     server.put("/v1/kv/short/b", b"x")
-    url = f"http://127.0.0.1:{server.port}"
+    url = url_of(server)
     assert main(["rm", "short/a", "--url", url]) == ExitCode.OK
     assert main(["--url", url, "ls", "short/"]) == ExitCode.OK
     assert capfd.readouterr().out == "short/b\n"
@@ -116,7 +113,7 @@ def test_aliases_run_their_command(server: RunningServer, capfd: Captured) -> No
 
 
 def test_gc_is_an_alias_of_retirement(server: RunningServer, capfd: Captured) -> None:
-    assert main(["gc", "-o", "json", "--url", f"http://127.0.0.1:{server.port}"]) == ExitCode.OK
+    assert main(["gc", "-o", "json", "--url", url_of(server)]) == ExitCode.OK
     assert "held_up_by" in json.loads(capfd.readouterr().out)
 
 
@@ -124,7 +121,5 @@ def test_gc_is_an_alias_of_retirement(server: RunningServer, capfd: Captured) ->
 def test_help_prints_what_the_flag_prints(capfd: Captured, path: list[str]) -> None:
     assert main(["help", *path]) == ExitCode.OK
     printed = capfd.readouterr().out
-    with pytest.raises(SystemExit) as exit_info:
-        main([*path, "--help"])
-    assert exit_info.value.code == ExitCode.OK
+    assert exit_code(*path, "--help") == ExitCode.OK
     assert capfd.readouterr().out == printed

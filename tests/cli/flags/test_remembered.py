@@ -13,6 +13,7 @@ from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.runtime.addresses import address_discovery
 from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.in_process import run_in_process
+from tests.cli.node_processes import EPHEMERAL_PORTS
 from tests.cli.processes import command, read_until, signal_and_wait
 
 PLACE = {"zone": "oslo", "node": "n1", "advertise_peer": "n1.example:7701"}
@@ -163,5 +164,5 @@ def test_an_invitation_overrides_the_profile_of_a_trial(data: Path, tmp_path: Pa
 
 @pytest.mark.slow
 def test_without_its_secret_a_directory_remembers_no_address(tmp_path: Path) -> None:
-    run_node(tmp_path, "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--zone", "oslo")
+    run_node(tmp_path, *EPHEMERAL_PORTS, "--zone", "oslo")
     assert remembered.read_flags(tmp_path) == {("zone",): "oslo"}

@@ -5,8 +5,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
-
-Captured = pytest.CaptureFixture[str]
+from tests.cli.commands import Captured
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ import pytest
 from kvgossip.cli.flags.parser import move_command_first, reject_unknown_arguments
 from kvgossip.cli.main import build_parser
 from kvgossip.terminal.exit_code import ExitCode
+from tests.cli.commands import Captured
 
-Captured = pytest.CaptureFixture[str]
 PARSER = build_parser()
 
 

@@ -10,6 +10,7 @@ from kvgossip.cli.main import main
 from kvgossip.client.errors import SettingError
 from kvgossip.client.nodes.node_url import redact_secrets
 from tests.api.stub_server import respond_with, stub_server
+from tests.cli.commands import Captured
 
 MARK = "c0ffee42"
 SERVE = "serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0"
@@ -37,7 +38,7 @@ COMMANDS = (
 
 @pytest.mark.parametrize("command", COMMANDS)
 def test_a_command_hides_the_query(
-    command: str, capfd: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    command: str, capfd: Captured, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     with stub_server(respond_with(502)) as server, suppress(SystemExit):

@@ -1,14 +1,11 @@
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 
 from kvgossip import Client
-from kvgossip.cli.main import main
-from tests.api.server import RunningServer
+from tests.api.server import RunningServer, url_of
+from tests.cli.commands import Captured, RunWithOutput, exit_code
 from tests.node_fixtures import server_per_test
-
-Run = Callable[..., tuple[int, str, str]]
-
 
 server = server_per_test
 """A new node for each test, because policies and versions outlive their keys."""
@@ -17,21 +14,14 @@ server = server_per_test
 @pytest.fixture
 def kv(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
     """A client of the node that the commands use. History is on for ``c/``."""
-    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
+    monkeypatch.setenv("KVGOSSIP_URL", url_of(server))
     with Client() as client:
         client.history.enable("c/", keep="30d")
         yield client
 
 
 @pytest.fixture
-def run(capfd: pytest.CaptureFixture[str]) -> Run:
+def run(capfd: Captured) -> RunWithOutput:
     """Runs a command, and returns its exit code, stdout and stderr."""
 
-    def run(*argv: str) -> tuple[int, str, str]:
-        try:
-            code = main(argv)
-        except SystemExit as error:
-            code = int(error.code or 0)
-        return code, *capfd.readouterr()
-
-    return run
+    return lambda *argv: (exit_code(*argv), *capfd.readouterr())

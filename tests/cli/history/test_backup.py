@@ -5,11 +5,11 @@ from pathlib import Path
 from kvgossip import Client
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.fake_authenticator import request_as, trusting_node
-from tests.api.server import disk_node, serving
-from tests.cli.history.conftest import Run
+from tests.api.server import disk_node, serving, url_of
+from tests.cli.commands import RunWithOutput
 
 
-def test_a_restored_node_has_the_versions_authors_and_policies(tmp_path: Path, run: Run) -> None:
+def test_a_restored_node_has_the_versions_authors_and_policies(tmp_path: Path, run: RunWithOutput) -> None:
     backup, data_dir = tmp_path / "backup", tmp_path / "data"
     with serving(trusting_node()) as server:
         request_as(server, "operate", "PUT", "/v1/history/kv?prefix=c/&keep=30d&versions=7")
@@ -22,7 +22,7 @@ def test_a_restored_node_has_the_versions_authors_and_policies(tmp_path: Path, r
     assert run("restore", str(backup), "--into", str(data_dir), "--new-cluster", "copy")[0] == ExitCode.OK
     with (
         serving(disk_node(data_dir, cluster="copy")) as server,
-        Client(f"http://127.0.0.1:{server.port}") as kv,
+        Client(url_of(server)) as kv,
     ):
         assert [server.get(target).json() for target in targets] == before
         assert [(item.prefix, item.versions) for item in kv.history.policies()] == [("c/", 7)]

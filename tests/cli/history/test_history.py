@@ -16,17 +16,13 @@ from kvgossip.replica.history.recorder import HistoryRecorder
 from kvgossip.service.history.parsing import matches_dot
 from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.terminal.output import display_width
-from tests.cli.history.conftest import Run
+from tests.cli.commands import Captured, RunWithOutput, cells
 from tests.cli.terminal import on_terminal
 from tests.client.timestamps import moment
 from tests.suites import cases
 
 
-def cells(text: str) -> list[list[str]]:
-    return [re.split(r" {2,}", line) for line in text.splitlines()]
-
-
-def test_prefix_is_listed_newest_first_with_escaped_values(kv: Client, run: Run) -> None:
+def test_prefix_is_listed_newest_first_with_escaped_values(kv: Client, run: RunWithOutput) -> None:
     values = [b"\xff\x00", "\x1b[2J\nx", "y" * 5_000, "z" * 20_000, "(deleted)"]
     for index, value in enumerate(values):
         kv.set(f"c/{index % 2}", value)
@@ -54,7 +50,7 @@ def test_prefix_is_listed_newest_first_with_escaped_values(kv: Client, run: Run)
     assert rows[0][5] in run("history", "c/1", "--since", rows[0][0])[1]
 
 
-def test_versions_without_a_record_of_their_own_are_described(kv: Client, run: Run) -> None:
+def test_versions_without_a_record_of_their_own_are_described(kv: Client, run: RunWithOutput) -> None:
     kv.set("late/n", 1)
     kv.history.enable("late/", keep="1d")
     kv.counter("late/n").add()
@@ -68,7 +64,7 @@ def test_versions_without_a_record_of_their_own_are_described(kv: Client, run: R
     assert "-2\n+7\n" in run("history", "late/n", "--diff")[1]
 
 
-def test_short_ids_grow_when_writer_ids_share_a_prefix(capfd: pytest.CaptureFixture[str]) -> None:
+def test_short_ids_grow_when_writer_ids_share_a_prefix(capfd: Captured) -> None:
     def version(dot: str) -> Version:
         return Version("k", dot, "0.0", "unknown", "write", "n1", "ada", (), body=b"")
 
@@ -95,7 +91,7 @@ def test_each_shortened_version_names_only_its_own_dot() -> None:
 )
 @pytest.mark.parametrize("filler", ["x", "設"])
 def test_the_table_fits_the_terminal(
-    capfd: pytest.CaptureFixture[str],
+    capfd: Captured,
     monkeypatch: pytest.MonkeyPatch,
     width: int,
     has_keys: bool,
@@ -127,7 +123,7 @@ def test_the_table_fits_the_terminal(
     assert ("config/db/host" in out) == has_keys
 
 
-def test_a_diff_is_against_the_parent_even_if_that_is_filtered_out(kv: Client, run: Run) -> None:
+def test_a_diff_is_against_the_parent_even_if_that_is_filtered_out(kv: Client, run: RunWithOutput) -> None:
     shared = "line\n" * 1_000
     kv.set("c/a", f"{shared}old\n")
     since = moment().isoformat()
@@ -148,7 +144,7 @@ def test_a_diff_is_against_the_parent_even_if_that_is_filtered_out(kv: Client, r
     ]
 
 
-def test_policies_are_set_and_listed(kv: Client, run: Run) -> None:
+def test_policies_are_set_and_listed(kv: Client, run: RunWithOutput) -> None:
     assert (
         "kept for 90m, at most 5 per key"
         in run("history", "--keep=1h30m", "--versions=5", "--all", "--mv")[1]
@@ -175,13 +171,15 @@ def test_policies_are_set_and_listed(kv: Client, run: Run) -> None:
         (["--conflicts"], "there are no lost writes of any keys"),
     ],
 )
-def test_an_empty_listing_says_why(kv: Client, run: Run, argv: list[str], reason: str) -> None:
+def test_an_empty_listing_says_why(kv: Client, run: RunWithOutput, argv: list[str], reason: str) -> None:
     code, out, err = run("history", *argv)
     assert (code, out) == (ExitCode.OK, "")
     assert reason in err
 
 
-def test_a_key_without_versions_is_not_found_but_an_empty_selection_is_no_error(kv: Client, run: Run) -> None:
+def test_a_key_without_versions_is_not_found_but_an_empty_selection_is_no_error(
+    kv: Client, run: RunWithOutput
+) -> None:
     kv.set("c/a", 1)
     for flags in ([], ["--conflicts"], ["--since", moment().isoformat()]):
         assert run("history", "c/a", *flags)[0] == ExitCode.OK
@@ -202,7 +200,7 @@ def test_a_key_without_versions_is_not_found_but_an_empty_selection_is_no_error(
     ],
     quick=2,
 )
-def test_a_policy_for_the_other_type_of_key_is_mentioned(kv: Client, run: Run, argv: str) -> None:
+def test_a_policy_for_the_other_type_of_key_is_mentioned(kv: Client, run: RunWithOutput, argv: str) -> None:
     kv.mv.history.enable("m/", keep="1d")
     assert "add --mv" in run(*argv.format("m/").split())[2]
     assert "leave out --mv" in run(*argv.format("c/").split(), "--mv")[2]
@@ -216,7 +214,7 @@ def test_a_purge_of_an_unknown_name_warns_first(kv: Client) -> None:
     assert b"purged the values" not in output
 
 
-def test_a_purge_leaves_no_other_type_unless_it_is_chosen(kv: Client, run: Run) -> None:
+def test_a_purge_leaves_no_other_type_unless_it_is_chosen(kv: Client, run: RunWithOutput) -> None:
     kv.mv.history.enable("c/", keep="1d")
     kv.set("c/password", "hunter2")
     kv.mv.set("c/password", "hunter2")
@@ -231,7 +229,7 @@ def test_a_purge_leaves_no_other_type_unless_it_is_chosen(kv: Client, run: Run) 
     assert kept() == [True, False]
 
 
-def test_purge_warns_about_remaining_copies(kv: Client, run: Run) -> None:
+def test_purge_warns_about_remaining_copies(kv: Client, run: RunWithOutput) -> None:
     kv.set("c/password", "hunter2")
     kv.set("c/password", "changed")
     _, _, err = run("history", "--purge", "c/password")
@@ -242,7 +240,9 @@ def test_purge_warns_about_remaining_copies(kv: Client, run: Run) -> None:
     assert "hunter2" not in run("history", "c/password", "--diff")[1]
 
 
-def test_an_unrecorded_delete_is_reported(kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unrecorded_delete_is_reported(
+    kv: Client, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(*_: object, **__: object) -> None:
         raise EncodingError("a damaged record")
 
@@ -286,7 +286,9 @@ def test_an_unrecorded_delete_is_reported(kv: Client, run: Run, monkeypatch: pyt
     ],
     quick=3,
 )
-def test_contradictory_flags_are_a_usage_error(kv: Client, run: Run, argv: str, message: str) -> None:
+def test_contradictory_flags_are_a_usage_error(
+    kv: Client, run: RunWithOutput, argv: str, message: str
+) -> None:
     code, _, err = run(*argv.split())
     assert (code, message in err.splitlines()[-1]) == (ExitCode.USAGE, True)
 

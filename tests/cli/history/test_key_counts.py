@@ -9,7 +9,8 @@ from kvgossip.cli.cluster import status
 from kvgossip.cli.main import main
 from kvgossip.config import Tuning
 from tests.api.admin.second_node import members_of
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving, url_of
+from tests.cli.commands import Captured
 from tests.waiting import until
 
 
@@ -18,7 +19,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
     """A node with one key in five versions, whose first background scan has not finished."""
     monkeypatch.setattr("kvgossip.replica.health.scrubber.EntryCensus.step", lambda _: None)
     with serving(memory_node(tuning=Tuning(vitals_interval_ms=100))) as server:
-        monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
+        monkeypatch.setenv("KVGOSSIP_URL", url_of(server))
         server.put("/v1/history/kv?prefix=a&keep=1d", b"")
         for version in range(5):
             server.put("/v1/kv/a", b"%d" % version)
@@ -26,7 +27,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
 
 
 def test_status_of_a_large_node_counts_keys_or_says_that_it_shows_entries(
-    node: RunningServer, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    node: RunningServer, monkeypatch: pytest.MonkeyPatch, capsys: Captured
 ) -> None:
     monkeypatch.setattr(status, "SCAN_ENTRIES_MAX", 2)
     monkeypatch.setattr(status, "COUNT_TIMEOUT_S", 60)

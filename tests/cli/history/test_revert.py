@@ -11,14 +11,13 @@ from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.history import revert
 from kvgossip.service.history import revert as revert_page
 from kvgossip.terminal.exit_code import ExitCode
-from tests.cli.history.conftest import Run
-from tests.cli.history.test_history import cells
+from tests.cli.commands import RunWithOutput, cells
 from tests.cli.terminal import on_terminal
 from tests.client.timestamps import moment
 
 
 @pytest.mark.parametrize("ellipsis", ["…", "...", ""])
-def test_a_version_from_the_table_is_restored(kv: Client, run: Run, ellipsis: str) -> None:
+def test_a_version_from_the_table_is_restored(kv: Client, run: RunWithOutput, ellipsis: str) -> None:
     kv.set("c/a", "old")
     kv.set("c/a", "new")
     version = cells(run("history", "c/a")[1])[2][4].replace("…", ellipsis)
@@ -30,7 +29,7 @@ def test_a_version_from_the_table_is_restored(kv: Client, run: Run, ellipsis: st
     assert (entry.value, bool(entry.expires_ms)) == ("old", True)
 
 
-def test_a_name_without_versions_is_not_found(kv: Client, run: Run) -> None:
+def test_a_name_without_versions_is_not_found(kv: Client, run: RunWithOutput) -> None:
     kv.set("c/db/host", 1)
     code, out, err = run("revert", "c/db", "--to", moment().isoformat())
     assert (code, out) == (ExitCode.NOT_FOUND, "")
@@ -39,7 +38,7 @@ def test_a_name_without_versions_is_not_found(kv: Client, run: Run) -> None:
 
 
 def test_rejected_revert_is_explained_with_a_remedy(
-    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
+    kv: Client, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kv.set("c/a", 1, ttl=60)
     code, _, err = run("revert", "c/a", "--to", "1d")
@@ -51,7 +50,7 @@ def test_rejected_revert_is_explained_with_a_remedy(
 
 
 @pytest.mark.parametrize("keys", ["c/a", "--prefix=c/"])
-def test_a_dry_run_shows_the_version_to_restore(kv: Client, run: Run, keys: str) -> None:
+def test_a_dry_run_shows_the_version_to_restore(kv: Client, run: RunWithOutput, keys: str) -> None:
     kv.set("c/a", "old")
     to = moment().isoformat()
     kv.set("c/a", "new")
@@ -61,7 +60,7 @@ def test_a_dry_run_shows_the_version_to_restore(kv: Client, run: Run, keys: str)
 
 
 def test_keys_that_were_not_in_the_preview_are_named(
-    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
+    kv: Client, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def confirm(_: str) -> bool:
         kv.batch().set("c/b", 2).set("c/new", 2).run()
@@ -79,13 +78,15 @@ def test_keys_that_were_not_in_the_preview_are_named(
     ]
 
 
-def test_the_time_of_a_row_includes_its_version(kv: Client, run: Run) -> None:
+def test_the_time_of_a_row_includes_its_version(kv: Client, run: RunWithOutput) -> None:
     kv.set("c/a", "first")
     code, out, _ = run("revert", "c/a", "--to", cells(run("history", "c/a")[1])[1][0])
     assert (code, out.endswith("UTC: nothing to change\n"), kv.get("c/a")) == (ExitCode.OK, True, "first")
 
 
-def test_skipped_and_failed_keys_are_listed(kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_skipped_and_failed_keys_are_listed(
+    kv: Client, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
+) -> None:
     unreachable = ["n2", "n3"]
 
     async def synchronize(_: object) -> list[str]:
@@ -120,7 +121,7 @@ def test_skipped_and_failed_keys_are_listed(kv: Client, run: Run, monkeypatch: p
     )
 
 
-def test_deleted_data_of_other_types_is_named_and_fails_the_revert(kv: Client, run: Run) -> None:
+def test_deleted_data_of_other_types_is_named_and_fails_the_revert(kv: Client, run: RunWithOutput) -> None:
     kv.mv.history.enable("c/", keep="1d")
     kv.mv.set("c/d/doc", 1)
     kv.sets["c/admins"].add("ada")
@@ -136,7 +137,7 @@ def test_deleted_data_of_other_types_is_named_and_fails_the_revert(kv: Client, r
 
 
 def test_a_time_beyond_the_retention_period_fails(
-    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
+    kv: Client, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     to = moment()
     monkeypatch.setattr(Caller, "wall_ms", lambda _: int(to.timestamp() * 1_000) + 31 * 86_400_000)
@@ -145,7 +146,7 @@ def test_a_time_beyond_the_retention_period_fails(
 
 
 def test_a_confirmed_revert_goes_to_the_time_of_its_preview(
-    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
+    kv: Client, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While the question is open, the node's clock advances, so that ``1h`` would name another time."""
     kv.set("c/a", "old")
@@ -173,7 +174,7 @@ def test_revert_asks_for_confirmation_on_a_terminal(kv: Client) -> None:
 
 
 def test_an_interrupted_revert_says_how_to_continue(
-    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
+    kv: Client, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fail(*_: object) -> None:
         raise OperationError(Reason.NOT_READY, "the node is stopping")

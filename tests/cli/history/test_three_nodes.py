@@ -12,8 +12,7 @@ from kvgossip.client.http.urls import FLAG
 from kvgossip.lab.local_cluster import LocalCluster
 from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.remote.client import Client as CommandClient
-from tests.cli.history.conftest import Run
-from tests.cli.history.test_history import cells
+from tests.cli.commands import RunWithOutput, cells
 from tests.client.timestamps import moment
 from tests.waiting import DEADLINE_S
 
@@ -65,7 +64,7 @@ def isolate(url: str, names: list[str]) -> None:
 
 
 @pytest.mark.slow
-def test_a_prefix_delete_and_a_lost_write_are_undone(urls: list[str], run: Run) -> None:
+def test_a_prefix_delete_and_a_lost_write_are_undone(urls: list[str], run: RunWithOutput) -> None:
     def succeed(node: int, *argv: str) -> str:
         code, out, err = run(*argv, "--url", urls[node])
         assert code == ExitCode.OK, (argv, out, err)

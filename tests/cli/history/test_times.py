@@ -7,7 +7,7 @@ from kvgossip.cli.history.times import since_text, to_text
 from kvgossip.duration import DAY
 from kvgossip.service.history.parsing import format_time, parse_time
 from kvgossip.terminal.exit_code import CommandError
-from tests.cli.history.conftest import Run
+from tests.cli.commands import RunWithOutput
 
 AT_MS = 1_798_360_200_000
 NOW_MS = AT_MS + DAY.ms
@@ -94,7 +94,7 @@ def test_times_are_sent_as_plain_durations_or_in_rfc_3339() -> None:
 
 
 @pytest.mark.parametrize("keys", ["c/a", "--prefix=c/"])
-def test_a_listing_prints_its_start_and_refuses_the_future(kv: Client, run: Run, keys: str) -> None:
+def test_a_listing_prints_its_start_and_refuses_the_future(kv: Client, run: RunWithOutput, keys: str) -> None:
     kv.set("c/a", 1)
     assert "since 2020-01-02 08:30:00 UTC" in run("history", keys, "--since", "2020-01-02 9:30 +0100")[2]
     code, _, err = run("history", keys, "--since", "2100-01-01")

@@ -5,7 +5,6 @@ import os
 import stat
 import subprocess
 import sys
-from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from io import BytesIO, TextIOWrapper
 from pathlib import Path
@@ -15,15 +14,15 @@ import pytest
 
 from kvgossip.cli.host.account import change_file
 from kvgossip.cli.main import main
-from kvgossip.security.auth.accounts_file import AccountDefinition, read_accounts, with_account
+from kvgossip.security.auth.accounts_file import read_accounts, with_account
 from kvgossip.security.auth.password_hash import PasswordHash, credential_id, token_hash
 from kvgossip.terminal.exit_code import ExitCode
+from tests.cli.commands import Captured, RunWithOutput
+from tests.cli.node_processes import EPHEMERAL_PORTS
 from tests.cli.processes import command
 from tests.cli.terminal import conversation
 from tests.security.accounts import password, token, write_accounts
 from tests.waiting import DEADLINE_S
-
-Run = Callable[..., tuple[int, str, str]]
 
 
 @pytest.fixture
@@ -31,16 +30,11 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "accounts"
 
 
-@pytest.fixture(autouse=True)
-def cheap_password_hashes(monkeypatch: pytest.MonkeyPatch) -> None:
-    original = PasswordHash.from_password
-    monkeypatch.setattr(
-        PasswordHash, "from_password", staticmethod(lambda text, **_: original(text, log_n=1, r=1, p=1))
-    )
+pytestmark = pytest.mark.usefixtures("cheap_password_hashes")
 
 
 @pytest.fixture
-def run(path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Run:
+def run(path: Path, capsys: Captured, monkeypatch: pytest.MonkeyPatch) -> RunWithOutput:
     """Runs a command on the file, with a text on stdin. Returns its exit code, stdout and stderr."""
 
     def run(*argv: str, stdin: bytes = b"") -> tuple[int, str, str]:
@@ -52,20 +46,16 @@ def run(path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.Monk
     return run
 
 
-def accounts(path: Path) -> Mapping[str, AccountDefinition]:
-    return read_accounts(path)
-
-
 def permissions(path: Path, name: str) -> list[str]:
-    return [str(permission) for permission in accounts(path)[name].permissions]
+    return [str(permission) for permission in read_accounts(path)[name].permissions]
 
 
-def test_the_first_account_makes_the_file(run: Run, path: Path) -> None:
+def test_the_first_account_makes_the_file(run: RunWithOutput, path: Path) -> None:
     code, out, err = run("add", "ada", "--write", "app/", stdin=b"correct horse\n")
     assert (code, out) == (ExitCode.OK, "ada may write app/\n")
     assert f"a node started with --accounts {path}" in err
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
-    (found,) = accounts(path)["ada"].passwords
+    (found,) = read_accounts(path)["ada"].passwords
     assert PasswordHash.parse(found).verify("correct horse")
     assert permissions(path, "ada") == ["write app/"]
 
@@ -75,10 +65,12 @@ def test_the_first_account_makes_the_file(run: Run, path: Path) -> None:
     [b"correct horse", b"correct horse\r\n", b"\xef\xbb\xbfcorrect horse\n"],
     ids=["bare", "crlf", "mark"],
 )
-def test_password_file_may_have_a_bom_or_crlf(run: Run, path: Path, tmp_path: Path, saved: bytes) -> None:
+def test_password_file_may_have_a_bom_or_crlf(
+    run: RunWithOutput, path: Path, tmp_path: Path, saved: bytes
+) -> None:
     (tmp_path / "password").write_bytes(saved)
     assert run("add", "ada", "--password-file", str(tmp_path / "password"))[0] == ExitCode.OK
-    assert PasswordHash.parse(accounts(path)["ada"].passwords[0]).verify("correct horse")
+    assert PasswordHash.parse(read_accounts(path)["ada"].passwords[0]).verify("correct horse")
 
 
 @pytest.mark.parametrize(
@@ -91,7 +83,7 @@ def test_password_file_may_have_a_bom_or_crlf(run: Run, path: Path, tmp_path: Pa
     ],
 )
 def test_a_password_that_cannot_be_used_changes_nothing(
-    run: Run, path: Path, stdin: bytes, message: str
+    run: RunWithOutput, path: Path, stdin: bytes, message: str
 ) -> None:
     code, out, err = run("add", "ada", stdin=stdin)
     assert (code, out) == (ExitCode.USAGE, "")
@@ -109,7 +101,7 @@ def test_password_is_prompted_twice_without_echo(path: Path) -> None:
     )
     assert code == ExitCode.OK, output
     assert b"horse" not in output
-    assert PasswordHash.parse(accounts(path)["ada"].passwords[0]).verify("correct horse")
+    assert PasswordHash.parse(read_accounts(path)["ada"].passwords[0]).verify("correct horse")
     code, output = conversation(
         *("account", "password", "ada", "--file", str(path)),
         answers=[(first, b"one horse"), (again, b"two horses")],
@@ -118,17 +110,17 @@ def test_password_is_prompted_twice_without_echo(path: Path) -> None:
     assert b"the two passwords differ; nothing was changed" in output
 
 
-def test_token_is_the_only_output_on_stdout(run: Run, path: Path) -> None:
+def test_token_is_the_only_output_on_stdout(run: RunWithOutput, path: Path) -> None:
     code, out, err = run("add", "ci", "--token", "--read", "--operate")
     assert code == ExitCode.OK
-    assert accounts(path)["ci"].tokens == (token_hash(out.removesuffix("\n")),)
+    assert read_accounts(path)["ci"].tokens == (token_hash(out.removesuffix("\n")),)
     assert "ci may operate, read all keys" in err
     assert "job may take backups;" in run("add", "job", "--token", "--backup")[2]
     assert run("remove", "job")[0] == 0
     assert out.strip() not in path.read_text()
 
 
-def test_adding_permissions_preserves_the_rest_of_the_file(run: Run, path: Path) -> None:
+def test_adding_permissions_preserves_the_rest_of_the_file(run: RunWithOutput, path: Path) -> None:
     before = f"# mine\naccount ada\n   {password('x')}\n   write app/ \n# the rest\naccount ci\n   read\n"
     path.write_text(before)
     assert run("add", "ada", "--write", "web/", "--observe")[:2] == (
@@ -152,7 +144,7 @@ def test_adding_permissions_preserves_the_rest_of_the_file(run: Run, path: Path)
     ],
 )
 def test_add_never_replaces_existing_credentials(
-    run: Run, path: Path, argv: tuple[str, ...], message: str
+    run: RunWithOutput, path: Path, argv: tuple[str, ...], message: str
 ) -> None:
     write_accounts(path, ada=[password("x")])
     before = path.read_text()
@@ -162,62 +154,62 @@ def test_add_never_replaces_existing_credentials(
     assert path.read_text() == before
 
 
-def test_empty_prefix_does_not_grant_all_keys(run: Run, path: Path) -> None:
+def test_empty_prefix_does_not_grant_all_keys(run: RunWithOutput, path: Path) -> None:
     code, _, err = run("add", "ada", "--write", "", stdin=b"correct horse")
     assert code == ExitCode.USAGE
     assert "for all keys, use --write without a prefix" in err
     assert not path.exists()
 
 
-def test_password_rotation_with_and_without_overlap(run: Run, path: Path) -> None:
+def test_password_rotation_with_and_without_overlap(run: RunWithOutput, path: Path) -> None:
     write_accounts(path, ada=["read", password("first one")], eve=["read"])
     lines = path.read_text().splitlines()
     assert run("password", "ada", "--keep-old", stdin=b"second one")[0] == ExitCode.OK
-    first, second = accounts(path)["ada"].passwords
+    first, second = read_accounts(path)["ada"].passwords
     assert PasswordHash.parse(first).verify("first one")
     assert PasswordHash.parse(second).verify("second one")
     assert "--drop-old" in run("password", "ada", "--keep-old", stdin=b"third one")[2]
     assert run("password", "ada", "--drop-old")[1] == "revoked 1 old password of ada\n"
-    assert accounts(path)["ada"].passwords == (second,)
+    assert read_accounts(path)["ada"].passwords == (second,)
     assert run("password", "ada", stdin=b"third one")[0] == ExitCode.OK
-    (third,) = accounts(path)["ada"].passwords
+    (third,) = read_accounts(path)["ada"].passwords
     assert PasswordHash.parse(third).verify("third one")
     assert path.read_text().splitlines() == [*lines[:2], f"password {third}", *lines[3:]]
 
 
-def test_token_rotation_with_and_without_overlap(run: Run, path: Path) -> None:
+def test_token_rotation_with_and_without_overlap(run: RunWithOutput, path: Path) -> None:
     write_accounts(path, ci=[token("first"), "read"])
     second = token_hash(run("token", "ci", "--keep-old")[1].strip())
-    assert accounts(path)["ci"].tokens == (token_hash("first"), second)
+    assert read_accounts(path)["ci"].tokens == (token_hash("first"), second)
     assert run("token", "ci", "--drop-old")[0] == ExitCode.OK
-    assert accounts(path)["ci"].tokens == (second,)
+    assert read_accounts(path)["ci"].tokens == (second,)
     third = token_hash(run("token", "ci")[1].strip())
-    assert accounts(path)["ci"].tokens == (third,)
+    assert read_accounts(path)["ci"].tokens == (third,)
 
 
-def test_remove_deletes_a_permission_or_the_account(run: Run, path: Path) -> None:
+def test_remove_deletes_a_permission_or_the_account(run: RunWithOutput, path: Path) -> None:
     write_accounts(path, ada=[password("x"), 'write "app/"', "read"], ci=["operate"])
     assert run("remove", "ada", "--write", "app/")[1] == "ada may read all keys\n"
     code, _, err = run("remove", "ada", "--write", "app/")
     assert code == ExitCode.NOT_FOUND
     assert "ada may read all keys" in err
     assert run("remove", "ada")[1] == "removed ada\n"
-    assert list(accounts(path)) == ["ci"]
+    assert list(read_accounts(path)) == ["ci"]
     code, _, err = run("remove", "ci")
     assert code == ExitCode.FAILURE
     assert "the only account" in err
-    assert list(accounts(path)) == ["ci"]
+    assert list(read_accounts(path)) == ["ci"]
 
 
 @pytest.mark.parametrize("action", ["password", "token", "remove"])
-def test_an_unknown_account_is_not_found(run: Run, path: Path, action: str) -> None:
+def test_an_unknown_account_is_not_found(run: RunWithOutput, path: Path, action: str) -> None:
     write_accounts(path, ada=[])
     code, _, err = run(action, "eve", stdin=b"correct horse")
     assert code == ExitCode.NOT_FOUND
     assert "has no account eve: `kvgossip account list`" in err
 
 
-def test_list_shows_permissions_but_no_hashes(run: Run, path: Path) -> None:
+def test_list_shows_permissions_but_no_hashes(run: RunWithOutput, path: Path) -> None:
     write_accounts(path, ada=[password("x"), "write app/"], ci=[token("a"), token("b"), "read"], eve=[])
     _, out, _ = run("list")
     assert [line.split("  ")[0] for line in out.splitlines()] == ["NAME", "ada", "ci", "eve"]
@@ -232,7 +224,7 @@ def test_list_shows_permissions_but_no_hashes(run: Run, path: Path) -> None:
         "rights": ["write app/"],
         "credentials": [
             {
-                "id": credential_id(accounts(path)["ada"].passwords[0]),
+                "id": credential_id(read_accounts(path)["ada"].passwords[0]),
                 "type": "password",
                 "created_ms": None,
                 "node": None,
@@ -241,7 +233,7 @@ def test_list_shows_permissions_but_no_hashes(run: Run, path: Path) -> None:
     }
 
 
-def test_a_broken_file_is_left_as_it_is(run: Run, path: Path) -> None:
+def test_a_broken_file_is_left_as_it_is(run: RunWithOutput, path: Path) -> None:
     path.write_text("account ada\nhunter2\n")
     code, _, err = run("add", "eve", "--read", stdin=b"correct horse")
     assert code == ExitCode.FAILURE
@@ -250,17 +242,19 @@ def test_a_broken_file_is_left_as_it_is(run: Run, path: Path) -> None:
 
 
 @pytest.mark.parametrize("word", ["password", "token"])
-def test_plaintext_credential_in_the_file_gets_a_working_remedy(run: Run, path: Path, word: str) -> None:
+def test_plaintext_credential_in_the_file_gets_a_working_remedy(
+    run: RunWithOutput, path: Path, word: str
+) -> None:
     path.write_text(f"account ada\n  write app/\n  {word} hunter2hunter2\n")
     code, _, err = run(word, "ada", stdin=b"hunter2hunter2")
     remedy = f"remove the line, and run `kvgossip account {word} ada --file {path}` to write a valid one"
     assert (code, err.strip().endswith(remedy)) == (ExitCode.FAILURE, True), err
     path.write_text("account ada\n  write app/\n")
     assert run(word, "ada", stdin=b"hunter2hunter2")[0] == ExitCode.OK
-    assert accounts(path)["ada"].credential_hashes
+    assert read_accounts(path)["ada"].credential_hashes
 
 
-def test_missing_directory_is_reported(run: Run, path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_missing_directory_is_reported(run: RunWithOutput, path: Path, capsys: Captured) -> None:
     missing = path / "deeper" / "accounts"
     assert main(["account", "add", "ci", "--token", "--accounts", str(missing)]) == ExitCode.FAILURE
     out, err = capsys.readouterr()
@@ -279,11 +273,11 @@ def test_concurrent_edits_lose_no_update(path: Path) -> None:
     names = [f"a{number}" for number in range(8)]
     with ThreadPoolExecutor(len(names)) as pool:
         list(pool.map(add, names))
-    assert sorted(accounts(path)) == names
+    assert sorted(read_accounts(path)) == names
 
 
 def test_file_defaults_to_the_accounts_setting(
-    path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    path: Path, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_accounts(path, ada=[])
     monkeypatch.setenv("KVGOSSIP_ACCOUNTS", str(path))
@@ -293,7 +287,7 @@ def test_file_defaults_to_the_accounts_setting(
 
 @pytest.mark.slow
 def test_a_node_does_not_start_without_its_accounts(path: Path) -> None:
-    serve = ("serve", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--accounts", path)
+    serve = ("serve", *EPHEMERAL_PORTS, "--accounts", path)
     with command(*serve) as process:
         out, err = process.communicate(timeout=DEADLINE_S)
     assert (process.returncode, out) == (ExitCode.FAILURE, "")
@@ -305,13 +299,15 @@ def test_a_node_does_not_start_without_its_accounts(path: Path) -> None:
 
 
 @pytest.mark.parametrize("last_end", [b"\r", b"\n", b"\r\n", b""])
-def test_a_file_with_cr_line_ends_is_listed_and_changed(run: Run, path: Path, last_end: bytes) -> None:
+def test_a_file_with_cr_line_ends_is_listed_and_changed(
+    run: RunWithOutput, path: Path, last_end: bytes
+) -> None:
     path.write_bytes(b"# accounts\raccount ada\r  write app/" + last_end)
     assert "ada" in run("list")[1]
     assert run("add", "ci", "--token", "--read")[0] == ExitCode.OK
-    accounts = read_accounts(path)
-    assert list(accounts) == ["ada", "ci"]
-    assert [str(permission) for permission in accounts["ada"].permissions] == ["write app/"]
+    listed = read_accounts(path)
+    assert list(listed) == ["ada", "ci"]
+    assert [str(permission) for permission in listed["ada"].permissions] == ["write app/"]
 
 
 @pytest.mark.parametrize(
@@ -324,7 +320,7 @@ def test_a_file_with_cr_line_ends_is_listed_and_changed(run: Run, path: Path, la
     ],
 )
 def test_surprising_prefix_is_refused_but_can_be_removed(
-    run: Run, path: Path, prefix: str, refusal: str
+    run: RunWithOutput, path: Path, prefix: str, refusal: str
 ) -> None:
     write_accounts(path, app=[token("t")])
     code, _, err = run("add", "app", "--write", prefix)
@@ -336,7 +332,7 @@ def test_surprising_prefix_is_refused_but_can_be_removed(
 
 
 def test_variables_for_a_connection_do_not_affect_the_file(
-    run: Run, path: Path, monkeypatch: pytest.MonkeyPatch
+    run: RunWithOutput, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("URL", "TOKEN_FILE", "CA_FILE", "CLUSTER", "TIMEOUT"):
         monkeypatch.setenv(f"KVGOSSIP_{name}", "not usable")
@@ -347,13 +343,13 @@ def test_variables_for_a_connection_do_not_affect_the_file(
     assert "add --cluster" in err
 
 
-def test_wrong_account_is_reported_before_a_needless_password_file(run: Run, path: Path) -> None:
+def test_wrong_account_is_reported_before_a_needless_password_file(run: RunWithOutput, path: Path) -> None:
     write_accounts(path, app=[token("t")])
     assert run("add", "app", "--token", "--password-file", "-")[0] == ExitCode.FAILURE
     assert run("password", "nobody", "--drop-old", "--password-file", "-")[0] == ExitCode.NOT_FOUND
 
 
-def test_replicate_needs_an_administrator_and_makes_later_edits_fail(run: Run, path: Path) -> None:
+def test_replicate_needs_an_administrator_and_makes_later_edits_fail(run: RunWithOutput, path: Path) -> None:
     write_accounts(path, admin=[token("t"), "write"], app=[token("u")])
     assert run("replicate")[0] == ExitCode.FAILURE
     assert "replicate" not in path.read_text()
@@ -367,7 +363,7 @@ def test_replicate_needs_an_administrator_and_makes_later_edits_fail(run: Run, p
     assert run("add", "rescue", "--token")[0] == run("remove", "rescue")[0] == ExitCode.OK
 
 
-def test_a_second_replicate_promises_no_copy(run: Run, path: Path) -> None:
+def test_a_second_replicate_promises_no_copy(run: RunWithOutput, path: Path) -> None:
     write_accounts(path, admin=[token("t"), "write", "operate"])
     assert "will copy 1 account to its cluster, unless that has already opted in" in run("replicate")[1]
     code, out, _ = run("replicate")
@@ -379,14 +375,14 @@ def test_a_second_replicate_promises_no_copy(run: Run, path: Path) -> None:
     assert "these stay local: later" in err
 
 
-def test_a_credential_is_revoked_by_the_id_that_was_printed(run: Run, path: Path) -> None:
+def test_a_credential_is_revoked_by_the_id_that_was_printed(run: RunWithOutput, path: Path) -> None:
     write_accounts(path, ci=[token("kept")])
     _, out, err = run("token", "ci", "--keep-old")
     created = credential_id(token_hash(out.strip()))
     assert created in err
     assert created in run("list")[1]
     assert run("revoke", "ci", created.upper())[0] == ExitCode.OK
-    assert accounts(path)["ci"].tokens == (token_hash("kept"),)
+    assert read_accounts(path)["ci"].tokens == (token_hash("kept"),)
     assert run("revoke", "ci", created)[0] == ExitCode.NOT_FOUND
 
 
@@ -413,7 +409,7 @@ def test_a_token_that_cannot_be_printed_is_saved(path: Path, redirection: str) -
 
 @pytest.mark.parametrize("piped", ["", "second password"])
 def test_add_refuses_a_password_that_it_does_not_read(
-    run: Run, path: Path, piped: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    run: RunWithOutput, path: Path, piped: str, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run("add", "ada", "--token")
     reader, writer = os.pipe()

@@ -12,8 +12,7 @@ from kvgossip.cli.main import main
 from kvgossip.security.tls import certificate_authority
 from kvgossip.security.tls.certificate_authority import subject_alt_names
 from kvgossip.terminal.exit_code import ExitCode
-
-Captured = pytest.CaptureFixture[str]
+from tests.cli.commands import Captured, exit_code
 
 
 @pytest.fixture(scope="module")
@@ -157,9 +156,7 @@ def test_a_run_that_was_interrupted_is_completed_by_the_next(tmp_path: Path) -> 
 def test_invalid_name_is_rejected_before_any_file_is_created(
     tmp_path: Path, capfd: Captured, name: str, remedy: str
 ) -> None:
-    with pytest.raises(SystemExit) as end:
-        main(["certs", str(tmp_path / "tls"), "n1", name])
-    assert end.value.code == ExitCode.USAGE
+    assert exit_code("certs", str(tmp_path / "tls"), "n1", name) == ExitCode.USAGE
     assert remedy in capfd.readouterr().err
     assert not (tmp_path / "tls").exists()
 

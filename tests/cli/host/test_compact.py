@@ -16,8 +16,9 @@ from kvgossip.store.directory.files import used_bytes
 from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.remote.client import Client
 from tests.api.server import RunningServer
-from tests.cli.host.test_serve import EPHEMERAL_PORTS, url_of
-from tests.cli.processes import command, read_until
+from tests.cli.commands import Captured, run_at
+from tests.cli.node_processes import EPHEMERAL_PORTS, ready_url
+from tests.cli.processes import command
 from tests.faults import calls
 from tests.waiting import DEADLINE_S
 
@@ -25,12 +26,10 @@ pytestmark = pytest.mark.slow
 
 VALUE = os.urandom(500_000)
 
-Captured = pytest.CaptureFixture[str]
-
 
 def test_compaction_frees_overwritten_values_and_reports_the_size(tmp_path: Path, capsys: Captured) -> None:
     with command("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path / "data") as process:
-        url = url_of(read_until(process, "is ready"))
+        url = ready_url(process)
         client = Client(url)
         for _ in range(40):
             assert client.request("PUT", "/v1/kv/same", body=VALUE).status in (201, 204)
@@ -66,15 +65,11 @@ def events(log: Path) -> list[str]:
     return [json.loads(line)["event"] for line in log.read_text().splitlines() if line.startswith("{")]
 
 
-def run(server: RunningServer) -> int:
-    return main(["compact", "--url", f"http://127.0.0.1:{server.port}"])
-
-
 def test_older_release_gets_upgrade_advice(
     server: RunningServer, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delitem(table.BY_EXACT_PATH, "/v1/compact")
-    assert run(server) == ExitCode.FAILURE
+    assert run_at(server, "compact") == ExitCode.FAILURE
     assert "upgrade it" in capsys.readouterr().err
 
 
@@ -84,7 +79,7 @@ def test_node_restart_ends_the_wait(
     """After a restart, compaction numbers start over and the request is lost."""
     monkeypatch.setattr(Compactor, "request", lambda compactor: 1_000)
     monkeypatch.setattr(compact, "IDLE_S_MAX", 0.5)
-    assert run(server) == ExitCode.FAILURE
+    assert run_at(server, "compact") == ExitCode.FAILURE
     assert "restarted" in capsys.readouterr().err
 
 
@@ -102,5 +97,5 @@ def test_compaction_failure_is_reported(
     server: RunningServer, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server.node.compactor, "_store", FailedStore())
-    assert run(server) == ExitCode.FAILURE
+    assert run_at(server, "compact") == ExitCode.FAILURE
     assert "a sync of the log failed" in capsys.readouterr().err

@@ -16,10 +16,10 @@ from kvgossip.cli.main import main
 from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.store.directory.checks import check_directory
 from kvgossip.terminal.exit_code import ExitCode
+from tests.cli.commands import Captured
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S
 
-Captured = pytest.CaptureFixture[str]
 PARENT = Path("kvgossip-data")
 IN_MEMORY = {"flag": "--in-memory", "variable": "KVGOSSIP_IN_MEMORY=true", "file": "in_memory = true"}
 DATA_DIR = {"flag": "--data-dir=given", "variable": "KVGOSSIP_DATA_DIR=given", "file": 'data_dir = "given"'}

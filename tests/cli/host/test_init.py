@@ -4,20 +4,18 @@ import json
 import os
 import signal
 import stat
-from collections.abc import Iterator
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from kvgossip import AccessDeniedError, Client
 from kvgossip.client.nodes.credentials_file import CredentialsFile
-from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.security import files
 from kvgossip.store.directory.files import database_files
 from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.in_process import run_in_process
-from tests.cli.processes import command, read_until, signal_and_wait
+from tests.cli.node_processes import NodeSpec, Start
+from tests.cli.processes import command, signal_and_wait
 from tests.waiting import DEADLINE_S, until
 
 
@@ -145,52 +143,38 @@ def test_invite_names_a_stopped_node_and_leaves_no_invitation_open(
     assert "open" not in run_in_process("invite", "--data-dir", data, "--list").stdout
 
 
-class Nodes:
-    """Starts nodes on loopback, each in a directory of its name."""
-
-    def __init__(self, directory: Path, cleanup: ExitStack) -> None:
-        self.directory, self._cleanup = directory, cleanup
-        addresses = iter(free_addresses(6))
-        self.addresses = {name: (next(addresses), next(addresses)) for name in "abc"}
-
-    def init(self, *flags: object) -> Path:
-        result = init(self.directory / "a", "--listen", self.addresses["a"][0], *flags)
-        assert result.returncode == 0, result.stderr
-        return self.directory / "a/security/admin.toml"
-
-    def start(self, name: str, *flags: object):
-        api, peer = self.addresses[name]
-        own = ("--node", name, "--listen", api, "--peer-listen", peer, "--data-dir", self.directory / name)
-        process = self._cleanup.enter_context(command("serve", *own, *flags))
-        read_until(process, "is ready")
-        return process
-
-    def invite(self, name: str) -> str:
-        result = run_in_process("invite", "--data-dir", self.directory / name)
-        assert result.returncode == 0, result.stderr
-        return result.stdout.split()[-1]
-
-
 @pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[Nodes]:
-    with ExitStack() as cleanup:
-        yield Nodes(tmp_path, cleanup)
+def a(node_specs: list[NodeSpec]) -> NodeSpec:
+    return node_specs[0]
+
+
+def secure(node: NodeSpec, *flags: object) -> Path:
+    """Run ``init``, and return the administrator's credentials file."""
+    result = init(node.data_dir, "--listen", node.api, *flags)
+    assert result.returncode == 0, result.stderr
+    return node.data_dir / "security/admin.toml"
+
+
+def invite(node: NodeSpec) -> str:
+    result = run_in_process("invite", "--data-dir", node.data_dir)
+    assert result.returncode == 0, result.stderr
+    return result.stdout.split()[-1]
 
 
 @pytest.mark.slow
-def test_a_solitary_node_is_secured_with_its_keys_but_not_while_it_runs(nodes: Nodes, tmp_path: Path) -> None:
-    node = nodes.start("a")
-    assert run_in_process("set", "k", "v", "--url", nodes.addresses["a"][0]).returncode == 0
-    assert "is in use" in init(tmp_path / "a").stderr
+def test_a_solitary_node_is_secured_with_its_keys_but_not_while_it_runs(a: NodeSpec, start: Start) -> None:
+    node = start(a)
+    assert a.run("set", "k", "v").returncode == 0
+    assert "is in use" in init(a.data_dir).stderr
     assert signal_and_wait(node, signal.SIGTERM) == 0
-    assert "has the data of cluster kvgossip" in init(tmp_path / "a", "--cluster", "other").stderr
-    admin = nodes.init()
-    node = nodes.start("a")
+    assert "has the data of cluster kvgossip" in init(a.data_dir, "--cluster", "other").stderr
+    admin = secure(a)
+    node = start(a)
     with Client(credentials_file=admin) as client, Client(credentials_file=admin, token="") as anonymous:
         assert client.get("k") == "v"
         with pytest.raises(AccessDeniedError):
             anonymous.get("k")
-    health = run_in_process("status", "--local", env={"KVGOSSIP_DATA_DIR": str(tmp_path / "a")})
+    health = run_in_process("status", "--local", env={"KVGOSSIP_DATA_DIR": str(a.data_dir)})
     assert health.returncode == 0, "the image's health check finds the port and the certificate"
 
     until(
@@ -199,35 +183,36 @@ def test_a_solitary_node_is_secured_with_its_keys_but_not_while_it_runs(nodes: N
         )
     )
     assert signal_and_wait(node, signal.SIGTERM) == 0
-    (tmp_path / "a/security/ca.pem").unlink()
-    assert "already belongs to a cluster" in init(tmp_path / "a").stderr, "its new token would not work"
+    (a.data_dir / "security/ca.pem").unlink()
+    assert "already belongs to a cluster" in init(a.data_dir).stderr, "its new token would not work"
 
 
 @pytest.mark.slow
 def test_any_member_passes_on_the_profile_and_the_ca_but_no_local_account(
-    nodes: Nodes, tmp_path: Path
+    node_specs: list[NodeSpec], start: Start
 ) -> None:
-    admin = nodes.init("--profile", "wan", "--cluster", "shop")
-    accounts = tmp_path / "a/security/accounts"
+    a, b, c = node_specs
+    admin = secure(a, "--profile", "wan", "--cluster", "shop")
+    accounts = a.data_dir / "security/accounts"
     shared = accounts.read_text()
     assert run_in_process("account", "add", "rescue", "--operate", "--token", "--accounts", accounts).stdout
-    nodes.start("a")
-    nodes.start("b", "--invitation", nodes.invite("a"))
-    nodes.start("c", "--invitation", nodes.invite("b"))
-    assert (tmp_path / "c/security/accounts").read_text() == shared
-    assert not (tmp_path / "c/security/admin.toml").exists()
-    assert "probe_interval_ms = 5000" in config_of(tmp_path / "c")
-    status = ("status", "-o", "json", "--credentials-file", admin, "--url", nodes.addresses["c"][0])
+    start(a)
+    start(b, "--invitation", invite(a))
+    start(c, "--invitation", invite(b))
+    assert (c.data_dir / "security/accounts").read_text() == shared
+    assert not (c.data_dir / "security/admin.toml").exists()
+    assert "probe_interval_ms = 5000" in config_of(c.data_dir)
+    status = ("status", "-o", "json", "--credentials-file", admin, "--url", c.api)
     until(lambda: run_in_process(*status).returncode == 0, "c accepts the administrator")
     assert json.loads(run_in_process(*status).stdout)["cluster"] == "shop"
 
 
 @pytest.mark.slow
 def test_a_saved_credentials_file_is_private_and_replaces_only_its_own_account(
-    nodes: Nodes, tmp_path: Path
+    a: NodeSpec, start: Start, tmp_path: Path
 ) -> None:
-    admin, file = nodes.init(), tmp_path / "app.toml"
-    nodes.start("a")
+    admin, file = secure(a), tmp_path / "app.toml"
+    start(a)
 
     def account(*words: object):
         return run_in_process("account", *words, "--credentials-file", admin)
@@ -260,35 +245,34 @@ def test_a_saved_credentials_file_is_private_and_replaces_only_its_own_account(
 
 @pytest.mark.slow
 def test_a_first_node_that_has_lost_its_database_founds_no_second_cluster(
-    nodes: Nodes, tmp_path: Path
+    node_specs: list[NodeSpec], start: Start
 ) -> None:
-    admin = nodes.init()
-    first = nodes.start("a")
-    nodes.start("b", "--invitation", nodes.invite("a"))
+    a, b, _ = node_specs
+    admin = secure(a)
+    first = start(a)
+    start(b, "--invitation", invite(a))
     with Client(credentials_file=admin) as client:
         client.set("k", "v", replicas=2)
-        at_b = ("--credentials-file", admin, "--url", f"https://{nodes.addresses['b'][0]}")
+        at_b = ("--credentials-file", admin, "--url", f"https://{b.api}")
         until(lambda: run_in_process("get", "k", *at_b).stdout == "v", "the survivor accepts the accounts")
         first.kill()
         first.wait()
-        for file in database_files(tmp_path / "a"):
+        for file in database_files(a.data_dir):
             file.unlink()
-        with command(
-            "serve", "--data-dir", tmp_path / "a", "--peer-listen", nodes.addresses["a"][1]
-        ) as alone:
+        with command("serve", "--data-dir", a.data_dir, "--peer-listen", a.peer) as alone:
             assert (
                 "its database is gone: name a member with --seeds" in alone.communicate(timeout=DEADLINE_S)[1]
             )
-        nodes.start("a", "--seeds", nodes.addresses["b"][1])
+        start(a, "--seeds", b.peer)
         until(
             lambda: run_in_process("get", "k", "--credentials-file", admin).stdout == "v", "it has the data"
         )
 
 
 @pytest.mark.slow
-def test_a_command_without_credentials_is_told_what_it_lacks(nodes: Nodes) -> None:
-    nodes.init()
-    nodes.start("a")
-    local = {"KVGOSSIP_LISTEN": nodes.addresses["a"][0]}
+def test_a_command_without_credentials_is_told_what_it_lacks(a: NodeSpec, start: Start) -> None:
+    secure(a)
+    start(a)
+    local = {"KVGOSSIP_LISTEN": a.api}
     assert "set KVGOSSIP_CREDENTIALS_FILE instead" in run_in_process("status", env=local).stderr
     assert "or add --data-dir" in run_in_process("invite", env=local).stderr

@@ -15,12 +15,13 @@ from kvgossip.store.directory.files import DATABASE
 from kvgossip.store.sqlite.opening import open_directory
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import disk_node, memory_node, serving, url_of
+from tests.cli.commands import Captured
 from tests.store.rows import SEED
 from tests.store.test_repair import KEYS, ROWS, fill, flip_bit_in
 from tests.waiting import until
 
 
-def test_repair_lists_the_lost_rows(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_repair_lists_the_lost_rows(tmp_path: Path, capsys: Captured) -> None:
     fill(tmp_path)
     flip_bit_in(tmp_path / DATABASE, ROWS[KEYS[300]])
     assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.OK
@@ -30,15 +31,13 @@ def test_repair_lists_the_lost_rows(tmp_path: Path, capsys: pytest.CaptureFixtur
     assert (tmp_path / "DAMAGED" / DATABASE).exists()
 
 
-def test_repair_of_an_intact_directory_keeps_every_row(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_repair_of_an_intact_directory_keeps_every_row(tmp_path: Path, capsys: Captured) -> None:
     fill(tmp_path)
     assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.OK
     assert f"{len(KEYS):,} rows kept, 0 lost" in capsys.readouterr().out
 
 
-def test_a_directory_in_use_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_directory_in_use_is_refused(tmp_path: Path, capsys: Captured) -> None:
     fill(tmp_path)
     store = open_directory(tmp_path, SEED)
     assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.FAILURE
@@ -46,9 +45,7 @@ def test_a_directory_in_use_is_refused(tmp_path: Path, capsys: pytest.CaptureFix
     store.close()
 
 
-def test_a_second_repair_keeps_the_files_of_the_first(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_second_repair_keeps_the_files_of_the_first(tmp_path: Path, capsys: Captured) -> None:
     fill(tmp_path)
     assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.OK
     assert capsys.readouterr().err == ""

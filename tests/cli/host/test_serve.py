@@ -10,17 +10,13 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.terminal.exit_code import ExitCode
+from tests.cli.commands import Captured
 from tests.cli.in_process import run_in_process
+from tests.cli.node_processes import EPHEMERAL_PORTS, api_url, ready_url
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.slow
-
-EPHEMERAL_PORTS = ("--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0")
-
-
-def url_of(ready_line: str) -> str:
-    return ready_line.partition("API ")[2].partition(",")[0]
 
 
 def failed_start(*argv: object) -> tuple[int, str]:
@@ -32,33 +28,33 @@ def failed_start(*argv: object) -> tuple[int, str]:
 def test_ready_line_shows_the_bound_port() -> None:
     with command("serve", *EPHEMERAL_PORTS, "--node", "n1") as process:
         line = read_until(process, "n1 is ready: API http://127.0.0.1:")
-        assert not url_of(line).endswith(":0")
+        assert not api_url(line).endswith(":0")
         assert line.endswith(", gossip with fan-out 4, data in memory only\n")
-        assert main(["members", "--url", url_of(line)]) == ExitCode.OK
+        assert main(["members", "--url", api_url(line)]) == ExitCode.OK
 
 
 @pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGINT])
 def test_signal_stops_the_node_gracefully_without_data_loss(
-    tmp_path: Path, signum: signal.Signals, capfd: pytest.CaptureFixture[str]
+    tmp_path: Path, signum: signal.Signals, capfd: Captured
 ) -> None:
     arguments = ("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path / "data")
     with command(*arguments) as process:
         line = read_until(process, "is ready")
         assert line.endswith(f", data {tmp_path}/data (new)\n")
-        url = url_of(line)
+        url = api_url(line)
         assert main(["put", "k", "--value", "kept", "--url", url]) == ExitCode.OK
         assert signal_and_wait(process, signum) == 0
     with command(*arguments) as process:
         line = read_until(process, "is ready")
         assert line.endswith(f", data {tmp_path}/data\n")
-        url = url_of(line)
+        url = api_url(line)
         assert main(["get", "k", "--url", url]) == ExitCode.OK
         assert capfd.readouterr().out == "kept"
 
 
 def test_second_signal_exits_immediately() -> None:
     with command("serve", *EPHEMERAL_PORTS) as process:
-        host, _, port = url_of(read_until(process, "is ready")).removeprefix("http://").partition(":")
+        host, _, port = ready_url(process).removeprefix("http://").partition(":")
         with socket.create_connection((host, int(port)), timeout=DEADLINE_S) as raw:
             raw.sendall(
                 b"PUT /v1/kv/a HTTP/1.1\r\nHost: n\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n"
@@ -98,14 +94,14 @@ def test_unrelated_files_in_the_data_directory_are_tolerated_and_kept(tmp_path: 
     (tmp_path / "lost+found").mkdir()  # a fresh ext4 volume
     arguments = ("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path)
     with command(*arguments) as process:
-        url = url_of(read_until(process, "is ready"))
+        url = ready_url(process)
         assert main(["put", "k", "--value", "kept", "--url", url]) == ExitCode.OK
         assert signal_and_wait(process, signal.SIGTERM) == 0
     (tmp_path / ".snapshot").mkdir()
     for name in ("core.4711", "NOTE.txt", "thesis.tex"):
         (tmp_path / name).write_text("precious")
     with command(*arguments) as process:
-        url = url_of(read_until(process, "is ready"))
+        url = ready_url(process)
         assert main(["get", "k", "--url", url]) == ExitCode.OK
     assert (tmp_path / "thesis.tex").read_text() == "precious"
 
@@ -150,8 +146,8 @@ def test_two_nodes_find_each_other_by_a_seed(tmp_path: Path) -> None:
         command("serve", "--listen", "127.0.0.1:0", "--peer-listen", peer, "--node", "n1") as first,
         command("serve", *EPHEMERAL_PORTS, "--seeds", peer, "--node", "n2") as second,
     ):
-        url = url_of(read_until(first, "is ready"))
-        other = url_of(read_until(second, "is ready"))
+        url = ready_url(first)
+        other = ready_url(second)
         assert main(["put", "k", "--value", "v", "--url", url]) == ExitCode.OK
         until(lambda: main(["get", "k", "--url", other]) == ExitCode.OK, "the key has replicated")
         until(lambda: main(["check", "--url", other]) == ExitCode.OK, "the nodes have converged")
@@ -161,7 +157,7 @@ def test_trace_names_the_dots_that_became_readable(tmp_path: Path) -> None:
     trace = tmp_path / "trace"
     before_ns = time.monotonic_ns()
     with command("serve", *EPHEMERAL_PORTS, "--trace", trace) as process:
-        url = url_of(read_until(process, "is ready"))
+        url = ready_url(process)
         main(["put", "k", "--value", "v", "--url", url])
         assert signal_and_wait(process, signal.SIGTERM) == 0
     dot, monotonic_ns = trace.read_text().split()

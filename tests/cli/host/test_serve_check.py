@@ -11,9 +11,9 @@ import pytest
 import trustme
 
 from kvgossip.cli.main import main
+from tests.cli.commands import Captured
 from tests.cli.in_process import run_in_process
 
-Captured = pytest.CaptureFixture[str]
 PREFIX = "kvgossip: serve would not start: "
 INVITATION = f"{'ab' * 20}@127.0.0.1:1"
 WIDE_TAGS = " ".join(f"--tag {letter * 32}={'語' * 53}" for letter in "abcdefghijklmnop")

@@ -11,7 +11,7 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.lab.local_cluster import LocalCluster, free_addresses
 from kvgossip.terminal.exit_code import ExitCode
-from tests.cli.host.test_serve import EPHEMERAL_PORTS, url_of
+from tests.cli.node_processes import EPHEMERAL_PORTS, ready_url
 from tests.cli.processes import ROOT, command, read_until
 from tests.faults.calls import WriteLoad, call, check_writes_survive
 from tests.waiting import DEADLINE_S, until
@@ -68,7 +68,7 @@ def test_sighup_stops_the_node_gracefully_except_under_nohup() -> None:
         ["nohup", *arguments], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, cwd=ROOT
     ) as detached:
         try:
-            url = url_of(read_until(detached, "is ready"))
+            url = ready_url(detached)
             detached.send_signal(signal.SIGHUP)
             assert main(["put", "k", "--value", "v", "--url", url]) == ExitCode.OK
             detached.send_signal(signal.SIGTERM)

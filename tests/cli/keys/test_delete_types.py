@@ -11,8 +11,8 @@ from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.remote import client
 from tests.api.server import RunningServer, url_of
 from tests.api.stub_server import respond_with, stub_server
+from tests.cli.commands import Captured
 
-Captured = pytest.CaptureFixture[str]
 Delete = Callable[..., int]
 QUERIES = {"kv": "", "mv": "", "set": "?member=m", "map": "?field=f"}
 

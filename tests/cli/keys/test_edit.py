@@ -11,17 +11,17 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.terminal.exit_code import ExitCode
-from tests.api.server import RunningServer
+from tests.api.server import RunningServer, url_of
+from tests.cli.commands import Captured
 from tests.suites import cases
 
-Captured = pytest.CaptureFixture[str]
 Edit = Callable[..., int]
 
 
 @pytest.fixture
 def edit(server: RunningServer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Edit:
     """Edit a key with an editor that runs Python: ``file`` is the path of the text."""
-    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
+    monkeypatch.setenv("KVGOSSIP_URL", url_of(server))
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     monkeypatch.delenv("VISUAL", raising=False)
 

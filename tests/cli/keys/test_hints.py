@@ -11,11 +11,11 @@ from kvgossip.cli.keys.hints import COMMANDS_BY_ACTION
 from kvgossip.cli.main import build_parser, main
 from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.remote.client import Client
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving, url_of
 from tests.api.stub_server import respond_with, stub_server
+from tests.cli.commands import Captured
 from tests.suites import cases
 
-Captured = pytest.CaptureFixture[str]
 PROBLEM = {"Content_Type": "application/problem+json"}
 
 
@@ -26,7 +26,7 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
         server.put("/v1/mv/cart", b"milk")
         server.put("/v1/set/online?member=ada", b"")
         server.put("/v1/map/site?field=theme", b"dark")
-        monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
+        monkeypatch.setenv("KVGOSSIP_URL", url_of(server))
         yield server
 
 

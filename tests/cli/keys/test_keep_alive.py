@@ -12,12 +12,12 @@ from kvgossip.cli.main import main
 from kvgossip.lab.local_cluster import _environment, free_addresses
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, memory_node, serving
+from tests.cli.commands import Captured, exit_code
 from tests.cli.processes import signal_and_wait
 from tests.faults.forked_nodes import Launch
 from tests.security.accounts import token, write_accounts
 from tests.waiting import DEADLINE_S, until
 
-Captured = pytest.CaptureFixture[str]
 Start = Callable[..., subprocess.Popen[bytes]]
 COMMAND = ["set", "services/a", "mine", "--ttl", "1000s", "--keep-alive"]
 TARGET = "/v1/kv/services/a"
@@ -57,16 +57,15 @@ def start(log: Path) -> Iterator[Start]:
 )
 def test_flags_that_contradict_it_are_usage_errors(flags: list[str], capfd: Captured) -> None:
     words = [*COMMAND, *flags] if flags else ["set", "k", "v", "--keep-alive"]
-    with pytest.raises(SystemExit) as stop:
-        main([*words, "--url", free_addresses(1)[0]])
-    assert stop.value.code == ExitCode.USAGE
+    assert exit_code(*words, "--url", free_addresses(1)[0]) == ExitCode.USAGE
     assert (f"combined with {flags[0]}" if flags else "needs a TTL") in capfd.readouterr().err
 
 
 def test_ttl_that_is_too_short_to_renew_is_a_usage_error(capfd: Captured) -> None:
-    with pytest.raises(SystemExit) as stop:
-        main(["set", "k", "v", "--ttl", "1ms", "--keep-alive", "--url", free_addresses(1)[0]])
-    assert stop.value.code == ExitCode.USAGE
+    assert (
+        exit_code("set", "k", "v", "--ttl", "1ms", "--keep-alive", "--url", free_addresses(1)[0])
+        == ExitCode.USAGE
+    )
     assert "at least 1s" in capfd.readouterr().err
 
 

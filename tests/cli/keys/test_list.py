@@ -8,7 +8,8 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.client import listings
 from kvgossip.terminal.exit_code import ExitCode
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving, url_of
+from tests.cli.commands import Captured, exit_code
 
 KEYS = ["a/1", "a/2", "a/b/1", "b", "b+ &=%\n", "c/ü"]
 
@@ -19,22 +20,18 @@ RunList = Callable[..., str]
 def populated_server() -> Iterator[RunningServer]:
     with serving(memory_node()) as server:
         for key in KEYS:
-            assert (
-                main(["put", key, "--value", "x", "--url", f"http://127.0.0.1:{server.port}"]) == ExitCode.OK
-            )
+            assert main(["put", key, "--value", "x", "--url", url_of(server)]) == ExitCode.OK
         server.put("/v1/mv/causal", b"1")
         yield server
 
 
 @pytest.fixture
-def run_list(
-    populated_server: RunningServer, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> RunList:
+def run_list(populated_server: RunningServer, capfd: Captured, monkeypatch: pytest.MonkeyPatch) -> RunList:
     monkeypatch.setattr(listings, "PAGE_MAX", 2)
 
     def run(*argv: str) -> str:
         capfd.readouterr()
-        assert main(["list", *argv, "--url", f"http://127.0.0.1:{populated_server.port}"]) == ExitCode.OK
+        assert main(["list", *argv, "--url", url_of(populated_server)]) == ExitCode.OK
         return capfd.readouterr().out
 
     return run
@@ -83,6 +80,4 @@ def test_a_table_has_sizes_and_types(run_list: RunList) -> None:
 
 @pytest.mark.parametrize("limit", ["0", "-1", "x", "²"])
 def test_a_limit_is_a_number_above_0(limit: str) -> None:
-    with pytest.raises(SystemExit) as exit_info:
-        main(["list", "--limit", limit])
-    assert exit_info.value.code == ExitCode.USAGE
+    assert exit_code("list", "--limit", limit) == ExitCode.USAGE

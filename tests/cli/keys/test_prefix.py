@@ -1,30 +1,25 @@
 """Reading, counting and deleting all keys under a prefix."""
 
 import json
-from collections.abc import Callable
 
 import pytest
 
-from kvgossip.cli.main import build_parser, main
+from kvgossip.cli.main import build_parser
 from kvgossip.client import listings
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
+from tests.cli.commands import Captured, Run
 from tests.cli.terminal import on_terminal
 from tests.suites import cases
-
-Captured = pytest.CaptureFixture[str]
-Run = Callable[..., int]
 
 VALUES = {"p/a": b"1\t2", "p/b": "ü\\n\n".encode(), "p/c": b"\xff", "q": b"other"}
 
 
-@pytest.fixture
-def run(server: RunningServer, monkeypatch: pytest.MonkeyPatch, capfd: Captured) -> Run:
-    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
+@pytest.fixture(autouse=True)
+def _keys(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listings, "PAGE_MAX", 2)
     for key, value in VALUES.items():
         server.put(f"/v1/kv/{key}", value)
-    return lambda *argv: main(argv)
 
 
 def remaining_keys(server: RunningServer) -> object:
@@ -168,9 +163,7 @@ def test_a_dry_run_lists_the_keys_and_deletes_none(run: Run, server: RunningServ
     ],
 )
 def test_ambiguous_prefix_arguments_delete_nothing(run: Run, server: RunningServer, argv: tuple[str]) -> None:
-    with pytest.raises(SystemExit) as exit_info:
-        run("delete", *argv)
-    assert exit_info.value.code == ExitCode.USAGE
+    assert run("delete", *argv) == ExitCode.USAGE
     assert remaining_keys(server) == list(VALUES)
 
 

@@ -2,25 +2,15 @@
 
 import io
 import json
-from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from kvgossip.cli.main import main
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
+from tests.cli.commands import Captured, Run
 from tests.cli.terminal import on_terminal
-
-Captured = pytest.CaptureFixture[str]
-Run = Callable[..., int]
-
-
-@pytest.fixture
-def run(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> Run:
-    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
-    return lambda *argv: main([str(argument) for argument in argv])
 
 
 @pytest.mark.parametrize("text", ["on", "", "two words", "-5", "-", "ü\n"])
@@ -81,9 +71,7 @@ def test_both_take_a_type_and_an_expiry(run: Run, server: RunningServer, tmp_pat
     ],
 )
 def test_invalid_write_flag_is_a_usage_error(run: Run, flags: tuple[str, ...]) -> None:
-    with pytest.raises(SystemExit) as exit_info:
-        run("set", "set/usage", "x", *flags)
-    assert exit_info.value.code == ExitCode.USAGE
+    assert run("set", "set/usage", "x", *flags) == ExitCode.USAGE
 
 
 def test_if_absent_writes_once(run: Run) -> None:

@@ -1,23 +1,13 @@
 """``kvgossip trace`` and ``--replicas``: which nodes have a write."""
 
 import json
-from collections.abc import Callable
 
 import pytest
 
-from kvgossip.cli.main import main
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
+from tests.cli.commands import Captured, Run
 from tests.service.three_nodes import lose_acknowledgments
-
-Captured = pytest.CaptureFixture[str]
-Run = Callable[..., int]
-
-
-@pytest.fixture
-def run(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> Run:
-    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
-    return lambda *argv: main(list(argv))
 
 
 def test_the_last_write_of_a_key_is_traced(run: Run, server: RunningServer, capfd: Captured) -> None:
@@ -64,7 +54,5 @@ def test_unmet_copies_goal_reports_the_replica_count(
     assert run("incr", "trace/n", "5", "--replicas", "1") == ExitCode.UNDER_REPLICATED
     assert capfd.readouterr().out == "5\n"
     for wrong in ("some", "0", "zone:"):
-        with pytest.raises(SystemExit) as exit_info:
-            run("set", "trace/b", "3", "--replicas", wrong)
-        assert exit_info.value.code == ExitCode.USAGE
+        assert run("set", "trace/b", "3", "--replicas", wrong) == ExitCode.USAGE
         assert "majority" in capfd.readouterr().err

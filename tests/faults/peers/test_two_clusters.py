@@ -3,12 +3,11 @@
 import pytest
 
 from kvgossip.lab.local_cluster import free_addresses
-from tests.cli.cluster.test_clusters import put
-from tests.tools.data.test_cluster_copies import NodeProcesses, cluster_id, keys, nodes
+from tests.cli.node_processes import NodeProcesses, cluster_id, keys, node_processes, put
 from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
-__all__ = ["nodes"]
+nodes = node_processes
 
 
 def test_new_nodes_with_seeds_in_two_clusters_do_not_merge_them(nodes: NodeProcesses) -> None:

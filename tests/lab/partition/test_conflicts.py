@@ -13,11 +13,10 @@ from kvgossip.lab.partition.node_client import NodeClient
 from kvgossip.lab.partition.workload import Workload, json_record
 from kvgossip.model.ids import Kind
 from kvgossip.terminal.exit_code import ExitCode
+from tests.cli.commands import Captured
 from tests.cli.processes import command, signal_and_wait
 from tests.lab.partition.nodes import RunningCluster, running_cluster
 from tests.waiting import until
-
-Captured = pytest.CaptureFixture[str]
 
 
 def policies(cluster: RunningCluster) -> list[Any]:

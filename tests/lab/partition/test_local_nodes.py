@@ -18,9 +18,10 @@ from kvgossip.lab.partition import local_nodes
 from kvgossip.lab.partition.local_nodes import LocalTarget
 from kvgossip.lab.partition.tasks import Progress
 from kvgossip.terminal.exit_code import CommandError, ExitCode
+from tests.cli.commands import Captured, exit_code
 from tests.cli.processes import command, signal_and_wait
+from tests.lab.leftovers import check_nothing_is_left
 from tests.lab.partition.nodes import RunningCluster
-from tests.lab.test_demo import check_nothing_is_left
 from tests.waiting import DEADLINE_S
 
 
@@ -200,7 +201,7 @@ def test_the_differences_follow_from_a_rate_or_a_share(
 
 @pytest.mark.parametrize(("text", "message"), [("0", "greater than 0"), ("x", "KVGOSSIP_TUNING_FANOUT")])
 def test_a_bad_tuning_variable_is_rejected_before_anything_starts(
-    text: str, message: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    text: str, message: str, monkeypatch: pytest.MonkeyPatch, capsys: Captured
 ) -> None:
     monkeypatch.setenv("KVGOSSIP_TUNING_FANOUT", text)
     assert main(["bench", "partition"]) == ExitCode.USAGE
@@ -276,12 +277,6 @@ def test_the_log_of_a_dead_node_is_quoted_on_one_line() -> None:
         ("--plot no/such/heal.png", "the directory no/such does not exist"),
     ],
 )
-def test_bad_flags_are_rejected_before_anything_starts(
-    flags: str, message: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    try:
-        code: object = main(["bench", "partition", *flags.split()])
-    except SystemExit as outcome:
-        code = outcome.code
-    assert code == ExitCode.USAGE
+def test_bad_flags_are_rejected_before_anything_starts(flags: str, message: str, capsys: Captured) -> None:
+    assert exit_code("bench", "partition", *flags.split()) == ExitCode.USAGE
     assert message in capsys.readouterr().err

@@ -26,11 +26,11 @@ from kvgossip.lab.partition.sides import Sides, Split
 from kvgossip.lab.partition.workload import PlannedWrite
 from kvgossip.model.ids import Kind
 from kvgossip.terminal.exit_code import CommandError, ExitCode
+from tests.cli.commands import Captured
 from tests.cli.processes import ROOT, command, signal_and_wait
 from tests.lab.partition.nodes import SMALL, RunningCluster, advertise, running_cluster
 from tests.waiting import DEADLINE_S, until
 
-Captured = pytest.CaptureFixture[str]
 FOREIGN = json.dumps({"drop_to": ["127.0.0.1:1"]}).encode()
 HEALED = [[], [], []]
 

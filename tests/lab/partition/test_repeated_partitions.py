@@ -13,10 +13,10 @@ from kvgossip.config import Tuning
 from kvgossip.lab.partition import experiment
 from kvgossip.lab.partition.measurements import ExperimentPlan
 from kvgossip.lab.partition.simulated.target import SimulatedTarget, simulate
+from tests.cli.commands import Captured
 from tests.lab.partition.nodes import RunningCluster
 from tests.waiting import until
 
-Captured = pytest.CaptureFixture[str]
 SIMULATED = "bench partition --simulate --nodes 2 --keys 20 --differences 20"
 
 

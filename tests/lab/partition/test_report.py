@@ -19,6 +19,7 @@ from kvgossip.lab.partition.result import BenchmarkResult
 from kvgossip.lab.partition.sides import Sides
 from kvgossip.lab.partition.workload import Workload, json_record
 from kvgossip.terminal.exit_code import ExitCode
+from tests.cli.commands import Captured
 from tests.lab.partition.nodes import RunningCluster
 from tests.lab.partition.results import outcome
 from tests.lab.partition.results import sweep as constructed_sweep
@@ -182,7 +183,7 @@ def test_markdown_is_one_table_of_medians_and_ranges() -> None:
 @pytest.mark.slow
 def test_the_json_and_the_plot_record_saturation(
     cluster: RunningCluster,
-    capsys: pytest.CaptureFixture[str],
+    capsys: Captured,
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
 ) -> None:

@@ -41,6 +41,7 @@ from kvgossip.replica.interface.effects import Send
 from kvgossip.runtime.transport.link import IDLE_TIMEOUT_S
 from kvgossip.runtime.transport.peer_state import REDIAL_WINDOW_S
 from kvgossip.wire.handling import Lane
+from tests.cli.commands import Captured
 from tests.lab.partition.results import outcome
 from tests.suites import cases
 
@@ -51,7 +52,7 @@ def figures(shape: LinkShape | None, seed: int = 1) -> Figures:
     return figures_of(simulate(SimulatedTarget(2, shape, 2 if shape else 1, Tuning()), PLAN, seed))
 
 
-def benchmark(flags: str, capsys: pytest.CaptureFixture[str]) -> dict[str, Any]:
+def benchmark(flags: str, capsys: Captured) -> dict[str, Any]:
     assert main(["bench", "partition", *flags.split(), "-o", "json"]) == 0
     document: dict[str, Any] = json.loads(capsys.readouterr().out)
     return document
@@ -162,7 +163,7 @@ def test_handshakes_do_not_crowd_out_the_heal_of_a_narrow_link(zone_count: int, 
 
 
 @pytest.mark.slow
-def test_sweep_says_that_it_is_simulated_and_ends_its_workers(capsys: pytest.CaptureFixture[str]) -> None:
+def test_sweep_says_that_it_is_simulated_and_ends_its_workers(capsys: Captured) -> None:
     children = set(multiprocessing.active_children())
     sweep = benchmark("--simulate --vary nodes=2,3 --runs 1 --keys 20 --duration 1s --fanout 1", capsys)
     assert set(multiprocessing.active_children()) <= children
@@ -175,7 +176,7 @@ def test_sweep_says_that_it_is_simulated_and_ends_its_workers(capsys: pytest.Cap
 
 
 @pytest.mark.slow
-def test_real_and_simulated_nodes_agree_on_entries_and_bytes(capsys: pytest.CaptureFixture[str]) -> None:
+def test_real_and_simulated_nodes_agree_on_entries_and_bytes(capsys: Captured) -> None:
     flags = "--nodes 2 --keys 400 --differences 200 --duration 500ms --runs 3 --mechanism anti-entropy"
     flags += " --anti-entropy-interval 500ms"
     real, simulated = (benchmark(each, capsys)["runs"] for each in (flags, f"{flags} --simulate"))

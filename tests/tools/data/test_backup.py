@@ -1,7 +1,6 @@
 """``kvgossip backup`` and ``kvgossip restore``, with valid and invalid input."""
 
 import io
-import json
 import os
 import signal
 import socket
@@ -9,16 +8,14 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
-from urllib.parse import quote
 
 import pytest
 
 from kvgossip.api.routes import table
-from kvgossip.cli.main import main
 from kvgossip.config import SIBLINGS_MAX
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Timestamp
@@ -35,58 +32,16 @@ from kvgossip.tools.data import key_writer
 from kvgossip.tools.files.atomic_output import atomic_output
 from kvgossip.tools.remote.batches import BatchOperation, send_batch
 from kvgossip.tools.remote.client import Client
-from tests.api.server import RunningServer, disk_node, serving
+from tests.api.server import RunningServer, disk_node, serving, url_of
+from tests.cli.commands import Captured, Run
 from tests.node_fixtures import server_per_test
 from tests.store.test_backup_format import ABOUT, GOLDEN, ONE, make_backup
 from tests.suites import cases
+from tests.tools.data.contents import fill, state
 from tests.waiting import DEADLINE_S, until
-
-Captured = pytest.CaptureFixture[str]
-Run = Callable[..., int]
-
 
 server = server_per_test
 """A fresh node for each test, because a backup includes all keys."""
-
-
-@pytest.fixture
-def run(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> Run:
-    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
-
-    def run(*argv: object) -> int:
-        try:
-            return main([str(argument) for argument in argv])
-        except SystemExit as outcome:
-            return int(outcome.code or 0)
-
-    return run
-
-
-def fill(server: RunningServer) -> None:
-    server.put("/v1/kv/flags/a", b"1", Content_Type="text/plain")
-    server.put("/v1/kv/flags/b", b"2")
-    server.put("/v1/kv/gone", b"x")
-    server.call("DELETE", "/v1/kv/gone")
-    server.put("/v1/kv/session?ttl=3600", b"ada")
-    server.put("/v1/mv/cart", b"milk")
-    server.put("/v1/mv/cart", b"eggs")
-    server.put("/v1/mv/one", b"1")
-
-
-def state(server: RunningServer) -> dict[str, object]:
-    """Every key with its values, types and expiries."""
-    found: dict[str, object] = {}
-    for name in server.get("/v1/kv?keys").json()["keys"]:
-        response = server.get(f"/v1/kv/{quote(name)}")
-        header_names = ("content-type", "kv-expires")
-        found[f"kv {name}"] = response.body, *(response.headers.get(header) for header in header_names)
-    for name in server.get("/v1/mv?keys").json()["keys"]:
-        response = server.call("GET", f"/v1/mv/{quote(name)}", headers={"Accept": "application/json"})
-        siblings = json.loads(response.body)
-        found[f"mv {name}"] = {
-            (sibling["value"], sibling["type"], sibling.get("expires_ms")) for sibling in siblings
-        }
-    return found
 
 
 # -- backup
@@ -235,7 +190,7 @@ def test_full_disk_is_reported(run: Run, server: RunningServer, capsys: Captured
 @pytest.mark.slow
 @pytest.mark.linux
 def test_full_disk_on_stdout_is_reported(server: RunningServer) -> None:
-    command = [sys.executable, "-m", "kvgossip", "backup", "-", "--url", f"http://127.0.0.1:{server.port}"]
+    command = [sys.executable, "-m", "kvgossip", "backup", "-", "--url", url_of(server)]
     with open("/dev/full", "wb") as full:
         outcome = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, timeout=DEADLINE_S)
     assert outcome.returncode == ExitCode.FAILURE
@@ -281,7 +236,7 @@ def test_rewind_stopped_by_a_full_disk_reports_its_progress(
         " again once the node accepts writes; it will apply only the remaining changes\n"
     )
     monkeypatch.undo()
-    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
+    monkeypatch.setenv("KVGOSSIP_URL", url_of(server))
     assert run("restore", tmp_path / "x", "--rollback", "--yes") == ExitCode.OK
     assert capsys.readouterr().out.startswith("put 2 keys and deleted 0; 3 unchanged since")
 

@@ -10,19 +10,15 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.terminal.exit_code import ExitCode
-from tests.api.server import RunningServer
+from tests.api.server import RunningServer, url_of
+from tests.cli.commands import Captured, run_at
 from tests.waiting import DEADLINE_S
 
-Captured = pytest.CaptureFixture[str]
 VALUE_BYTES = 256 << 10
 
 
 def put(key: str, value: str = "x") -> str:
     return json.dumps({"op": "put", "key": key, "value": value})
-
-
-def run(server: RunningServer, *argv: object) -> int:
-    return main(["batch", *map(str, argv), "--url", f"http://127.0.0.1:{server.port}"])
 
 
 def statuses(text: str) -> list[int]:
@@ -32,7 +28,7 @@ def statuses(text: str) -> list[int]:
 def test_results_are_printed_in_input_order(server: RunningServer, capfd: Captured, tmp_path: Path) -> None:
     file = tmp_path / "operations"
     file.write_text(f'{put("batch/a", "1")}\n{put("batch/b")}\n{{"op": "get", "key": "batch/a"}}\n')
-    assert run(server, file) == ExitCode.OK
+    assert run_at(server, "batch", file) == ExitCode.OK
     out = capfd.readouterr().out
     assert statuses(out) == [201, 201, 200]
     assert json.loads(out.splitlines()[2])["value_base64"] == "MQ=="
@@ -50,14 +46,14 @@ def test_first_failure_sets_the_exit_code_and_later_lines_still_run(
 ) -> None:
     file = tmp_path / "operations"
     file.write_text(f"{line}\n{put('batch/after ' + line)}\n")
-    assert run(server, file) == code
+    assert run_at(server, "batch", file) == code
     assert statuses(capfd.readouterr().out)[1] == 201
 
 
 def test_byte_order_mark_is_skipped(server: RunningServer, capfd: Captured, tmp_path: Path) -> None:
     file = tmp_path / "operations"
     file.write_text(f"{put('batch/marked')}\r\n", "utf-8-sig")
-    assert run(server, file) == ExitCode.OK
+    assert run_at(server, "batch", file) == ExitCode.OK
     assert statuses(capfd.readouterr().out) == [201]
 
 
@@ -66,7 +62,7 @@ def test_undecodable_batch_ends_with_its_cause(
 ) -> None:
     file = tmp_path / "operations"
     file.write_bytes(f"{put('batch/wide')}\n".encode("utf-16") + b"x")
-    assert run(server, file) == ExitCode.USAGE
+    assert run_at(server, "batch", file) == ExitCode.USAGE
     out, err = capfd.readouterr()
     assert statuses(out) == [201]
     assert f"{file} is not valid UTF-16-LE; save it as UTF-8" in err
@@ -74,7 +70,7 @@ def test_undecodable_batch_ends_with_its_cause(
 
 def test_results_arrive_while_stdin_is_still_open(server: RunningServer) -> None:
     with subprocess.Popen(
-        [sys.executable, "-m", "kvgossip", "batch", "--url", f"http://127.0.0.1:{server.port}"],
+        [sys.executable, "-m", "kvgossip", "batch", "--url", url_of(server)],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
@@ -100,13 +96,13 @@ def test_batch_larger_than_both_socket_buffers_does_not_deadlock(
         for line in (put("batch/large", value), '{"op": "get", "key": "batch/large"}')
     ]
     file.write_text("\n".join(lines))
-    assert run(server, file) == ExitCode.OK
+    assert run_at(server, "batch", file) == ExitCode.OK
     assert len(statuses(capfd.readouterr().out)) == 200
 
 
 def test_an_empty_batch_is_fine_and_a_missing_file_a_failure(server: RunningServer, capfd: Captured) -> None:
-    assert run(server, "/dev/null") == ExitCode.OK
-    assert run(server, "/nowhere") == ExitCode.FAILURE
+    assert run_at(server, "batch", "/dev/null") == ExitCode.OK
+    assert run_at(server, "batch", "/nowhere") == ExitCode.FAILURE
     assert "/nowhere: No such file" in capfd.readouterr().err
 
 
@@ -119,12 +115,12 @@ def test_a_compressed_batch_is_not_taken_for_utf_16(
 ) -> None:
     file = tmp_path / "operations"
     file.write_bytes(gzip.compress(put("batch/packed").encode()))
-    assert run(server, file) == ExitCode.USAGE
+    assert run_at(server, "batch", file) == ExitCode.USAGE
     assert f"{file} is compressed with gzip; decompress it first" in capfd.readouterr().err
 
 
 def test_lines_may_end_with_cr(server: RunningServer, capfd: Captured, tmp_path: Path) -> None:
     file = tmp_path / "operations"
     file.write_bytes(f"{put('cr/a')}\r{put('cr/b')}\r".encode())
-    assert run(server, file) == ExitCode.OK
+    assert run_at(server, "batch", file) == ExitCode.OK
     assert statuses(capfd.readouterr().out) == [201, 201]

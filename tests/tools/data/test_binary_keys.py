@@ -5,6 +5,7 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.replica.watches.target import WatchTarget
 from kvgossip.terminal.exit_code import ExitCode
+from tests.api.server import url_of
 from tests.resp.port import redis_port
 from tests.security.accounts import token, write_accounts
 from tests.suites import cases
@@ -35,7 +36,7 @@ def client(port):
 def run(port, monkeypatch):
     def run(account_token, *arguments):
         monkeypatch.setenv("KVGOSSIP_TOKEN", account_token)
-        return main([*map(str, arguments), "--url", f"http://127.0.0.1:{port.http.port}"])
+        return main([*map(str, arguments), "--url", url_of(port.http)])
 
     return run
 

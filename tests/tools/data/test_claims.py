@@ -4,7 +4,7 @@ import json
 
 from kvgossip.cli.main import main
 from kvgossip.terminal.exit_code import ExitCode
-from tests.api.server import memory_node, serving
+from tests.api.server import memory_node, serving, url_of
 
 BODY = json.dumps({"value_base64": "", "type": "text/plain", "stamp": [1], "until_s": 1})
 
@@ -29,7 +29,7 @@ def test_only_claims_are_omitted_and_older_exports_still_work(tmp_path):
     old.write_text("".join(sorted(claims + own)))
     with serving(memory_node()) as server:
         for command in (("import", old), ("export", "--to", new), ("diff", old), ("diff", new)):
-            assert main([*map(str, command), "--url", f"http://127.0.0.1:{server.port}"]) == ExitCode.OK
+            assert main([*map(str, command), "--url", url_of(server)]) == ExitCode.OK
         assert list(map(json.loads, new.read_text().splitlines())) == list(map(json.loads, own))
         server.put("/v1/map/x~holders?field=ada", b"changed")
-        assert main(["diff", str(old), "--url", f"http://127.0.0.1:{server.port}"]) == ExitCode.CONFLICT
+        assert main(["diff", str(old), "--url", url_of(server)]) == ExitCode.CONFLICT

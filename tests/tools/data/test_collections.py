@@ -9,6 +9,7 @@ from kvgossip.cli.main import main
 from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.data import diff_engine
 from tests.api.server import RunningServer, memory_node, serving, url_of
+from tests.cli.commands import Captured
 from tests.node_fixtures import server_per_test
 from tests.suites import cases
 from tests.waiting import until
@@ -170,7 +171,7 @@ def test_exit_codes_for_missing_data_and_invalid_arguments(server, capsys) -> No
             main([*argv, "--url", url_of(server)])
 
 
-def test_set_add_gives_its_members_a_ttl(server: RunningServer, capsys: pytest.CaptureFixture[str]) -> None:
+def test_set_add_gives_its_members_a_ttl(server: RunningServer, capsys: Captured) -> None:
     assert main(["set-add", "online", "ada", "--url", url_of(server)]) == ExitCode.OK
     assert (
         main(["set-add", "online", "bob", "eve", "bob", "--ttl", "1h", "--url", url_of(server)])

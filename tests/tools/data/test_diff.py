@@ -13,11 +13,9 @@ from kvgossip.model.ids import Kind
 from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.data import diff_engine
 from tests.api.server import RunningServer, url_of
+from tests.cli.commands import Captured, exit_code
 from tests.node_fixtures import server_per_test
-from tests.tools.data.test_backup import fill
-
-Captured = pytest.CaptureFixture[str]
-
+from tests.tools.data.contents import fill
 
 server = server_per_test
 
@@ -36,18 +34,7 @@ def before_recheck(monkeypatch: pytest.MonkeyPatch) -> list[Callable[[], object]
 
 
 def diff(*argv: object) -> int:
-    try:
-        return main(
-            [
-                "diff",
-                *(
-                    url_of(argument) if isinstance(argument, RunningServer) else str(argument)
-                    for argument in argv
-                ),
-            ]
-        )
-    except SystemExit as error:
-        return int(error.code or 0)
+    return exit_code("diff", *(url_of(word) if isinstance(word, RunningServer) else word for word in argv))
 
 
 def test_keys_that_differ_are_printed_in_order(

@@ -2,7 +2,6 @@
 
 import json
 from base64 import b64encode
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -13,38 +12,18 @@ from kvgossip.api.http.problem import Problem, problem_document
 from kvgossip.cli.main import main
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.terminal.exit_code import ExitCode
-from tests.api.server import RunningServer, memory_node, serving
-from tests.formats.reading import ENCODINGS
-from tests.formats.test_config_files import SAMPLES, TYPED
+from tests.api.server import RunningServer, memory_node, serving, url_of
+from tests.cli.commands import Captured
+from tests.formats.reading import ENCODINGS, SAMPLES, TYPED
 from tests.node_fixtures import server_per_test
 from tests.suites import cases
-from tests.tools.data.test_backup import fill, state
+from tests.tools.data.contents import RunImport, fill, state, stored_values
 
-Captured = pytest.CaptureFixture[str]
-RunImport = Callable[..., int]
 TEXT = "text/plain; charset=utf-8"
 AS_ENV = ("--input-format", "env")
 
 
 server = server_per_test
-
-
-def import_as(file: Path) -> RunImport:
-    def run_import(server: RunningServer, content: str | bytes, *argv: str) -> int:
-        file.write_bytes(content.encode() if isinstance(content, str) else content)
-        return main(["import", str(file), "--url", f"http://127.0.0.1:{server.port}", *argv])
-
-    return run_import
-
-
-@pytest.fixture
-def run_import(tmp_path: Path) -> RunImport:
-    return import_as(tmp_path / "file")
-
-
-def stored_values(server: RunningServer) -> dict[str, str]:
-    items = server.get("/v1/kv?values&limit=1000").json()["items"]
-    return {item["key"]: item["value"] for item in items}  # type: ignore[index,union-attr,call-overload]
 
 
 def base64(text: str) -> str:
@@ -185,7 +164,7 @@ def test_json_output_of_kvgossip_round_trips(
     """This includes content types, expiry times, siblings and binary values."""
     fill(server)
     server.put("/v1/kv/bytes", b"\xff\x00")
-    url = f"http://127.0.0.1:{server.port}"
+    url = url_of(server)
     printed = []
     for kind in ([], ["--mv"]):
         assert main(["get", "--all", "-o", "json", "--url", url, *kind]) == ExitCode.OK
@@ -310,7 +289,7 @@ def test_a_bare_name_is_refused_unless_the_user_names_it(
     server: RunningServer,
     run_import: RunImport,
     monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
+    capsys: Captured,
     name: str,
 ) -> None:
     monkeypatch.setenv("PRIVATE", "secret")
@@ -412,7 +391,7 @@ def test_invalid_file_is_reported_and_nothing_is_written(
 
 
 def test_import_and_diff_agree(server: RunningServer, tmp_path: Path, capsys: Captured) -> None:
-    url = f"http://127.0.0.1:{server.port}"
+    url = url_of(server)
     file = tmp_path / "settings"
     file.write_bytes(SAMPLES["a.toml"][0].encode())
     argv = [str(file), "--prefix", "app/", "--input-format", "toml", "--url", url]
@@ -428,7 +407,7 @@ def test_import_and_diff_agree(server: RunningServer, tmp_path: Path, capsys: Ca
 
 @pytest.mark.parametrize("command", ["import", "apply"])
 def test_import_and_apply_store_the_same_values(server: RunningServer, tmp_path: Path, command: str) -> None:
-    url = f"http://127.0.0.1:{server.port}"
+    url = url_of(server)
     file = tmp_path / "a.yaml"
     file.write_text("port: 80\npin: '80'\n")
     argv = [str(file), "--prefix", "app/", "--url", url]

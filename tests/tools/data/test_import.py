@@ -23,15 +23,14 @@ from kvgossip.tools.data import import_file
 from kvgossip.tools.data.export_format import read_values
 from kvgossip.tools.data.key_writer import KeyValues
 from tests.api.server import RunningServer, url_of
+from tests.cli.commands import Captured
 from tests.cli.terminal import on_terminal
 from tests.node_fixtures import server_per_test
 from tests.suites import cases
-from tests.tools.data.test_backup import fill, state
+from tests.tools.data.contents import RunImport, fill, state
 from tests.waiting import DEADLINE_S
 
-Captured = pytest.CaptureFixture[str]
 Export = Callable[..., bytes]
-Import = Callable[..., int]
 
 
 server = server_per_test
@@ -50,19 +49,6 @@ def export(capfd: Captured) -> Export:
     return export
 
 
-@pytest.fixture
-def run_import(tmp_path: Path) -> Import:
-    """Import bytes or lines."""
-
-    def run_import(server: RunningServer, content: bytes | list[object], *argv: str) -> int:
-        if isinstance(content, list):
-            content = b"".join(json.dumps(line).encode() + b"\n" for line in content)
-        (tmp_path / "file").write_bytes(content)
-        return main(["import", str(tmp_path / "file"), "--url", url_of(server), *argv])
-
-    return run_import
-
-
 def put(key: str, value: str, **more: object) -> dict[str, object]:
     return {"op": "put", "key": key, "value": value, **more}
 
@@ -79,7 +65,7 @@ MILK, EGGS, BREAD = "bWlsaw==", "ZWdncw==", "YnJlYWQ="
 
 
 def test_an_export_gives_another_node_the_same_keys(
-    server: RunningServer, other: RunningServer, export: Export, run_import: Import
+    server: RunningServer, other: RunningServer, export: Export, run_import: RunImport
 ) -> None:
     fill(server)
     server.put("/v1/kv/bytes", b"\xff\x00")
@@ -130,7 +116,7 @@ def test_export_can_be_limited_to_a_prefix_or_kind(server: RunningServer, export
 def test_import_rejects_an_interrupted_export(
     server: RunningServer,
     other: RunningServer,
-    run_import: Import,
+    run_import: RunImport,
     capfd: Captured,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -157,7 +143,7 @@ def test_import_rejects_an_interrupted_export(
 
 
 def test_export_without_keys_differs_from_an_empty_file(
-    server: RunningServer, export: Export, run_import: Import
+    server: RunningServer, export: Export, run_import: RunImport
 ) -> None:
     assert run_import(server, export(server)) == ExitCode.OK
     assert run_import(server, b"") == ExitCode.FAILURE
@@ -178,7 +164,7 @@ def test_an_export_to_a_full_disk_fails(server: RunningServer) -> None:
 
 
 def test_an_import_writes_only_what_differs_and_says_so(
-    server: RunningServer, export: Export, run_import: Import, capfd: Captured
+    server: RunningServer, export: Export, run_import: RunImport, capfd: Captured
 ) -> None:
     fill(server)
     saved = export(server)
@@ -197,7 +183,7 @@ def test_an_import_writes_only_what_differs_and_says_so(
 
 
 def test_batch_get_results_can_be_imported(
-    server: RunningServer, other: RunningServer, run_import: Import
+    server: RunningServer, other: RunningServer, run_import: RunImport
 ) -> None:
     fill(server)
     gets = [
@@ -211,7 +197,9 @@ def test_batch_get_results_can_be_imported(
     }
 
 
-def test_an_expired_value_is_not_written(server: RunningServer, run_import: Import, capfd: Captured) -> None:
+def test_an_expired_value_is_not_written(
+    server: RunningServer, run_import: RunImport, capfd: Captured
+) -> None:
     server.put("/v1/kv/a", b"present")
     past_ms = int(time.time() * 1_000) - 60_000
     lines = [
@@ -236,7 +224,7 @@ def test_an_expired_value_is_not_written(server: RunningServer, run_import: Impo
 )
 def test_extra_siblings_on_the_node_require_the_siblings_flag(
     server: RunningServer,
-    run_import: Import,
+    run_import: RunImport,
     capfd: Captured,
     flags: list[str],
     code: ExitCode,
@@ -252,13 +240,15 @@ def test_extra_siblings_on_the_node_require_the_siblings_flag(
     assert ("cart has other values on the node" in capfd.readouterr().err) == (not flags)
 
 
-def test_resuming_a_partly_imported_mv_key_needs_no_flag(server: RunningServer, run_import: Import) -> None:
+def test_resuming_a_partly_imported_mv_key_needs_no_flag(
+    server: RunningServer, run_import: RunImport
+) -> None:
     server.put("/v1/mv/cart", b"milk")
     assert run_import(server, [put("cart", "milk", kind="mv"), put("cart", "eggs", kind="mv")]) == ExitCode.OK
     assert siblings(server, "cart") == {MILK, EGGS}
 
 
-def test_non_adjacent_lines_of_one_key_are_all_applied(server: RunningServer, run_import: Import) -> None:
+def test_non_adjacent_lines_of_one_key_are_all_applied(server: RunningServer, run_import: RunImport) -> None:
     server.put("/v1/mv/cart", b"bread")
     lines = [put("cart", "milk", kind="mv"), put("a", "1"), put("cart", "eggs", kind="mv"), put("a", "2")]
     assert run_import(server, lines, "--siblings", "replace") == ExitCode.OK
@@ -281,7 +271,7 @@ ENCODINGS = {
 
 @pytest.mark.parametrize(("names", "count"), [("aabc", 0), ("aba", 2)])
 def test_imported_keys_are_tracked_only_for_unsorted_files(
-    server: RunningServer, run_import: Import, monkeypatch: pytest.MonkeyPatch, names: str, count: int
+    server: RunningServer, run_import: RunImport, monkeypatch: pytest.MonkeyPatch, names: str, count: int
 ) -> None:
     tracked: list[set[Key]] = []
     original = import_file._Importer.import_batch
@@ -313,7 +303,7 @@ def test_repeated_kv_lines_buffer_only_the_last_value() -> None:
 
 @cases("case", ENCODINGS, quick=3)
 def test_common_encodings_and_line_endings_are_accepted(
-    server: RunningServer, run_import: Import, case: str
+    server: RunningServer, run_import: RunImport, case: str
 ) -> None:
     assert run_import(server, ENCODINGS[case]) == ExitCode.OK
     assert server.get("/v1/kv?keys").json()["keys"] == ["a", "b"]
@@ -363,7 +353,7 @@ INVALID_LINES = {
 
 @cases("case", INVALID_LINES, quick=3)
 def test_invalid_line_is_reported_and_nothing_is_written(
-    server: RunningServer, run_import: Import, capsys: Captured, case: str
+    server: RunningServer, run_import: RunImport, capsys: Captured, case: str
 ) -> None:
     """Blank lines count, as in an editor."""
     line, reason = INVALID_LINES[case]
@@ -384,7 +374,7 @@ UNREADABLE = {
 
 @cases("case", UNREADABLE, quick=2)
 def test_non_text_file_is_reported(
-    server: RunningServer, run_import: Import, capsys: Captured, case: str
+    server: RunningServer, run_import: RunImport, capsys: Captured, case: str
 ) -> None:
     content, reason = UNREADABLE[case]
     assert run_import(server, content) == ExitCode.FAILURE
@@ -415,7 +405,7 @@ def test_reading_from_a_terminal_shows_a_prompt(server: RunningServer, command: 
 
 
 def test_interrupted_import_reports_progress_and_can_resume(
-    server: RunningServer, run_import: Import, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+    server: RunningServer, run_import: RunImport, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from kvgossip.terminal.exit_code import CommandError
     from kvgossip.tools.data import import_file, key_writer
@@ -437,7 +427,7 @@ def test_interrupted_import_reports_progress_and_can_resume(
 
 @pytest.mark.parametrize("kind", ["kv", "mv"])
 def test_the_items_of_a_listing_are_read(
-    server: RunningServer, other: RunningServer, run_import: Import, kind: str
+    server: RunningServer, other: RunningServer, run_import: RunImport, kind: str
 ) -> None:
     fill(server)
     response = server.call("GET", f"/v1/{kind}?values", headers={"Accept": "application/x-ndjson"})

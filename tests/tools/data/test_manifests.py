@@ -10,12 +10,14 @@ import pytest
 import yaml
 
 from kvgossip.terminal.exit_code import ExitCode
-from tests.api.server import RunningServer
+from tests.api.server import RunningServer, url_of
+from tests.cli.commands import Captured
 from tests.cli.processes import ROOT
+from tests.node_fixtures import server_per_test
 from tests.suites import cases, slow
-from tests.tools.data.test_formats import Captured, RunImport, import_as, server, stored_values  # noqa: F401
+from tests.tools.data.contents import RunImport, import_as, stored_values
 
-# ruff: noqa: F811
+server = server_per_test
 
 
 @pytest.fixture
@@ -177,7 +179,7 @@ def test_yaml_bomb_is_rejected_in_bounded_memory_and_time(server: RunningServer,
         "--input-format",
         "yaml",
         "--url",
-        f"http://127.0.0.1:{server.port}",
+        url_of(server),
     ]
     done = subprocess.run(
         argv, input=make(), capture_output=True, text=True, cwd=ROOT, preexec_fn=limit_resources
@@ -196,5 +198,5 @@ def test_only_a_yaml_file_loads_pyyaml(server: RunningServer, tmp_path: Path) ->
     ):
         file = tmp_path / name
         file.write_text(content)
-        argv = [sys.executable, "-c", script, "import", str(file), "--url", f"http://127.0.0.1:{server.port}"]
+        argv = [sys.executable, "-c", script, "import", str(file), "--url", url_of(server)]
         assert subprocess.run(argv, capture_output=True, text=True, cwd=ROOT).stdout.split()[-1] == is_loaded

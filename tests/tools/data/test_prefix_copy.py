@@ -5,6 +5,7 @@ import pytest
 from kvgossip.cli.watch.run import EnvironmentBuilder
 from kvgossip.model.database_names import encode_name, prepend_prefix, strip_prefix
 from kvgossip.model.ids import Kind
+from tests.api.server import url_of
 from tests.cli.in_process import run_in_process
 
 
@@ -13,7 +14,7 @@ def run(server, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
     def run(command, code=0, **env):
-        done = run_in_process(*command.split(), "--url", f"http://127.0.0.1:{server.port}", env=env)
+        done = run_in_process(*command.split(), "--url", url_of(server), env=env)
         assert done.returncode == code, done.stderr
         return done
 

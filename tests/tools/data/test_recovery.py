@@ -15,6 +15,7 @@ from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import serving
+from tests.cli.commands import run_at
 from tests.runtime.nodes import LoopbackNode
 from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
@@ -22,10 +23,6 @@ from tests.waiting import DEADLINE_S, until
 DAY_S = 86_400
 REMEDY = "kvgossip declare-complete"
 MAJORITY = f"copies=majority&max-wait={min(DEADLINE_S, 30):g}"
-
-
-def run(server, *arguments):
-    return main([*map(str, arguments), "--url", f"http://127.0.0.1:{server.port}"])
 
 
 def address(server):
@@ -66,7 +63,7 @@ def lost_cluster(directory, days):
         assert first.call("DELETE", "/v1/kv/deleted").status == 204
         servers = [first, start_peer(outliving, "old2", first), start_peer(running, "old3", first)]
         addresses = tuple(map(address, servers))
-        assert run(first, "backup", directory / "backup") == ExitCode.OK
+        assert run_at(first, "backup", directory / "backup") == ExitCode.OK
     with ExitStack() as reserved:  # so that no node of another test gets these ports
         for lost in addresses:
             silent = reserved.enter_context(socket.socket())
@@ -93,11 +90,11 @@ def test_the_manual_recovers_a_lost_cluster(tmp_path, source, days, has_seeds):
         node = LoopbackNode("new1", data_dir=tmp_path / "new", seeds=seeds if has_seeds else ())
         first = running.enter_context(serving(node))
         until(lambda: not {"alive", "suspect"} & {*peers(first).values()}, "the old nodes are down")
-        assert run(first, "declare-complete") == ExitCode.OK
-        assert run(first, "forget", "--all-down") == ExitCode.OK
+        assert run_at(first, "declare-complete") == ExitCode.OK
+        assert run_at(first, "forget", "--all-down") == ExitCode.OK
         for name, state in peers(first).items():
             if state == "left":
-                assert run(first, "forget", name) == ExitCode.OK
+                assert run_at(first, "forget", name) == ExitCode.OK
         servers = [first, start_peer(running, "new2", first), start_peer(running, "new3", first)]
 
         assert set(peers(first)) == {"new2", "new3"}
@@ -106,8 +103,8 @@ def test_the_manual_recovers_a_lost_cluster(tmp_path, source, days, has_seeds):
             until(lambda server=server: server.get("/v1/kv/added").body == b"2", "the write has replicated")
             statuses = [server.get(f"/v1/kv/{key}").status for key in ("kept", "deleted", "expired")]
             assert statuses == [200, 404, 404]
-            until(lambda server=server: run(server, "status") == ExitCode.OK, "the node is healthy")
-        assert run(first, "backup", tmp_path / "next") == ExitCode.OK
+            until(lambda server=server: run_at(server, "status") == ExitCode.OK, "the node is healthy")
+        assert run_at(first, "backup", tmp_path / "next") == ExitCode.OK
 
 
 def test_an_old_backup_with_silent_seeds_names_its_remedy_everywhere(tmp_path, capsys):
@@ -120,9 +117,9 @@ def test_an_old_backup_with_silent_seeds_names_its_remedy_everywhere(tmp_path, c
                 assert response.status == 503
                 assert REMEDY in response.json()["detail"]
             assert REMEDY in capsys.readouterr().out, "restore names it"
-            assert run(server, "status") == ExitCode.UNHEALTHY
+            assert run_at(server, "status") == ExitCode.UNHEALTHY
             assert REMEDY in capsys.readouterr().out
-            assert run(server, "declare-complete") == ExitCode.OK
+            assert run_at(server, "declare-complete") == ExitCode.OK
             assert server.get("/v1/kv/kept").body == b"1"
             assert REMEDY.encode() not in server.get("/v1/status").body
 
@@ -132,7 +129,7 @@ def test_an_old_backup_with_silent_seeds_names_its_remedy_everywhere(tmp_path, c
 def test_a_restored_directory_has_the_profile_of_the_backup(tmp_path, capsys, flags, profile, earlier):
     settings = Settings(listen="127.0.0.1:0", peer_listen="127.0.0.1:0")
     with serving(Node(settings, profile=profile)) as server:
-        assert run(server, "backup", tmp_path / "backup") == ExitCode.OK
+        assert run_at(server, "backup", tmp_path / "backup") == ExitCode.OK
     (new := tmp_path / "new").mkdir()
     (new / "settings.toml").write_text(f'profile = "{earlier}"\nlisten = "127.0.0.1:1"')
     assert main(["restore", str(tmp_path / "backup"), "--into", str(new), *flags]) == ExitCode.OK
@@ -147,8 +144,8 @@ def test_a_restore_names_no_forgotten_member(tmp_path, capsys):
         assert head.put("/v1/kv/kept", b"1").status == 201
         with ExitStack() as running:
             start_peer(running, "stolen", head)
-        until(lambda: run(head, "forget", "stolen") == ExitCode.OK, "the member is forgotten")
-        assert run(head, "backup", tmp_path / "backup") == ExitCode.OK
+        until(lambda: run_at(head, "forget", "stolen") == ExitCode.OK, "the member is forgotten")
+        assert run_at(head, "backup", tmp_path / "backup") == ExitCode.OK
     capsys.readouterr()
     restore(tmp_path)
     announcement = capsys.readouterr().err

@@ -9,11 +9,11 @@ from threading import Thread
 
 import pytest
 
-from kvgossip.cli.main import main
 from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.data.redis_import import importer
 from kvgossip.tools.data.redis_import.url import parse_redis_url
 from tests.api.server import RunningServer
+from tests.cli.commands import Captured, run_at
 from tests.security.certificates import write_authority, write_pair
 from tests.tools.data.redis_server import free_port, running_redis
 
@@ -22,15 +22,12 @@ SECRET = "hunter2"
 
 
 @pytest.fixture
-def run(server: RunningServer, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Run:
+def run(server: RunningServer, capsys: Captured, monkeypatch: pytest.MonkeyPatch) -> Run:
     """The exit code and the output of an import, which must never have the password."""
     monkeypatch.delenv("REDISCLI_AUTH", raising=False)
 
     def run(url: str, *flags: str) -> tuple[int, str]:
-        try:
-            code = main(["import", url, "--url", f"http://127.0.0.1:{server.port}", *flags])
-        except SystemExit as usage:
-            code = usage.code
+        code = run_at(server, "import", url, *flags)
         output = "".join(capsys.readouterr())
         assert SECRET not in output
         return code, output

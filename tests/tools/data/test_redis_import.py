@@ -18,7 +18,8 @@ from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.data import key_writer
 from kvgossip.tools.data.redis_import import importer, reader, writer
 from kvgossip.tools.data.redis_import.connection import RedisConnection
-from tests.api.server import RunningServer
+from tests.api.server import RunningServer, url_of
+from tests.cli.commands import Captured, RunWithOutput
 from tests.cli.terminal import on_terminal
 from tests.node_fixtures import server_per_test
 from tests.resp.port import redis_port
@@ -26,8 +27,6 @@ from tests.suites import cases
 from tests.tools.data.redis_server import running_redis
 from tests.waiting import until
 
-Captured = pytest.CaptureFixture[str]
-Run = Callable[..., tuple[int, str, str]]
 Before = Callable[..., None]
 HOUR_MS = 3_600_000
 
@@ -49,12 +48,12 @@ server = server_per_test
 
 
 @pytest.fixture
-def run(port: int, server: RunningServer, capsys: Captured, monkeypatch: pytest.MonkeyPatch) -> Run:
+def run(port: int, server: RunningServer, capsys: Captured, monkeypatch: pytest.MonkeyPatch) -> RunWithOutput:
     monkeypatch.delenv("REDISCLI_AUTH", raising=False)
 
     def run(*flags: str, path: str = "", user: str = "") -> tuple[int, str, str]:
         url = f"redis://{user}127.0.0.1:{port}{path}"
-        code = main(["import", url, "--url", f"http://127.0.0.1:{server.port}", *flags])
+        code = main(["import", url, "--url", url_of(server), *flags])
         return code, *capsys.readouterr()
 
     return run
@@ -104,7 +103,7 @@ def large_hash(source: redis.Redis, name: str = "large") -> None:
 
 
 def test_strings_hashes_and_sets_keep_their_bytes(
-    source: redis.Redis, server: RunningServer, run: Run
+    source: redis.Redis, server: RunningServer, run: RunWithOutput
 ) -> None:
     strings = {
         "a.json": b"{}",
@@ -132,7 +131,9 @@ def test_strings_hashes_and_sets_keep_their_bytes(
     assert count(server, "map", "hash") == count(server, "set", "set") == len(names)
 
 
-def test_a_ttl_belongs_to_the_whole_collection(source: redis.Redis, server: RunningServer, run: Run) -> None:
+def test_a_ttl_belongs_to_the_whole_collection(
+    source: redis.Redis, server: RunningServer, run: RunWithOutput
+) -> None:
     expires_ms = int(time.time() * 1_000) + HOUR_MS
     source.set("string", "1")
     source.hset("hash", "a", "1")
@@ -152,7 +153,7 @@ def test_a_ttl_belongs_to_the_whole_collection(source: redis.Redis, server: Runn
 @pytest.mark.slow
 @pytest.mark.usefixtures("small_pages")
 def test_a_second_run_writes_nothing(
-    source: redis.Redis, server: RunningServer, run: Run, monkeypatch: pytest.MonkeyPatch
+    source: redis.Redis, server: RunningServer, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(writer, "EXPIRY_TOLERANCE_MS", HOUR_MS // 10)  # the machine may stall
     source.mset({f"key{number}": number for number in range(50)})
@@ -170,7 +171,7 @@ def test_a_second_run_writes_nothing(
 
 
 def test_a_later_run_updates_ttls_and_deletes_nothing(
-    source: redis.Redis, server: RunningServer, run: Run
+    source: redis.Redis, server: RunningServer, run: RunWithOutput
 ) -> None:
     source.set("string", "1", px=HOUR_MS)
     for name in ("cleared", "replaced", "extended"):
@@ -189,7 +190,7 @@ def test_a_later_run_updates_ttls_and_deletes_nothing(
 
 
 def test_a_field_keeps_its_own_ttl(
-    source: redis.Redis, server: RunningServer, run: Run, monkeypatch: pytest.MonkeyPatch
+    source: redis.Redis, server: RunningServer, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Debian's Redis has no field TTLs, so this test supplies the replies to HPTTL."""
     send, ttls = RedisConnection.run, {b"short": HOUR_MS, b"lasting": -1, b"vanished": -2}
@@ -208,7 +209,7 @@ def test_a_field_keeps_its_own_ttl(
 
 
 def test_refused_field_ttls_are_reported(
-    source: redis.Redis, run: Run, monkeypatch: pytest.MonkeyPatch
+    source: redis.Redis, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     exchange = RedisConnection._exchange
     refusal = redis.exceptions.NoPermissionError("User reader has no permissions to run the 'hpttl' command")
@@ -225,7 +226,9 @@ def test_refused_field_ttls_are_reported(
     assert "tokens" in str(output)
 
 
-def test_skipped_data_is_reported_with_reasons(source: redis.Redis, server: RunningServer, run: Run) -> None:
+def test_skipped_data_is_reported_with_reasons(
+    source: redis.Redis, server: RunningServer, run: RunWithOutput
+) -> None:
     too_large = b"x" * (VALUE_BYTES_MAX + 1)
     for number in range(5):
         source.rpush(f"list{number}", "a")
@@ -253,7 +256,9 @@ def test_skipped_data_is_reported_with_reasons(source: redis.Redis, server: Runn
 
 
 @pytest.mark.slow
-def test_a_module_type_is_named(source: redis.Redis, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_module_type_is_named(
+    source: redis.Redis, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
+) -> None:
     send = RedisConnection.run
 
     def fake_type(self, commands, **options):
@@ -269,22 +274,22 @@ def test_redis_clients_find_each_key_in_its_database(source: redis.Redis, port: 
     source.sadd("zero\0", "a")
     source.move("three", 3)
     with redis_port() as node:
-        assert (
-            main(["import", f"redis://127.0.0.1:{port}", "--url", f"http://127.0.0.1:{node.http.port}"]) == 0
-        )
+        assert main(["import", f"redis://127.0.0.1:{port}", "--url", url_of(node.http)]) == 0
         first, _, third = node.connect().pipeline("keys *", "select 3", "keys *")
     assert (sorted(first), third) == (sorted(source.keys()), [b"three"])
 
 
 def test_a_named_database_goes_to_database_0_by_default(
-    source: redis.Redis, server: RunningServer, run: Run
+    source: redis.Redis, server: RunningServer, run: RunWithOutput
 ) -> None:
     source.set("a", "1")
     source.move("a", 1)
     assert (run(path="/1")[0], get(server, "a")["status"]) == (ExitCode.OK, 200)
 
 
-def test_a_database_beyond_15_needs_a_target(source: redis.Redis, server: RunningServer, run: Run) -> None:
+def test_a_database_beyond_15_needs_a_target(
+    source: redis.Redis, server: RunningServer, run: RunWithOutput
+) -> None:
     source.set("a", "1")
     source.move("a", 17)
     code, _, err = run()
@@ -293,7 +298,9 @@ def test_a_database_beyond_15_needs_a_target(source: redis.Redis, server: Runnin
     assert get(server, "@kvgossip-db/2/a")["status"] == 200
 
 
-def test_databases_are_found_without_info(source: redis.Redis, server: RunningServer, run: Run) -> None:
+def test_databases_are_found_without_info(
+    source: redis.Redis, server: RunningServer, run: RunWithOutput
+) -> None:
     source.set("a", "1")
     source.move("a", 3)
     source.execute_command("ACL", "SETUSER", "ada", "reset", "on", ">pw", "~*", "+@read")
@@ -303,7 +310,7 @@ def test_databases_are_found_without_info(source: redis.Redis, server: RunningSe
 
 
 @pytest.mark.usefixtures("small_pages")
-def test_a_key_that_another_type_would_hide_is_reported(source: redis.Redis, run: Run) -> None:
+def test_a_key_that_another_type_would_hide_is_reported(source: redis.Redis, run: RunWithOutput) -> None:
     source.mset({"large": "1", "zero\0": "1"})
     source.hset("was-hash", "a", "1")
     run()
@@ -336,7 +343,9 @@ def test_keys_that_redis_loses_meanwhile_are_reported(source, run, before, step,
     assert (code, "incomplete" in out, expected in err) == (ExitCode.SKIPPED, True, True)
 
 
-def test_a_key_that_expires_meanwhile_is_not_missing(source: redis.Redis, run: Run, before: Before) -> None:
+def test_a_key_that_expires_meanwhile_is_not_missing(
+    source: redis.Redis, run: RunWithOutput, before: Before
+) -> None:
     source.set("a", "1", px=HOUR_MS)
 
     def expire() -> None:
@@ -349,7 +358,7 @@ def test_a_key_that_expires_meanwhile_is_not_missing(source: redis.Redis, run: R
 
 @pytest.mark.slow
 def test_a_replica_must_be_connected_to_its_primary(
-    source: redis.Redis, run: Run, before: Before, tmp_path: Path
+    source: redis.Redis, run: RunWithOutput, before: Before, tmp_path: Path
 ) -> None:
     def wait_for_link(status: str) -> None:
         until(lambda: source.info()["master_link_status"] == status, f"the link is {status}")
@@ -378,7 +387,9 @@ def test_a_replica_must_be_connected_to_its_primary(
             source.config_set("masterauth", "")
 
 
-def test_a_key_is_not_copied_without_its_ttl(source: redis.Redis, server: RunningServer, run: Run) -> None:
+def test_a_key_is_not_copied_without_its_ttl(
+    source: redis.Redis, server: RunningServer, run: RunWithOutput
+) -> None:
     source.set("token", "1", px=HOUR_MS)
     source.execute_command(
         "ACL", "SETUSER", "ada", "reset", "on", ">pw", "~*", "+@read", "-pttl", "(+pttl ~x)"
@@ -386,7 +397,7 @@ def test_a_key_is_not_copied_without_its_ttl(source: redis.Redis, server: Runnin
     assert (run(user="ada:pw@", path="/0")[0], get(server, "token")["status"]) == (ExitCode.SKIPPED, 404)
 
 
-def test_a_url_can_name_one_database(source: redis.Redis, server: RunningServer, run: Run) -> None:
+def test_a_url_can_name_one_database(source: redis.Redis, server: RunningServer, run: RunWithOutput) -> None:
     source.mset({"zero": "1", "three": "1"})
     source.move("three", 3)
     assert (run("--target-db", "3", path="/3")[0], get(server, "@kvgossip-db/3/three")["status"]) == (
@@ -401,7 +412,9 @@ def test_a_url_can_name_one_database(source: redis.Redis, server: RunningServer,
 
 
 @pytest.mark.usefixtures("small_pages")
-def test_a_dry_run_lists_each_key_once(source: redis.Redis, server: RunningServer, run: Run) -> None:
+def test_a_dry_run_lists_each_key_once(
+    source: redis.Redis, server: RunningServer, run: RunWithOutput
+) -> None:
     large_hash(source)
     code, out, err = run("--dry-run", "--prefix", "app/")
     assert (code, out) == (ExitCode.OK, "put\tmap\tapp/large\n")
@@ -412,7 +425,7 @@ def test_a_dry_run_lists_each_key_once(source: redis.Redis, server: RunningServe
 
 @pytest.mark.parametrize("command", ["TYPE", "STRLEN", "GETRANGE"])
 def test_keys_may_vanish_or_change_at_any_step(
-    source: redis.Redis, server: RunningServer, run: Run, before: Before, command: str
+    source: redis.Redis, server: RunningServer, run: RunWithOutput, before: Before, command: str
 ) -> None:
     source.mset({"deleted": "1", "to-set": "1", "to-list": "1", "grown": "1"})
     source.hset("to-string", "a", "1")
@@ -432,7 +445,9 @@ def test_keys_may_vanish_or_change_at_any_step(
     assert {get(server, key)["status"] for key in ("deleted", "to-set", "grown")} == {404}
 
 
-def test_a_key_that_keeps_changing_is_reported(source: redis.Redis, run: Run, before: Before) -> None:
+def test_a_key_that_keeps_changing_is_reported(
+    source: redis.Redis, run: RunWithOutput, before: Before
+) -> None:
     source.set("restless", "1")
     for nth in range(1, reader.ATTEMPTS_MAX + 1):
         before("TYPE", lambda: source.set("restless", "1"), nth)
@@ -444,7 +459,7 @@ def test_a_key_that_keeps_changing_is_reported(source: redis.Redis, run: Run, be
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("change", [("DEL", "large"), ("SET", "large", "1")])
 def test_a_collection_that_is_removed_halfway_is_reported_and_keeps_its_ttl(
-    source: redis.Redis, server: RunningServer, run: Run, before: Before, change: tuple[str, ...]
+    source: redis.Redis, server: RunningServer, run: RunWithOutput, before: Before, change: tuple[str, ...]
 ) -> None:
     large_hash(source)
     source.pexpire("large", HOUR_MS)
@@ -458,7 +473,7 @@ def test_a_collection_that_is_removed_halfway_is_reported_and_keeps_its_ttl(
 
 @pytest.mark.slow
 def test_replies_stay_small_when_values_are_large(
-    source: redis.Redis, run: Run, monkeypatch: pytest.MonkeyPatch
+    source: redis.Redis, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     limit, send, sizes = 50_000, RedisConnection.run, []
 
@@ -479,7 +494,7 @@ def test_replies_stay_small_when_values_are_large(
 
 
 def test_the_ttl_is_set_again_after_elements_that_an_overloaded_node_rejected(
-    source: redis.Redis, server: RunningServer, run: Run, monkeypatch: pytest.MonkeyPatch
+    source: redis.Redis, server: RunningServer, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     send_batch, overloaded = (
         key_writer.send_batch,
@@ -503,7 +518,7 @@ def test_the_ttl_is_set_again_after_elements_that_an_overloaded_node_rejected(
 @pytest.mark.slow
 @pytest.mark.usefixtures("small_pages")
 def test_an_import_that_lost_its_connection_can_be_repeated(
-    source: redis.Redis, server: RunningServer, run: Run, before: Before
+    source: redis.Redis, server: RunningServer, run: RunWithOutput, before: Before
 ) -> None:
     large_hash(source)
     before("HSCAN", lambda: source.client_kill_filter(_type="normal", skipme=True), 3)
@@ -514,7 +529,7 @@ def test_an_import_that_lost_its_connection_can_be_repeated(
     assert (run()[0], count(server, "map", "large")) == (ExitCode.OK, 100)
 
 
-def test_a_restricted_redis_user_imports_what_it_may_read(source: redis.Redis, run: Run) -> None:
+def test_a_restricted_redis_user_imports_what_it_may_read(source: redis.Redis, run: RunWithOutput) -> None:
     source.hset("app:a", "a", "1")
     source.set("private", "1")
     source.execute_command("ACL", "SETUSER", "ada", "reset", "on", ">pw", "~app:*", "+@read", "-memory")
@@ -531,7 +546,9 @@ def test_a_restricted_redis_user_imports_what_it_may_read(source: redis.Redis, r
 
 
 @pytest.mark.slow
-def test_a_log_gets_lines_of_progress(source: redis.Redis, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_log_gets_lines_of_progress(
+    source: redis.Redis, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(importer, "LINE_INTERVAL_S", 0)
     monkeypatch.setattr(writer, "BATCH_ROWS_MAX", 1)
     source.sadd("set", "a", "b")
@@ -541,6 +558,6 @@ def test_a_log_gets_lines_of_progress(source: redis.Redis, run: Run, monkeypatch
 @pytest.mark.slow
 def test_a_terminal_gets_a_progress_bar(source: redis.Redis, server: RunningServer, port: int) -> None:
     source.set("a", "1")
-    argv = ["import", f"redis://127.0.0.1:{port}", "--url", f"http://127.0.0.1:{server.port}"]
+    argv = ["import", f"redis://127.0.0.1:{port}", "--url", url_of(server)]
     code, output = on_terminal(*argv, env={"TERM": "xterm", "COLUMNS": "80", "REDISCLI_AUTH": ""})
     assert (code, b" of 1 key " in output, output.endswith(b"copied 1 key (1 string)\n")) == (0, True, True)

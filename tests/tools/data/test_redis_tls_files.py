@@ -12,7 +12,7 @@ import pytest
 from kvgossip.terminal.exit_code import CommandError, ExitCode
 from kvgossip.tools.data.redis_import.connection import inspect_source
 from kvgossip.tools.data.redis_import.url import parse_redis_url
-from tests.api.server import RunningServer
+from tests.api.server import RunningServer, url_of
 from tests.security.certificates import write_authority, write_pair
 from tests.security.chains import Issued, save, use_strict_defaults
 from tests.tools.data.redis_server import running_redis
@@ -104,7 +104,7 @@ def test_an_encrypted_key_is_blamed_only_if_it_was_not_unlocked(port: int, serve
             "import",
             url_with(port, **changes),
             "--url",
-            f"http://127.0.0.1:{server.port}",
+            url_of(server),
             "--timeout=1m",
         ]
         return subprocess.run(

@@ -28,8 +28,8 @@ from kvgossip.terminal.exit_code import CommandError
 from kvgossip.tools.data.export_format import check_lines, read_values
 from kvgossip.tools.data.import_convert import as_export_lines, read_file_keys
 from kvgossip.tools.watch.event_stream import follow
-from tests.api.server import RunningServer, memory_node, serving
-from tests.cli.in_process import run_in_process
+from tests.api.server import RunningServer, memory_node, serving, url_of
+from tests.cli.commands import result_at
 
 VALUES = {
     "r/base64": {"value": "milk", "type": "text/plain", "expires_ms": 30_000_000_000_000},
@@ -56,14 +56,10 @@ def post(server: RunningServer, *documents: object) -> bytes:
     return server.call("POST", "/v1/batch", as_lines(documents)).body
 
 
-def run(server: RunningServer, *argv: object):
-    return run_in_process(*argv, "--url", f"http://127.0.0.1:{server.port}")
-
-
 @pytest.fixture(scope="module")
 def source() -> Iterator[RunningServer]:
     with serving(memory_node()) as server:
-        assert run(server, "history", "--keep", "1d", "--prefix", "r/").returncode == 0
+        assert result_at(server, "history", "--keep", "1d", "--prefix", "r/").returncode == 0
         survivor = {"kind": "mv", "key": "r/survivor"}
         context = json.loads(post(server, {**survivor, "value": "gone"}))["context"]
         deletes = {"op": "delete", **survivor, "context": context}, {"op": "delete", "key": "r/deleted"}
@@ -195,7 +191,7 @@ def produce(server: RunningServer, capture, producer: str, key: str) -> bytes:
             patches.enter_context(patch("kvgossip.tools.watch.consumer.exit_cleanly_on_signals"))
             patches.enter_context(patch("kvgossip.terminal.broken_pipe.exit_when_pipe_closes"))
             patches.enter_context(patch("kvgossip.tools.watch.event_stream.follow", until_present))
-        main([*words, "--url", f"http://127.0.0.1:{server.port}"])
+        main([*words, "--url", url_of(server)])
     return capture.readouterr().out
 
 
@@ -245,11 +241,11 @@ def test_command_keeps_a_sibling_that_is_valid_base64(
     key, file = f"{producer}/{consumer.split()[0]}/", tmp_path / "line"
     server.put(f"/v1/mv/{key}", b"milk", Content_Type="text/plain")
     if producer == "get":
-        file.write_bytes(as_lines([json.loads(run(server, "get", "--mv", key, "-o", "json").stdout)]))
+        file.write_bytes(as_lines([json.loads(result_at(server, "get", "--mv", key, "-o", "json").stdout)]))
     else:
         file.write_bytes(post(server, {"op": "get", "kind": "mv", "key": key}))
     flags = ["--prefix", key] if consumer == "diff" else []
-    result = run(server, *consumer.replace("KEY", key).split(), file, *flags)
+    result = result_at(server, *consumer.replace("KEY", key).split(), file, *flags)
     assert (result.returncode == 0) is ("restore" not in consumer), result.stderr
     assert server.get(f"/v1/mv/{key}").body == b"milk"
 
@@ -259,12 +255,12 @@ def test_a_value_from_curl_equals_its_own_output(tmp_path: Path, kind: str) -> N
     key, file = f"curl/{kind}", tmp_path / "line"
     with serving(memory_node()) as server:
         server.put(f"/v1/{kind}/{key}", b"milk", Content_Type="application/x-www-form-urlencoded")
-        file.write_text(run(server, "get", *["--mv"] * (kind == "mv"), key, "-o", "json").stdout)
-        assert run(server, "diff", file).returncode == 0
-        assert run(server, "import", file).returncode == 0
+        file.write_text(result_at(server, "get", *["--mv"] * (kind == "mv"), key, "-o", "json").stdout)
+        assert result_at(server, "diff", file).returncode == 0
+        assert result_at(server, "import", file).returncode == 0
         server.call("DELETE", f"/v1/{kind}/{key}")
         server.put(f"/v1/{kind}/{key}", b"milk", Content_Type="text/html")
-        assert run(server, "diff", file).returncode == 6
+        assert result_at(server, "diff", file).returncode == 6
 
 
 @pytest.mark.parametrize(
@@ -306,8 +302,8 @@ def test_settings_that_resemble_output_are_still_imported(settings: dict[str, ob
 
 def test_input_format_reads_output_as_settings(server: RunningServer, tmp_path: Path) -> None:
     (tmp_path / "page").write_text('{"members": ["ada"], "cursor": null}')
-    assert "--input-format json" in run(server, "import", tmp_path / "page").stderr
-    assert run(server, "import", tmp_path / "page", "--input-format", "json").returncode == 0
+    assert "--input-format json" in result_at(server, "import", tmp_path / "page").stderr
+    assert result_at(server, "import", tmp_path / "page", "--input-format", "json").returncode == 0
 
 
 @pytest.mark.parametrize(

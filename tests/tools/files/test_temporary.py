@@ -13,9 +13,8 @@ from kvgossip.cli.main import main
 from kvgossip.lab.local_cluster import LocalCluster
 from kvgossip.terminal.exit_code import CommandError, ExitCode
 from tests.api.server import RunningServer, url_of
+from tests.cli.commands import Captured
 from tests.waiting import DEADLINE_S
-
-Captured = pytest.CaptureFixture[str]
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ All tests share three single-node clusters, and each has a prefix of its own.
 import json
 import signal
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from itertools import count
@@ -22,40 +22,20 @@ from kvgossip.terminal.exit_code import CommandError, ExitCode
 from kvgossip.tools.mirror import replicator, supervisor
 from kvgossip.tools.mirror.acceptance import Acceptance, Override, RivalMirrorError
 from kvgossip.tools.mirror.cluster import Cluster
-from kvgossip.tools.mirror.source_record import RecordFile
 from kvgossip.tools.mirror.status import State, Status
 from kvgossip.tools.mirror.supervisor import Supervisor
 from kvgossip.tools.remote import guards
 from tests.api.server import RunningServer, memory_node, serving, url_of
+from tests.cli.commands import Captured
 from tests.lab.partition.nodes import running_cluster
 from tests.security.accounts import token, write_accounts
 from tests.suites import cases
-from tests.tools.mirror.test_mirror import NO_GC, Captured, contents, revert_to_0_5_0, write
+from tests.tools.mirror.sites import NO_GC, Mirror, contents, revert_to_0_5_0, write
 from tests.waiting import DEADLINE_S, until
 
 Servers = Sequence[RunningServer]
 HQ, BRANCH, OTHER = range(3)
 _numbers = count()
-
-
-class Mirror:
-    """A running mirror, which works only when a test calls it."""
-
-    def __init__(self, source: str, destination: str, prefixes: list[str], state: Path, override: Override):
-        self.status = Status()
-        clusters = Cluster("--from", source, DEADLINE_S), Cluster("--to", destination, DEADLINE_S)
-        self.supervisor = Supervisor(*clusters, prefixes, RecordFile(state), self.status, override)
-        self.replicator = self.supervisor.connect()
-        self.replicator.start()
-
-    def step(self) -> None:
-        self.supervisor.step(self.replicator)
-
-    def step_until(self, condition: Callable[[], object]) -> None:
-        until(lambda: condition() or self.step(), pause_s=0)
-
-    def close(self) -> None:
-        self.replicator.close()
 
 
 def step_all(mirrors: Sequence[Mirror]) -> None:

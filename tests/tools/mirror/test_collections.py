@@ -11,10 +11,8 @@ from kvgossip.tools.mirror import comparison, watches
 from kvgossip.tools.mirror.cluster import Cluster
 from kvgossip.tools.mirror.comparison import KeyRange
 from tests.api.server import url_of
-from tests.tools.mirror.test_mirror import ADMIN, Sites, sites, write
+from tests.tools.mirror.sites import ADMIN, Sites, write
 from tests.waiting import DEADLINE_S
-
-__all__ = ["sites"]
 
 ADMINS, SITE = {"key": "app/admins", "kind": "set"}, {"key": "app/site", "kind": "map"}
 CHANGES = (

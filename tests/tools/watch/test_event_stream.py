@@ -19,11 +19,10 @@ from kvgossip.tools.remote.client import Client
 from kvgossip.tools.remote.nodes import Nodes
 from kvgossip.tools.watch import event_stream
 from kvgossip.tools.watch.event_stream import follow
+from tests.cli.commands import Captured
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.suites import cases
 from tests.waiting import DEADLINE_S
-
-Captured = pytest.CaptureFixture[str]
 
 
 def response(status: int, body: str = "", content_type: str = "text/html") -> bytes:

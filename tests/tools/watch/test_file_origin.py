@@ -15,7 +15,7 @@ from kvgossip.tools.watch.file_origin import OriginTracker
 from kvgossip.tools.watch.file_sync import MANIFEST
 from tests.api.server import disk_node, memory_node, serving, url_of
 from tests.security.accounts import token, write_accounts
-from tests.tools.watch.test_file_sync import SOURCE, names
+from tests.tools.watch.directory import SOURCE, names
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow

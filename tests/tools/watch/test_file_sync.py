@@ -14,8 +14,7 @@ from kvgossip.terminal.exit_code import CommandError
 from kvgossip.tools.watch import file_sync
 from kvgossip.tools.watch.file_sync import MANIFEST, DirectoryMirror, file_name
 from tests.faults.conftest import need
-
-SOURCE = "kv keys that begin with 'a/'"
+from tests.tools.watch.directory import SOURCE, names
 
 
 @pytest.mark.parametrize(
@@ -42,10 +41,6 @@ def test_file_name_never_escapes_the_directory(key_suffix, name):
 @given(st.text(max_size=300), st.text(max_size=300))
 def test_distinct_keys_get_distinct_files(first, other):
     assert (file_name(first) == file_name(other)) == (first == other)
-
-
-def names(directory):
-    return sorted(path.name for path in directory.iterdir() if path.name != MANIFEST)
 
 
 def test_files_follow_their_keys(tmp_path):

@@ -10,22 +10,20 @@ from subprocess import Popen
 
 import pytest
 
-from kvgossip.cli.main import main
 from kvgossip.cli.watch.run import EnvironmentBuilder
 from kvgossip.terminal.exit_code import CommandError, ExitCode
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving, url_of
+from tests.cli.commands import Captured, exit_code
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.cli.terminal import on_terminal
 from tests.waiting import DEADLINE_S
-
-Captured = pytest.CaptureFixture[str]
 
 SHOW = "import os, signal; print(os.environ.get('A_B'), os.environ.get('C'), flush=True); signal.pause()"
 
 
 @contextmanager
 def running(server: RunningServer, *arguments: str) -> Iterator[Popen[str]]:
-    with command("run", "--url", f"http://127.0.0.1:{server.port}", *arguments) as process:
+    with command("run", "--url", url_of(server), *arguments) as process:
         try:
             yield process
         finally:
@@ -80,7 +78,7 @@ def test_run_exits_with_the_code_of_its_program(server: RunningServer, flags: li
 
 def test_once_lets_the_program_read_the_terminal(server: RunningServer) -> None:
     server.put("/v1/kv/terminal/a", b"1")
-    url = f"http://127.0.0.1:{server.port}"
+    url = url_of(server)
     code, output = on_terminal(
         "run", "--url", url, "--prefix", "terminal/", "--once", "--", "head", "-n1", typed="typed\n"
     )
@@ -162,12 +160,7 @@ def test_variable_of_the_maximum_size_reaches_the_program(server: RunningServer)
 def test_missing_arguments_are_explained(
     server: RunningServer, capfd: Captured, arguments: list[str], message: str
 ) -> None:
-    url = f"http://127.0.0.1:{server.port}"
-    try:
-        code = main(["run", "--url", url, *arguments])
-    except SystemExit as error:
-        code = error.code
-    assert code == ExitCode.USAGE
+    assert exit_code("run", "--url", url_of(server), *arguments) == ExitCode.USAGE
     assert message in capfd.readouterr().err
 
 
@@ -256,7 +249,7 @@ def test_signals_are_forwarded(server: RunningServer, name: str) -> None:
         "run": ["--prefix", "signals/", "--forward-hup", "--", *program],
         "watch": ["signals/", "--restart", "--exec", shlex.join(program)],
     }
-    with command(name, "--url", f"http://127.0.0.1:{server.port}", *argv[name]) as process:
+    with command(name, "--url", url_of(server), *argv[name]) as process:
         try:
             read_until(process, "ready")
             for signum in signums:

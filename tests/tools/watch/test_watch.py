@@ -11,6 +11,7 @@ import pytest
 
 from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.terminal.exit_code import ExitCode
+from tests.api.server import url_of
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.suites import slow
 from tests.waiting import DEADLINE_S, until
@@ -19,7 +20,7 @@ from tests.waiting import DEADLINE_S, until
 @contextmanager
 def watch(server, *arguments):
     """Run a watch, and stop it with SIGTERM so that its ``--exec`` child releases the pipes."""
-    with command("watch", *arguments, "--url", f"http://127.0.0.1:{server.port}") as process:
+    with command("watch", *arguments, "--url", url_of(server)) as process:
         try:
             yield process
         finally:
@@ -40,7 +41,7 @@ def test_each_change_is_a_line(server):
 @pytest.mark.parametrize("arguments", [["watch", "--only-new"], ["events"]])
 def test_command_exits_when_its_output_pipe_closes(server, arguments):
     """As with ``| head -n 1``, it must exit without having to write another line."""
-    with command(*arguments, "-o", "plain", "--url", f"http://127.0.0.1:{server.port}") as process:
+    with command(*arguments, "-o", "plain", "--url", url_of(server)) as process:
         process.stdout.close()
         assert process.wait(DEADLINE_S) == ExitCode.FAILURE
 
@@ -179,7 +180,7 @@ def test_only_new_skips_existing_keys(server, tmp_path):
 def test_a_command_may_call_kvgossip(server, tmp_path):
     log = tmp_path / "log"
     server.put("/v1/kv/calls/a", b"1")
-    url = f"http://127.0.0.1:{server.port}"
+    url = url_of(server)
     shell = f"sh -c '{sys.executable} -m kvgossip get calls/a --url {url} > {log}'"
     with watch(server, "calls/", "--exec", shell):
         until(lambda: log.exists() and log.read_text() == "1", "it has read the key")
