@@ -51,12 +51,8 @@ def test_readiness_fails_while_the_node_serves(behind: RunningServer) -> None:
 
 def test_commands_work(behind: RunningServer, tmp_path: Path) -> None:
     (tmp_path / "x.env").write_text("b=2")
-    commands = [
-        ("status",),
-        ("status", "--local"),
-        ("export",),
-        ("apply", tmp_path / "x.env", "--prefix", "app/"),
-    ]
+    commands = [("status",), ("status", "--local"), ("export",), ("backup", tmp_path / "backup")]
+    commands.append(("apply", tmp_path / "x.env", "--prefix", "app/"))
     for command in commands:
         done = run_in_process(*command, "--url", url(behind))
         assert done.returncode == ExitCode.OK, (command, done.stderr)
@@ -65,12 +61,7 @@ def test_commands_work(behind: RunningServer, tmp_path: Path) -> None:
 
 def test_status_and_check_show_it(behind: RunningServer) -> None:
     for command in ("status", "check"):
-        assert "has restarted, and is catching up" in run_in_process(command, "--url", url(behind)).stdout
-
-
-def test_backup_works(behind: RunningServer, tmp_path: Path) -> None:
-    done = run_in_process("backup", tmp_path / "backup", "--url", url(behind))
-    assert done.returncode == ExitCode.OK, done.stderr
+        assert "catching up" in run_in_process(command, "--url", url(behind)).stdout
 
 
 def test_the_anonymous_health_check_passes_unless_writes_fail(
@@ -88,7 +79,7 @@ def test_the_anonymous_health_check_passes_unless_writes_fail(
 def test_warnings_still_reach_commands(behind: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Node, "unreached_seeds", lambda node: ["seed:7701"])
     assert UNREACHED_SEEDS_WARNING.encode() in behind.get("/readyz").body
-    assert "never reached seed seed:7701" in run_in_process("export", "--url", url(behind)).stderr
+    assert "seed seed:7701" in run_in_process("export", "--url", url(behind)).stderr
     monkeypatch.setattr(Admission, "read_only_reason", "the disk failed")
     check_complete(Client(url(behind)), Action.READ)
     with pytest.raises(CommandError, match=READ_ONLY_PREFIX):

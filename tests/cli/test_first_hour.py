@@ -1,16 +1,17 @@
 """Common setup mistakes, and the diagnostics that real nodes and commands give for them."""
 
 import json
+import re
 import socket
 from collections.abc import Iterator
 from pathlib import Path
-from threading import Thread
 
 import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.lab.local_cluster import LocalCluster, NodeProcess
 from kvgossip.terminal.exit_code import ExitCode
+from tests.api.stub_server import respond_with, stub_server
 from tests.cli.in_process import run_in_process
 from tests.cli.node_processes import EPHEMERAL_PORTS
 from tests.cli.processes import command
@@ -69,8 +70,8 @@ def test_a_node_with_a_wrong_secret_is_not_healthy_until_it_has_the_right_one(cl
         for subcommand in ("status", "check"):
             code, text = run_command(subcommand, "--url", second.url)
             assert code == ExitCode.UNHEALTHY
-            assert "the other nodes have a different secret; compare --secret-file" in text
-            assert "nodes hold the same data" not in text
+            assert "compare --secret-file" in text
+            assert "the same data" not in text
         assert main(["status", "--local", "--url", second.url]) == ExitCode.OK
         assert metric(second, "joined") == 0
         assert metric(second, 'seeds{state="refused"}') == 1
@@ -107,7 +108,7 @@ def test_mismatched_secrets_are_reported_without_advising_forget(cluster: LocalC
     first.command += ["--secret-file", str(changed)]
     start(first)
     until(lambda: not status(second)["has_joined"], "its only seed refuses it")
-    expected = "the other nodes have a different secret; compare --secret-file"
+    expected = "compare --secret-file"
     for node in (first, second):
         code, text = run_until_output(expected, "check", "--url", node.url)
         assert code == ExitCode.UNHEALTHY
@@ -116,7 +117,7 @@ def test_mismatched_secrets_are_reported_without_advising_forget(cluster: LocalC
         for argv in (("backup",), ("export", "--to")):
             code, text = run_command(*argv, str(cluster.directory / "saved"), "--url", node.url)
             assert code == ExitCode.UNHEALTHY, "the others may hold what it lacks"
-            assert "rejected by most members, which have a different secret" in text
+            assert "different secret" in text
     assert run_command("status", "--url", second.url)[0] == ExitCode.UNHEALTHY
     assert metric(second, "joined") == 0
 
@@ -141,8 +142,7 @@ def test_cluster_name_mismatch_is_logged_by_both_nodes(cluster: LocalCluster) ->
     names = {"n1": cluster.directory.name, "n2": "other"}
     for node, peer in ((first, second), (second, first)):
         (event, *_) = events(node, "peer-refused")
-        expected = f"it belongs to cluster {names[peer.name]!r} and this node to {names[node.name]!r}"
-        assert expected in event["reason"]
+        assert re.search(f"{names[peer.name]!r}.*{names[node.name]!r}", event["reason"])
 
 
 def test_confusing_client_and_peer_ports_is_explained(cluster: LocalCluster) -> None:
@@ -152,59 +152,47 @@ def test_confusing_client_and_peer_ports_is_explained(cluster: LocalCluster) -> 
     start(first, second)
     for subcommand in (["get", "x"], ["status"], ["list"], ["events"], ["forget", "n9"]):
         code, text = run_command(*subcommand, "--url", f"http://{first.peer}")
-        assert (code, "this is the peer port" in text) == (ExitCode.USAGE, True), text
+        assert (code, "peer port" in text) == (ExitCode.USAGE, True), text
     until(lambda: "a node's client port" in str(status(second)["seeds"]), "the seed was tried")
     code, text = run_command("status", "--url", second.url)
     assert code == ExitCode.UNHEALTHY
-    assert "unreachable (that is a node's client port" in text
+    assert "client port" in text
 
 
 def test_404_from_another_server_is_not_a_missing_key() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        thread = Thread(target=respond_404, args=(server,), daemon=True)
-        thread.start()
-        url = f"http://127.0.0.1:{server.getsockname()[1]}"
-        code, text = run_command("get", "x", "--url", url)
-        thread.join(DEADLINE_S)
-    assert (code, text) == (
-        ExitCode.USAGE,
-        f"kvgossip: {url}: the server is not a kvgossip node (HTTP status 404); correct --url\n",
-    )
-
-
-def respond_404(server: socket.socket) -> None:
-    connection, _ = server.accept()
-    with connection:
-        connection.recv(4_096)
-        connection.sendall(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
+    with stub_server(respond_with(404)) as server:
+        code, text = run_command("get", "x", "--url", server.url)
+    assert (code, "correct --url" in text) == (ExitCode.USAGE, True)
 
 
 @pytest.mark.parametrize(
-    ("flags", "expected"),
+    ("flags", "code", "pattern"),
     [
-        (("--seeds", "http://n1:7701"), "write it without http://, such as n1:7701"),
-        (("--seeds", "n1:7701 n2:7701"), "separate seeds by commas"),
-        (("--seeds", "n1:7701;n2:7701"), "separate seeds by commas"),
-        (("--seeds", "::1:7701"), "write [::1]:7701 or"),
-        (("--seeds", "n1:"), "write host:port"),
-        (("--listen", "{taken}"), "Address already in use; stop the process that listens there"),
-        (("--listen", "127.0.0.1:0", "--peer-listen", "{taken}"), "stop the process that listens there"),
-        (("--listen", "no-such-host.invalid:7700"), "name"),
-        (("--secret-file", "{folder}/none"), "give the same file to all nodes"),
-        (("--data-dir", "{folder}/file"), "Not a directory"),
+        (("--seeds", "http://n1:7701"), 2, "without http://.* n1:7701"),
+        (("--seeds", "n1:7701 n2:7701"), 2, "commas"),
+        (("--seeds", "n1:7701;n2:7701"), 2, "commas"),
+        (("--seeds", "::1:7701"), 2, r"write \[::1\]:7701"),
+        (("--seeds", "n1:"), 2, "host:port"),
+        (("--listen", "{taken}"), 1, "{taken}.*stop the process"),
+        (("--peer-listen", "{taken}"), 1, "{taken}.*stop the process"),
+        (("--listen", "no-such-host.invalid:7700"), 1, "listen no-such-host.invalid"),
+        (("--secret-file", "{folder}/none"), 1, "/none.*same file"),
+        (("--data-dir", "{folder}/file"), 1, "/file.*Not a directory"),
     ],
 )
-def test_startup_error_suggests_a_fix(flags: tuple[str, ...], expected: str, tmp_path: Path) -> None:
+def test_startup_error_suggests_a_fix(
+    flags: tuple[str, ...], code: int, pattern: str, tmp_path: Path
+) -> None:
     (tmp_path / "file").write_text("x")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         formatted = [flag.format(taken=address, folder=tmp_path) for flag in flags]
         with command("serve", *EPHEMERAL_PORTS, *formatted) as process:
             _, err = process.communicate(timeout=DEADLINE_S)
-    assert process.returncode in (ExitCode.FAILURE, ExitCode.USAGE)
+    assert (process.returncode, "Traceback" in err) == (code, False)
     last = err.splitlines()[-1]
     assert last.startswith("kvgossip: ")
-    assert expected in last
+    assert re.search(pattern.format(taken=address), last)
     assert "Errno" not in last
 
 
@@ -215,4 +203,4 @@ def test_missing_node_member_and_seeds_are_explained(cluster: LocalCluster) -> N
     assert (code, "connection refused" in text, "Errno" in text) == (ExitCode.UNREACHABLE, True, False)
     code, text = run_command("forget", "n9", "--url", first.url)
     assert (code, "'n9'" in text, "kvgossip members" in text) == (ExitCode.NOT_FOUND, True, True)
-    assert "start it with --seeds" in run_command("check", "--url", first.url)[1]
+    assert "with --seeds" in run_command("check", "--url", first.url)[1]

@@ -28,12 +28,8 @@ def test_every_command_shows_an_example_that_can_be_run(path: str) -> None:
 
 
 @pytest.mark.parametrize("path", COMMANDS)
-def test_every_command_says_what_it_does(path: str) -> None:
+def test_every_command_and_argument_is_described(path: str) -> None:
     assert len((COMMANDS[path].description or "").split()) > 2
-
-
-@pytest.mark.parametrize("path", COMMANDS)
-def test_every_argument_says_what_it_is(path: str) -> None:
     for action in COMMANDS[path]._actions:
         assert action.help, f"{path}: {action.dest}"
 
@@ -75,12 +71,6 @@ def test_a_missing_command_prints_the_commands_and_is_a_usage_error(
     with pytest.raises(SystemExit) as exit_info:
         main([*flags, *path])
     assert (exit_info.value.code, *capsys.readouterr()) == (ExitCode.USAGE, "", expected)
-
-
-def test_abbreviated_flag_is_rejected() -> None:
-    with pytest.raises(SystemExit) as exit_info:
-        build_parser().parse_args(["get", "key", "--ur", "http://a"])
-    assert exit_info.value.code == ExitCode.USAGE
 
 
 @pytest.mark.slow

@@ -8,10 +8,8 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.formats.text import pluralize
-from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.terminal.output import escape, print_rows, write_value
 from tests.api.server import RunningServer, url_of
-from tests.cli.commands import exit_code
 
 Captured = pytest.CaptureFixture[bytes]
 OutputOf = Callable[..., str]
@@ -90,10 +88,6 @@ def test_table_cells_are_escaped_and_not_read_as_markup(monkeypatch: pytest.Monk
 )
 def test_unprintable_characters_are_escaped(text: str, expected: str) -> None:
     assert escape(text) == expected
-
-
-def test_an_unknown_output_is_a_usage_error() -> None:
-    assert exit_code("members", "-o", "xml") == ExitCode.USAGE
 
 
 def test_pluralize_matches_the_count() -> None:

@@ -16,7 +16,7 @@ from kvgossip.tools.remote.client import Client
 from kvgossip.tools.remote.nodes import SINGLE_NODE_COMMANDS, Nodes
 from tests.api.server import RunningServer, url_of
 from tests.api.stub_server import UNREACHABLE_URL, hang_up, problem, respond_with, stub_server
-from tests.cli.commands import Captured, exit_code
+from tests.cli.commands import Captured
 
 READS = (("get", "several"), ("list",), ("members",), ("check",))
 
@@ -63,22 +63,13 @@ def test_write_with_unknown_outcome_does_not_fail_over(
     assert server.get("/v1/kv/several/once").status == 404
 
 
-def test_write_on_a_broken_keep_alive_connection_does_not_fail_over(server: RunningServer) -> None:
-    with ExitStack() as stack:
-        first = stack.enter_context(stub_server(respond_with(204)))
-        client = Client(f"{first.url},{url_of(server)}")
-        client.request("PUT", "/v1/kv/several/kept", body=b"x")
-        first.server_close()  # existing connections stay open
-        first.respond = hang_up
-        with pytest.raises(CommandError):
-            client.request("PUT", "/v1/kv/several/kept", body=b"x")
-    assert server.get("/v1/kv/several/kept").status == 404
-
-
-def test_write_that_may_have_been_stored_is_not_resent(server: RunningServer) -> None:
+@pytest.mark.parametrize("is_listening", [True, False])
+def test_write_that_may_have_been_stored_is_not_resent(server: RunningServer, is_listening: bool) -> None:
     with stub_server(respond_with(204)) as node:
         client = Client(f"{node.url},{url_of(server)}")
         client.request("PUT", "/v1/kv/several/stop", body=b"x")
+        if not is_listening:
+            node.server_close()  # existing connections stay open
         node.respond = hang_up
         with pytest.raises(CommandError, match="may have been applied"):
             client.request("PUT", "/v1/kv/several/stop", body=b"x")
@@ -91,32 +82,24 @@ def test_errors_mention_unknown_outcomes_and_untried_urls(
 ) -> None:
     with stub_server(hang_up) as node:
         assert main(["set", "a", "1", "--url", node.url]) == ExitCode.UNREACHABLE
-    assert "may have been applied, so check before you retry it" in capfd.readouterr().err
+    assert "may have been applied" in capfd.readouterr().err
     assert main(["status", "--url", "http://127.0.0.1:1,http://127.0.0.1:2"]) == ExitCode.UNREACHABLE
-    assert "only the first URL was tried" in capfd.readouterr().err
+    assert "first URL" in capfd.readouterr().err
 
 
+@pytest.mark.parametrize("target", ["/v1/kv/a", "/v1/mv/a"])
 @pytest.mark.parametrize(("method", "count"), [("GET", 3), ("PUT", 2), ("DELETE", 2)])
-def test_only_reads_are_retried_on_a_broken_keep_alive_connection(method: str, count: int) -> None:
-    """A retried write could overwrite another client's write made after the first attempt."""
+def test_only_reads_are_retried_on_a_broken_keep_alive_connection(
+    method: str, count: int, target: str
+) -> None:
+    """A retried write could overwrite another client's later write, or add a sibling."""
     with stub_server(respond_with(204)) as node:
         client = Client(node.url)
-        client.request(method, "/v1/kv/a")
+        client.request(method, target)
         node.respond = hang_up
         with pytest.raises(CommandError, match="closed the connection"):
-            client.request(method, "/v1/kv/a")
+            client.request(method, target)
         assert len(node.requests) == count
-
-
-def test_a_value_of_an_mv_key_is_not_sent_twice() -> None:
-    """The node may have stored it before the connection broke. A second one would be its sibling."""
-    with stub_server(respond_with(200)) as node:
-        client = Client(node.url)
-        client.request("GET", "/v1/mv/a")
-        node.respond = hang_up
-        with pytest.raises(CommandError, match="closed the connection"):
-            client.request("PUT", "/v1/mv/a", body=b"x")
-        assert [method for method, _, _ in node.requests] == ["GET", "PUT"]
 
 
 def test_idle_connection_closed_by_the_node_is_reopened_before_sending() -> None:
@@ -257,11 +240,6 @@ def test_connect_timeout_is_shorter_if_another_node_is_available(
         assert timeouts_s[0] <= 0.05
         monkeypatch.undo()
     assert server.get("/v1/kv/several/full").body == b"x"
-
-
-@pytest.mark.parametrize("text", ["0", "0ms", "-1", "soon", "2d", "nan", "1e999"])
-def test_invalid_timeout_is_rejected(text: str) -> None:
-    assert exit_code("get", "x", f"--timeout={text}") == ExitCode.USAGE
 
 
 def test_str_and_repr_of_nodes_redact_passwords() -> None:

@@ -57,7 +57,7 @@ def test_an_import_also_reports_its_writes_unless_it_made_none(url: str, unbuffe
     code, message = shell(line, url, unbuffered=unbuffered)
     report, error = message.splitlines(keepends=True)
     assert (code, error) == DISK_FULL
-    assert "sent all its writes" in report
+    assert "all its writes" in report
     assert shell(line, url, unbuffered=unbuffered) == DISK_FULL
 
 
@@ -67,7 +67,7 @@ def test_an_import_also_reports_its_writes_unless_it_made_none(url: str, unbuffe
 def test_a_batch_reports_its_progress_as_well_as_a_full_disk(url: str, unbuffered: str) -> None:
     code, message = shell("kvgossip batch - >/dev/full", url, unbuffered=unbuffered)
     progress, error = message.splitlines(keepends=True)
-    assert "had responded to 1 operation" in progress
+    assert "1 operation" in progress
     assert (code, error) == DISK_FULL
 
 

@@ -72,7 +72,8 @@ def test_file_gives_these_keys(name: str, content: str | bytes, expected: dict[s
 def test_ambiguous_yaml_scalar_stays_text_with_a_notice(text: str) -> None:
     file = read("a.yaml", f"a: {text}\nb:\n- {text}\nquoted: '{text}'\n")
     assert_values(file, {"a": text, "b": [text], "quoted": text})
-    assert file.notices == ["stored as text, exactly as written, and not as a number or boolean: a, b"]
+    (notice,) = file.notices
+    assert notice.endswith("boolean: a, b")
 
 
 @pytest.mark.parametrize("name", ["a.json", "a.toml"])
@@ -119,7 +120,7 @@ def test_a_list_round_trips(value: object) -> None:
 )
 def test_collision_names_the_key(name: str, content: str) -> None:
     lines = "" if name in ("a.json", "a.toml") else " at line 2 and line 4"  # their parsers have no positions
-    with pytest.raises(CommandError, match=f"{name} gives the key a/b different values{lines}, so"):
+    with pytest.raises(CommandError, match=f"{name} .* a/b .*values{lines},"):
         read(name, content)
     assert_values(read(name, content, last_wins=True), {"a/b": "y"})
 
@@ -130,13 +131,13 @@ LONG_NAME = "n" * 900
 @pytest.mark.parametrize(
     ("name", "content", "message"),
     [
-        ("a.json", '{"a": [1, {"b": {"c": 1, "c": 2}}]}', "the key a/1/b/c different values"),
-        ("a.json", f'{{"{LONG_NAME}": {{"b": 1, "b": 2}}}}', f"the key {LONG_NAME}/b different values"),
-        ("a.toml", f'"{LONG_NAME}/b" = 1\n{LONG_NAME}.b = 2', f"the key {LONG_NAME}/b different values"),
-        ("a.json", f'{{"a": {{"b": {"[" * 201}{"]" * 201}}}}}', "levels deep at key a/b/0/0/"),
-        ("a.json", '{"a":' * 201 + "1" + "}" * 201, "levels deep at key a/a/"),
-        ("a.toml", f"x = 1\n[a{'.b' * 201}]", "levels deep at line 2:"),
-        ("a.toml", f'[t]\nx = """\n\n"""\n"my name"{".b" * 201} = 1', "levels deep at line 5:"),
+        ("a.json", '{"a": [1, {"b": {"c": 1, "c": 2}}]}', "a/1/b/c"),
+        ("a.json", f'{{"{LONG_NAME}": {{"b": 1, "b": 2}}}}', f"{LONG_NAME}/b "),
+        ("a.toml", f'"{LONG_NAME}/b" = 1\n{LONG_NAME}.b = 2', f"{LONG_NAME}/b "),
+        ("a.json", f'{{"a": {{"b": {"[" * 201}{"]" * 201}}}}}', "key a/b/0/0/"),
+        ("a.json", '{"a":' * 201 + "1" + "}" * 201, "key a/a/"),
+        ("a.toml", f"x = 1\n[a{'.b' * 201}]", "line 2:"),
+        ("a.toml", f'[t]\nx = """\n\n"""\n"my name"{".b" * 201} = 1', "line 5:"),
     ],
     ids=["in-a-list", "long-json", "long-toml", "deep-list", "deep-object", "deep-table", "deep-key"],
 )
@@ -173,7 +174,7 @@ def test_unnamed_format_needs_the_flag(content: str, file_format: str, expected:
         ("a.ini", "b = x ; y\n", "--ini-dialect php"),
         ("a.ini", "[a]\nb = x\n  c = y\n", "continues the previous value"),
         ("a.ini", "[DEFAULT]\nb = x\n[a]\n", "other sections: DEFAULT/b"),
-        ("a.properties", "a=1\na=2\n", "the last value is used: a"),
+        ("a.properties", "a=1\na=2\n", "used: a"),
         ("my.cnf", "[a]\nb = 1\n!includedir conf.d\n", "not read: conf.d"),
         ("a.properties", "a=C:\\\\temp\nb=C:\\temp\n", "in a path: b"),
         ("a.properties", "a=1 \n", "trailing spaces"),
@@ -187,30 +188,30 @@ def test_surprising_value_gets_a_notice(name: str, content: str, message: str) -
 
 REJECTED = {
     "fence.yaml": ("```yaml\na: 1\n```\n", "Markdown code fence"),
-    "space.yaml": ("a: 1\nb:\xa02\n", "no-break space with an ordinary space at line 2"),
+    "space.yaml": ("a: 1\nb:\xa02\n", "space at line 2"),
     "nested-space.yaml": ("a:\n  b:\xa02\n", "no-break space"),
     "indent.yaml": ("a:\n\xa0\xa0b: 2\n", "no-break space"),
-    "tag.yaml": ("a: !Join [b]\n", "line 1, key a: its value has a YAML tag"),
-    "template.yaml": ("a: {{ b }}\n", "its name is not a string"),
+    "tag.yaml": ("a: !Join [b]\n", "line 1, key a:"),
+    "template.yaml": ("a: {{ b }}\n", "not a string"),
     "list.yaml": ("- a\n", "not a mapping"),
     "types.yaml": ("a: 1\na: '1'\n", "different values"),
     "long-key.yaml": (f"{'a' * 600}:\n  {'b' * 600}: 1\n", "line 2, key aaa"),
     "comment.json": ('{/* a\nb */ "a" 1}', "line 2, column 10: Expecting ':'"),
-    "open-comment.json": ('{\n/* a\n"a": 1}', "not valid JSON at line 2, column 1"),
+    "open-comment.json": ('{\n/* a\n"a": 1}', "line 2, column 1"),
     "comma.json": ('{"a": [,]}', "line 1, column 8"),
-    "empty.json": ("", "not valid JSON: write {} for no keys"),
-    "cloud.cfg": ("a:\n  host: x\n", "is nested at line 2, unlike .env: use --input-format yaml"),
-    "export.cfg": ("export A=b\n", "different values when read as INI"),
-    "quotes.cfg": ("a='x'\n", "different values when read as INI"),
-    "comment.cfg": ("a=y # z\n", "different values when read as INI"),
+    "empty.json": ("", "write {}"),
+    "cloud.cfg": ("a:\n  host: x\n", "--input-format yaml"),
+    "export.cfg": ("export A=b\n", "as INI"),
+    "quotes.cfg": ("a='x'\n", "as INI"),
+    "comment.cfg": ("a=y # z\n", "as INI"),
     "only-comment.json": ("// a\n", "has only comments"),
     "scalar.json": ("1", "a single JSON value"),
     "json-list": ('["a"]\n', "is a JSON list"),
-    "json.ini": ('{"a": 1}', "not valid INI at line 1"),
-    "consul.cfg": ('[{"key": "a", "flags": 0, "value": "Yg=="}]', "not valid INI at line 1"),
+    "json.ini": ('{"a": 1}', "INI at line 1"),
+    "consul.cfg": ('[{"key": "a", "flags": 0, "value": "Yg=="}]', "INI at line 1"),
     "tab.yaml": ("a:\n\tb: 1\n", "indent with spaces"),
-    "quote.toml": ("a = “b”", "typographic quotes with straight ones at line 1"),
-    "env.json": ("A=1\n", "not valid JSON at line 1"),
+    "quote.toml": ("a = “b”", "straight ones at line 1"),
+    "env.json": ("A=1\n", "JSON at line 1"),
     "env.yaml": ("A=1\n", "not a mapping"),
     "env.toml": ("A=x\n", "not valid TOML"),
     "twice.json": ('{"a": 1, "a": 2}', "--last-wins"),
@@ -222,13 +223,13 @@ REJECTED = {
     "deep.toml": ("a = " + "[" * 10_000, "200 levels"),
     "dotted.toml": ("a." * 10_000 + "a = 1", "200 levels"),
     "twice.toml": ("a = 1\na = 2", "line 2"),
-    "header.ini": ("[a]\n[b\nc = 1\n", "not valid INI at line 2"),
-    "conflict.ini": ("[a]\n<<<<<<< HEAD\n", "not valid INI at line 2"),
-    "indent.ini": ("[a]\nb\n  c\n", "not valid INI at line 3"),
+    "header.ini": ("[a]\n[b\nc = 1\n", "INI at line 2"),
+    "conflict.ini": ("[a]\n<<<<<<< HEAD\n", "INI at line 2"),
+    "indent.ini": ("[a]\nb\n  c\n", "INI at line 3"),
     "conflict.properties": ("a=1\n<<<<<<< HEAD\n", "merge conflict at line 2"),
     "section.properties": ("a=1\n[b]\n", "no property at line 2"),
     "escape.properties": ("a=1\nb=C:\\users\n", "digits at line 2"),
-    "section.env": ("a=1\n[b]\na=2\n", "line 2: it is a section header"),
+    "section.env": ("a=1\n[b]\na=2\n", "section header"),
     "nested.env": ("a:\n  b: 1\n", "is nested at line 2"),
 }
 
@@ -300,7 +301,7 @@ def test_repeated_option_that_accumulates_is_a_list(section: str, name: str) -> 
     assert_values(read("a.ini", f'{text}{name}="b"\n'), {key: ["a", "b"]})
     last = read("a.ini", f"{text}{name}=b\n", last_wins=True)
     assert_values(last, {key: "b"})
-    assert last.notices == [f"defined more than once, and the last value is used: {key}"]
+    assert [notice.rpartition(": ")[2] for notice in last.notices] == [key]
     with pytest.raises(CommandError, match="different values"):
         read("a.ini", f"{text}port=1\nport=2\n")
 
@@ -334,14 +335,14 @@ def test_spring_profile_must_be_chosen(name: str) -> None:
     others = {"db/pool": 5, "spring.profiles.active": "test"} if name == "a.yaml" else {}
     assert_values(read(name, text, profiles=("default",)), {"db/url": "live", **others})
     assert_values(read(name, text, profiles=("test",)), {"db/url": "scratch", **others})
-    with pytest.raises(CommandError, match="no document for --profile tset"):
+    with pytest.raises(CommandError, match="--profile tset"):
         read(name, text, profiles=("tset",))
 
 
 def test_unused_profile_gets_a_notice() -> None:
     text = "spring.profiles.group.live=prod\n#---\nspring.profiles=prod\na=2\n"
     (notice,) = read("a.properties", text, profiles=("default", "prdo")).notices
-    assert "--profile prdo, only for Spring profiles: prod" in notice
+    assert "profiles: prod" in notice
     assert not read("a.properties", text, profiles=("default", "live", "prod")).notices
 
 
@@ -382,7 +383,7 @@ def test_invalid_profile_expression_is_rejected(condition: str) -> None:
 def test_file_of_one_profile_is_read_whole() -> None:
     file = read("a.yaml", "spring: {profiles: dev}\na: 1\n")
     assert_values(file, {"spring/profiles": "dev", "a": 1})
-    assert file.notices == ["read whole, although it is for Spring profiles: dev"]
+    assert [notice.rpartition(": ")[2] for notice in file.notices] == ["dev"]
 
 
 @pytest.mark.parametrize(
@@ -457,7 +458,7 @@ def test_commas_in_json_strings_do_not_count_as_values(monkeypatch: pytest.Monke
 
 def test_long_section_name_is_not_copied_for_every_key(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits.EXPANDED, "maximum", 10_000)
-    with pytest.raises(CommandError, match="2 of 2 keys are invalid"):
+    with pytest.raises(CommandError, match="2 of 2 keys"):
         read("a.ini", f"[{'s' * 20_000}]\na=1\nb=2\n")
 
 

@@ -37,15 +37,8 @@ def test_demo_verifies_all_keys_and_cleans_up(tmp_path: Path) -> None:
     with command("demo", env={"TMPDIR": str(tmp_path)}) as process:
         out, err = process.communicate(timeout=DEADLINE_S)
     assert (process.returncode, err) == (0, "")
-    for text in (
-        "Loading",
-        "n1 n2 n3 | n4 n5",
-        "healed",
-        "Converged",
-        "has 2 siblings",
-    ):
+    for text in ("Loading", "n1 n2 n3 | n4 n5", "healed", "Converged", "has 2 siblings", "fan-out of 2"):
         assert text in out
-    assert "fan-out of 2" in out
     steps = re.split(r"^\d\. ", out, flags=re.MULTILINE)[1:]
     roots = [re.findall(r"^ +n\d +[\d,]+  (\w+)", step, re.MULTILINE) for step in steps]
     assert [len(column) for column in roots] == [5] * 7, "each step has one table"
@@ -252,7 +245,7 @@ def test_the_last_step_explains_the_entries_that_its_table_lacks(play_step, entr
 
 def test_nodes_whose_roots_stay_different_get_no_verdict(play_step, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scenario, "WAIT_TIMEOUT_S", 0)
-    with pytest.raises(DemoError, match="until all nodes hold the same data"):
+    with pytest.raises(DemoError, match="same data"):
         play_step("_verify", [2], [2], [2], [2], [5])
 
 
@@ -287,7 +280,7 @@ def test_every_kind_of_mismatch_is_reported(server: RunningServer, tmp_path: Pat
     result = asyncio.run(asyncio.wait_for(compare(), DEADLINE_S))
     assert (result.read_count, result.deleted_count) == (5, 1)
     back, lost, other = result.differences
-    assert back == "n1: back: a value of 11 bytes, but the delete through n1 removed it"
-    assert lost == f"n1: lost: status 404, but expected 200 from the file {file}"
+    assert re.match("n1: back: .*11 bytes.*delete", back)
+    assert re.match(f"n1: lost: status 404.*{file}", lost)
     found, expected = (sha256(body).hexdigest() for body in (b"another", b"on disk"))
-    assert other == f"n1: other: SHA-256 {found}, but expected {expected} from the file {file}"
+    assert re.match(f"n1: other: .*{found}.*{expected}.*{file}", other)

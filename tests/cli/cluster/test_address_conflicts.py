@@ -73,7 +73,7 @@ def test_no_command_advises_forgetting_the_refused_member() -> None:
                 assert replica_id(owner) in text
                 assert replica_id(copy) in text
                 assert "forget" not in text
-            assert "refused because of an address conflict" in output(first, "gc")[1]
+            assert "address conflict" in output(first, "gc")[1]
 
 
 def test_a_node_reports_a_process_that_advertises_its_own_address() -> None:
@@ -84,4 +84,4 @@ def test_a_node_reports_a_process_that_advertises_its_own_address() -> None:
         assert code == ExitCode.UNHEALTHY
         assert replica_id(owner) in text
         assert "connects from 127.0.0.1" in text
-        assert "not converged: two processes advertise the same address" in text
+        assert "not converged" in text

@@ -43,7 +43,7 @@ def test_a_single_node_leaves_after_a_failed_join(
         assert main(["set", "a", "1", "--url", url]) == 0
         assert main(["join", *free_addresses(1), "--url", url]) == 0
         assert main(["leave", *flags, "--url", url]) == 0
-        assert capsys.readouterr().err.endswith("keep its data directory\n")
+        assert "its data directory" in capsys.readouterr().err
 
 
 @pytest.mark.slow

@@ -35,7 +35,7 @@ def test_a_node_stays_unready_and_names_both_remedies_until_a_join(production, t
         assert trial.get("/readyz").status == 503
         assert main(["status", *url]) == ExitCode.UNHEALTHY
         status = " ".join("".join(capsys.readouterr()).split())
-        assert "move its data directory away" in status
+        assert "data directory away" in status
         assert f"kvgossip join {seed}" in status
         assert main(["declare-complete", *url]) == ExitCode.UNHEALTHY
         assert production.get("/v1/kv/leftover").status == 404
@@ -53,6 +53,6 @@ def test_an_embedded_node_raises(production, tmp_path, monkeypatch):
         async with kvgossip.Node(data_dir=tmp_path, peer_listen="127.0.0.1:0", seeds=seed):
             pass
 
-    with pytest.raises(kvgossip.UnreachableError, match="has data that it stored alone"):
+    with pytest.raises(kvgossip.UnreachableError, match="stored alone"):
         asyncio.run(start())
     assert production.get("/v1/kv/leftover").status == 404

@@ -14,8 +14,8 @@ from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
-WAITS = "collects no garbage and confirms no majority"
-REMOVE_SEED = "if it is gone for good, remove it from --seeds"
+WAITS = "collects no garbage"
+REMOVE_SEED = "remove it from --seeds"
 COMMANDS = (["status"], ["status", "--wide"], ["gc"])
 
 
@@ -26,7 +26,7 @@ def test_a_node_names_the_seed_that_it_waits_for_until_it_has_met_it() -> None:
             text = output(node, *command)[1]
             assert WAITS in text
             assert f"a seed ({absent})" in text
-            assert "restart it without --seeds" in text
+            assert "without --seeds" in text
             assert REMOVE_SEED not in text
         with serving(memory_node("n2", seeds=(str(node.node.peer_bound),))):
             until(lambda: WAITS not in output(node, "gc")[1])
@@ -41,7 +41,7 @@ def test_a_failed_join_is_reported_only_at_a_node_that_was_empty(has_data: bool)
         assert node.call("POST", f"/v1/cluster/join/{absent}").status < 300
         for command in COMMANDS:
             text = output(node, *command)[1]
-            assert (f"({absent}): start that node, or restart this one" in text) != has_data
+            assert (f"({absent}): start" in text) != has_data
         assert output(node, "status")[0] == ExitCode.OK
 
 

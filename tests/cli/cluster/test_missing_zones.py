@@ -13,7 +13,7 @@ from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.commands import successful_output
 from tests.waiting import until
 
-ADVICE = "start the nodes of each site with their own --zone"
+ADVICE = "their own --zone"
 
 
 def emulate_distance(monkeypatch: pytest.MonkeyPatch, server: RunningServer, nearby: str) -> None:

@@ -36,9 +36,7 @@ def test_a_slow_disk_is_shown_everywhere_until_it_recovers(
         monkeypatch.setattr(slow_commits, "SLOW_S", 0.0)  # also for the other node, which has no disk
         assert slow.put("/v1/kv/a", b"1").status == 201
         until(lambda: "warnings" in members_of(other)["n1"] and other.get("/v1/kv/a").status == 200)
-        assert "this node has a slow disk, which delays its writes: a commit took" in successful_output(
-            slow, "status"
-        )
+        assert "this node has a slow disk" in successful_output(slow, "status")
         assert "n1 has a slow disk" in successful_output(other, "status")
         assert "n1 has a slow disk" in successful_output(other, "check", "--wait", "3m")
         assert [successful_output(at, "members").count("disk-slow") for at in (slow, other)] == [1, 1]

@@ -37,14 +37,14 @@ def test_expiring_ca_and_refused_file_are_reported_by_a_healthy_node(
             pems = (ssl.get_server_certificate(("127.0.0.1", number)) for number in numbers)
             return all(load_certificate(pem.encode()) == issued.certificate for pem in pems)
 
-        assert status().count("the first certificate to expire is CN=Company") == 2
+        assert status().count("is CN=Company") == 2
         metrics = port.http.get("/metrics").body.decode()
         assert 'kvgossip_certificate_info{port="clients",subject="CN=Company"} 1' in metrics
         health = json.loads(status("--output", "json"))["health"]
 
         save(cert, early, key=early)
         until(lambda: all(tls.refusal for tls in ports), "both ports to refuse the file")
-        assert status().count("the changed certificate files are not in effect") == 1
+        assert status().count("not in effect") == 1
         assert json.loads(status("--output", "json"))["health"] == health
         assert all_ports_serve(old)
 

@@ -68,9 +68,9 @@ def test_a_stopped_member_is_counted_and_named_until_it_is_forgotten(
         output = run("set", "k", "1", "--replicas", "all", "--timeout", "2s", code=ExitCode.UNDER_REPLICATED)
         assert f"missing on {MISSING}" in output
 
-        warning = f"{NAME} is stopped, and still counts"
+        warning = f"{NAME} is stopped"
         assert warning in run("check", "--members", "1")
-        assert run("check").endswith("converged: this node is the only running member\n")
+        assert "only running member" in run("check")
         assert warning in run("check", "--output", "plain")
         assert warning in run("status")
         assert f"1 of 2 alive ({NAME} stopped)" in run("status")

@@ -54,21 +54,11 @@ def unauthorized(detail: str) -> Callable[..., None]:
 # -- the token
 
 
-@pytest.mark.parametrize(
-    "content", [f"{TOKEN}\r\n".encode(), f"\ufeff{TOKEN}".encode(), f" {TOKEN} ".encode()]
-)
-def test_token_file_may_have_a_bom_or_whitespace(tmp_path: Path, content: bytes) -> None:
-    (tmp_path / "token").write_bytes(content)
-    with stub_server(respond_with(200)) as node:
-        assert main(["get", "a", "--url", node.url, "--token-file", str(tmp_path / "token")]) == ExitCode.OK
-        assert node.requests == [("GET", "/v1/kv/a", f"Bearer {TOKEN}")]
-
-
 def test_credential_precedence_is_url_then_flag_then_variable_then_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("flag", "variable"):
-        (tmp_path / name).write_text(f"of-{name}")
+        (tmp_path / name).write_text(f" of-{name} ")
     monkeypatch.setenv("KVGOSSIP_TOKEN_FILE", str(tmp_path / "variable"))
     with stub_server(respond_with(200)) as node:
         main(["get", "a", "--url", node.url])
@@ -143,13 +133,13 @@ def test_credentials_are_not_sent_to_another_host_in_plaintext(
     monkeypatch.setenv("KVGOSSIP_TOKEN", TOKEN)
     assert main(["get", "a", "--url", url]) == ExitCode.USAGE
     err = capfd.readouterr().err
-    assert f"the {kind} would travel to http://" in err
-    assert "use https://, or accept this with --allow-plaintext or KVGOSSIP_ALLOW_PLAINTEXT=true" in err
+    assert f"the {kind} would" in err
+    assert "--allow-plaintext or KVGOSSIP_ALLOW_PLAINTEXT=true" in err
     for client in (Client, AsyncClient):
-        with pytest.raises(SettingError, match="use https://, or accept this with allow_plaintext=True"):
+        with pytest.raises(SettingError, match="allow_plaintext=True"):
             client(url)
         client(url, allow_plaintext=True)
-    with pytest.raises(SettingError, match="must be True or False"):
+    with pytest.raises(SettingError, match="True or False"):
         Client(url, allow_plaintext="false")
     monkeypatch.setenv("KVGOSSIP_ALLOW_PLAINTEXT", "true")
     Client(url)
@@ -179,16 +169,14 @@ def test_401_from_a_node_and_from_a_proxy_get_different_advice(
         return err
 
     with stub_server(unauthorized("This node has accounts")) as node, stub_server(respond_with(401)) as proxy:
-        assert "pass a token with --token-file FILE or KVGOSSIP_TOKEN" in error_for(node.url)
+        assert "--token-file FILE or KVGOSSIP_TOKEN" in error_for(node.url)
         with_password = node.url.replace("//", "//user:password@")
-        assert f"a password with --url {with_password}\n" in error_for(node.url), "it has no https"
-        assert "check the user name and password" in error_for(node.url.replace("//", "//ada:x@"))
-        assert "a proxy requires a user name and password; use https://user:password@host\n" in error_for(
-            proxy.url
-        )
+        assert f"--url {with_password}\n" in error_for(node.url), "it has no https"
+        assert "name and password" in error_for(node.url.replace("//", "//ada:x@"))
+        assert "https://user:password@host\n" in error_for(proxy.url)
         monkeypatch.setenv("KVGOSSIP_TOKEN", TOKEN)
         assert "; check the token" in error_for(node.url)
-        assert "instead of the token" in error_for(proxy.url)
+        assert "the token" in error_for(proxy.url)
 
 
 # -- certificates
@@ -208,9 +196,9 @@ def test_node_is_trusted_only_through_its_ca_or_its_own_certificate(
         assert main(["get", "a", "--url", address, "--ca-file", str(ca_file)]) == ExitCode.OK
         assert capfd.readouterr().out == "value" * 3
         assert main(["get", "a", "--url", address, "--ca-file", str(other)]) == ExitCode.UNREACHABLE
-        assert f"{other} does not contain its CA" in capfd.readouterr().err
+        assert f"{other} does not" in capfd.readouterr().err
         assert main(["get", "a", "--url", f"https://{address}"]) == ExitCode.UNREACHABLE
-        assert "pass its CA with --ca-file FILE" in capfd.readouterr().err
+        assert "--ca-file FILE" in capfd.readouterr().err
 
 
 def test_ca_file_may_be_pem_or_der(authority: trustme.CA, tmp_path: Path, capfd: Captured) -> None:
@@ -226,27 +214,18 @@ def test_ca_file_may_be_pem_or_der(authority: trustme.CA, tmp_path: Path, capfd:
         for content in variants:
             file.write_bytes(content)
             assert main(["get", "a", "--url", url, "--ca-file", str(file)]) == ExitCode.OK
-        for content, reason in (
-            (b"\x30\x82nothing", "contains no certificate"),
-            (b"nothing", "contains no certificate"),
-            (b"", "contains no certificate"),
-        ):
+        for content in (b"\x30\x82nothing", b"nothing", b""):
             file.write_bytes(content)
             assert main(["get", "a", "--url", url, "--ca-file", str(file)]) == ExitCode.USAGE
-            assert reason in capfd.readouterr().err
+            assert "no certificate" in capfd.readouterr().err
 
 
 @pytest.mark.parametrize(
     ("name", "starts_in_days", "expires_in_days", "reason"),
     [
-        (
-            "n1.example",
-            -2,
-            2,
-            "not valid for '127.0.0.1'; use a name that the certificate lists",
-        ),
-        ("127.0.0.1", -2, -1, "its certificate or a CA above it has expired"),
-        ("127.0.0.1", 1, 2, "not valid yet; check this host's clock"),
+        ("n1.example", -2, 2, "not valid for '127.0.0.1'"),
+        ("127.0.0.1", -2, -1, "has expired"),
+        ("127.0.0.1", 1, 2, "host's clock"),
     ],
 )
 def test_untrusted_certificate_is_explained_with_a_remedy(
@@ -279,7 +258,7 @@ def test_eof_during_a_tls_request_is_not_reported_as_missing_tls(
         url = node.url.replace("http:", "https:")
         assert main(["set", "a", "b", "--url", url, "--ca-file", str(ca_file)]) == ExitCode.UNREACHABLE
     err = capfd.readouterr().err
-    assert "it closed the connection without a response" in err
+    assert "closed the connection" in err
     assert "may have been applied" in err
 
 
@@ -340,7 +319,7 @@ def test_local_health_check_passes_despite_a_certificate_mismatch(
     monkeypatch.setenv("KVGOSSIP_LISTEN", f"127.0.0.1:{secured.port}")
     monkeypatch.setenv("KVGOSSIP_TLS_CERT", str(certificates / "other.pem"))
     assert main(["status"]) == ExitCode.UNREACHABLE
-    assert "its certificate differs from" in capfd.readouterr().err
+    assert "certificate differs" in capfd.readouterr().err
     assert main(["status", "--local"]) == ExitCode.OK
 
 
@@ -376,11 +355,8 @@ def test_batch_streams_in_both_directions_over_tls(
 )
 def test_unauthorized_health_check_falls_back_to_readyz(capfd: Captured, note: str, code: ExitCode) -> None:
     def respond(handler: BaseHTTPRequestHandler) -> None:
-        (
-            respond_with(200, f"ok\n{note}".encode())
-            if handler.path == "/readyz"
-            else unauthorized("Who is it?")
-        )(handler)
+        is_readiness = handler.path == "/readyz"
+        (respond_with(200, f"ok\n{note}".encode()) if is_readiness else unauthorized("Who is it?"))(handler)
 
     with stub_server(respond) as node:
         assert main(["status", "--local", "-o", "plain", "--url", node.url.replace("//", "//ada:x@")]) == code

@@ -34,9 +34,9 @@ def test_a_guess_gets_a_hint_in_every_source(capfd, monkeypatch, tmp_path, guess
     assert flag_hint in capfd.readouterr().err
     file = tmp_path / "settings.toml"
     file.write_text(f"{guess} = 1")
-    assert f"did you mean tuning.{key}?" in settings_error(capfd, "serve", "--config", str(file))
+    assert f"tuning.{key}?" in settings_error(capfd, "serve", "--config", str(file))
     monkeypatch.setenv(f"KVGOSSIP_{guess.upper()}", "1")
-    assert f"did you mean KVGOSSIP_TUNING_{key.upper()}?" in settings_error(capfd, "serve")
+    assert f"KVGOSSIP_TUNING_{key.upper()}?" in settings_error(capfd, "serve")
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """Lenient parsing: options before the command, aliases, suggestions for typos, and ``help``."""
 
 import json
+import shlex
 
 import pytest
 
@@ -8,7 +9,7 @@ from kvgossip.cli.flags.parser import ALIASES, move_command_first, subcommands_o
 from kvgossip.cli.main import build_parser, main
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, url_of
-from tests.cli.commands import Captured, exit_code
+from tests.cli.commands import Captured, Run, exit_code
 from tests.suites import cases
 
 
@@ -59,7 +60,7 @@ def test_only_options_before_the_command_are_moved(argv: str, expected: str) -> 
 )
 def test_unknown_command_gets_a_suggestion(capfd: Captured, suggestion: str, attempts: list[str]) -> None:
     for argv in attempts:
-        assert usage_error(capfd, *argv.split()).endswith(f"Did you mean `kvgossip {suggestion}`?"), argv
+        assert f"`kvgossip {suggestion}`?" in usage_error(capfd, *argv.split()), argv
 
 
 @cases(
@@ -68,13 +69,13 @@ def test_unknown_command_gets_a_suggestion(capfd: Captured, suggestion: str, att
         ("leav", "`kvgossip help`"),
         ("zzz", "`kvgossip help`"),
         ("sim zzz", "`kvgossip sim --help`"),
-        ("help get get", "`kvgossip get` has no subcommands"),
+        ("help get get", "`kvgossip get`"),
         ("get key --ulr x", "--url?"),
         ("--ulr x get key", "--url?"),
         ("get key --ttl 5", "`kvgossip get --help`"),
         ("trace key other", "quotes"),
-        ("load dir a/ --prefix a/", "takes PREFIX as an argument"),
-        ("load dir a/ --prefix=a/", "takes PREFIX as an argument"),
+        ("load dir a/ --prefix a/", "PREFIX"),
+        ("load dir a/ --prefix=a/", "PREFIX"),
         ("delete -key", "Put -- before"),
         ("\x1b[2J", r"'\x1b[2J'"),
     ],
@@ -82,6 +83,24 @@ def test_unknown_command_gets_a_suggestion(capfd: Captured, suggestion: str, att
 )
 def test_other_usage_errors_get_advice(capfd: Captured, argv: str, advice: str) -> None:
     assert advice in usage_error(capfd, *argv.split())
+
+
+INVALID_LINES = [
+    *("", "got", "get", "get key --ur http://a", "put k f --value v", "members -o xml"),
+    *("get --context x k", "put k --value v --context x", "delete k --context x"),
+    *("get a b --etag", "get --mv a b --resolve x", "delete --mv a b --context x"),
+    *("set k x --ttl 0", "set k x --ttl soon", "set k x --type text/ü", "set k x --if-match x --if-absent"),
+    *(f"set k x --if-match {etag}" for etag in ("''", "ü", "'\"ü\"'")),
+    *(f"list --limit {text}" for text in ("0", "-1", "x", "²")),
+    *(f"check --members={text}" for text in ("0", "-1", "five", "")),
+    *(f"get x --timeout={text}" for text in ("0", "0ms", "-1", "soon", "2d", "nan", "1e999")),
+    *(f"serve --print-config --forget-after '{text}'" for text in ("", "d", "7y", "soon", "inf")),
+]
+
+
+@pytest.mark.parametrize("line", INVALID_LINES)
+def test_an_invalid_command_line_is_a_usage_error(run: Run, line: str) -> None:
+    assert run(*shlex.split(line)) == ExitCode.USAGE
 
 
 @pytest.mark.parametrize(

@@ -145,13 +145,8 @@ def test_a_diff_is_against_the_parent_even_if_that_is_filtered_out(kv: Client, r
 
 
 def test_policies_are_set_and_listed(kv: Client, run: RunWithOutput) -> None:
-    assert (
-        "kept for 90m, at most 5 per key"
-        in run("history", "--keep=1h30m", "--versions=5", "--all", "--mv")[1]
-    )
-    assert (
-        "kept for 30d, at most 7 per key" in run("history", "--versions", "7", "--prefix", "c/", "--yes")[1]
-    )
+    assert "90m, at most 5" in run("history", "--keep=1h30m", "--versions=5", "--all", "--mv")[1]
+    assert "30d, at most 7" in run("history", "--versions", "7", "--prefix", "c/", "--yes")[1]
     assert "expire as scheduled" in run("history", "--keep", "off", "--prefix", "c/x/")[1]
     assert "nothing was changed" in run("history", "--keep", "off", "--prefix", "d/")[1]
     assert [row[:4] for row in cells(run("history")[1])[1:]] == [
@@ -165,10 +160,10 @@ def test_policies_are_set_and_listed(kv: Client, run: RunWithOutput) -> None:
 @pytest.mark.parametrize(
     ("argv", "reason"),
     [
-        (["--prefix", "d/"], "to switch it on, run `kvgossip history --keep 30d --prefix d/`"),
-        (["--mv", "--prefix", "c/"], "history is off for the multi-value keys under c/"),
-        (["--prefix", "c"], "there are no versions of the keys under c"),
-        (["--conflicts"], "there are no lost writes of any keys"),
+        (["--prefix", "d/"], "`kvgossip history --keep 30d --prefix d/`"),
+        (["--mv", "--prefix", "c/"], "multi-value keys"),
+        (["--prefix", "c"], "no versions"),
+        (["--conflicts"], "no lost writes"),
     ],
 )
 def test_an_empty_listing_says_why(kv: Client, run: RunWithOutput, argv: list[str], reason: str) -> None:
@@ -186,7 +181,7 @@ def test_a_key_without_versions_is_not_found_but_an_empty_selection_is_no_error(
         code, out, err = run("history", "c/", *flags)
         assert (code, out, "use --prefix" in err) == (ExitCode.NOT_FOUND, "", True)
     code, _, err = run("history", "other")
-    assert (code, "history is off for other; to switch it on" in err) == (ExitCode.NOT_FOUND, True)
+    assert (code, "off for other" in err) == (ExitCode.NOT_FOUND, True)
 
 
 @cases(
@@ -233,8 +228,8 @@ def test_purge_warns_about_remaining_copies(kv: Client, run: RunWithOutput) -> N
     kv.set("c/password", "hunter2")
     kv.set("c/password", "changed")
     _, _, err = run("history", "--purge", "c/password")
-    assert "current value is unchanged" in err
-    assert "backups keep the bytes" in err
+    assert "unchanged" in err
+    assert "backups" in err
     assert "no versions" not in err
     assert [row[3] for row in cells(run("history", "c/password")[1])[1:]] == ["(purged)"] * 2
     assert "hunter2" not in run("history", "c/password", "--diff")[1]
@@ -250,8 +245,8 @@ def test_an_unrecorded_delete_is_reported(
         kv.set(f"c/{name}", 1)
     assert run("delete", "c/a") == (ExitCode.OK, "", "")
     monkeypatch.setattr(HistoryRecorder, "_record_write", fail)
-    assert "could not record the delete of c/b" in run("delete", "c/b")[2]
-    assert "could not record the delete of 2 keys" in run("delete", "--prefix", "c/", "--yes")[2]
+    assert "delete of c/b" in run("delete", "c/b")[2]
+    assert "of 2 keys" in run("delete", "--prefix", "c/", "--yes")[2]
 
 
 @cases(
@@ -276,10 +271,10 @@ def test_an_unrecorded_delete_is_reported(
         ("history --keep 9999d --prefix a", "kvgossip: --keep must be"),
         ("history --keep 1d --versions 10001 --prefix a", "kvgossip: --versions must be"),
         ("revert c/a --to 1s --ttl 1h", "kvgossip: --ttl applies only"),
-        ("revert c/a --to 2999-01-01T00:00Z", "kvgossip: 2999-01-01T00:00Z is in the future"),
-        ("revert --prefix c/ --to 31c9-88", "kvgossip: a version belongs to one key"),
+        ("revert c/a --to 2999-01-01T00:00Z", "in the future"),
+        ("revert --prefix c/ --to 31c9-88", "one key"),
         ("revert a", "--to"),
-        ("revert a --to soon", "is not a version or a time"),
+        ("revert a --to soon", "or a time"),
         ("revert --to 10m", "specify a KEY"),
         ("revert --prefix a/ --to 10m --ttl 1h", "single key"),
         ("revert --prefix a/ --to 2026-12-26 10:04:11", "in quotes"),

@@ -31,12 +31,6 @@ def test_repair_lists_the_lost_rows(tmp_path: Path, capsys: Captured) -> None:
     assert (tmp_path / "DAMAGED" / DATABASE).exists()
 
 
-def test_repair_of_an_intact_directory_keeps_every_row(tmp_path: Path, capsys: Captured) -> None:
-    fill(tmp_path)
-    assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.OK
-    assert f"{len(KEYS):,} rows kept, 0 lost" in capsys.readouterr().out
-
-
 def test_a_directory_in_use_is_refused(tmp_path: Path, capsys: Captured) -> None:
     fill(tmp_path)
     store = open_directory(tmp_path, SEED)
@@ -48,7 +42,8 @@ def test_a_directory_in_use_is_refused(tmp_path: Path, capsys: Captured) -> None
 def test_a_second_repair_keeps_the_files_of_the_first(tmp_path: Path, capsys: Captured) -> None:
     fill(tmp_path)
     assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.OK
-    assert capsys.readouterr().err == ""
+    out, err = capsys.readouterr()
+    assert (f"{len(KEYS):,} rows kept, 0 lost" in out, err) == (True, "")
     first = {file.name: file.read_bytes() for file in (tmp_path / "DAMAGED").iterdir()}
     assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.OK
     assert {file.name: file.read_bytes() for file in (tmp_path / "DAMAGED.1").iterdir()} == first

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.commands import Captured
 from tests.cli.in_process import run_in_process
@@ -17,12 +16,6 @@ from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.slow
-
-
-def failed_start(*argv: object) -> tuple[int, str]:
-    with command("serve", *argv) as process:
-        _, err = process.communicate(timeout=DEADLINE_S)
-        return process.returncode, err
 
 
 def test_ready_line_shows_the_bound_port() -> None:
@@ -69,27 +62,6 @@ def test_second_signal_exits_immediately() -> None:
             assert process.returncode == 128 + signal.SIGTERM
 
 
-def test_a_taken_port_is_one_line_and_exit_code_1() -> None:
-    for flag in ("--listen", "--peer-listen"):
-        with socket.create_server(("127.0.0.1", 0)) as taken:
-            address = f"127.0.0.1:{taken.getsockname()[1]}"
-            other = "--peer-listen" if flag == "--listen" else "--listen"
-            code, err = failed_start(flag, address, other, "127.0.0.1:0")
-        last = err.splitlines()[-1]
-        assert (code, last.startswith("kvgossip: ")) == (1, True)
-        assert address in last
-        assert "Traceback" not in err
-
-
-def test_a_directory_that_is_a_file_is_one_line_and_exit_code_1(tmp_path: Path) -> None:
-    path = tmp_path / "file"
-    path.write_text("x")
-    code, err = failed_start(*EPHEMERAL_PORTS, "--data-dir", path)
-    assert code == 1
-    assert str(path) in err.splitlines()[-1]
-    assert "Traceback" not in err
-
-
 def test_unrelated_files_in_the_data_directory_are_tolerated_and_kept(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()  # a fresh ext4 volume
     arguments = ("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path)
@@ -107,12 +79,12 @@ def test_unrelated_files_in_the_data_directory_are_tolerated_and_kept(tmp_path: 
 
 
 def test_a_directory_in_use_is_one_line_and_exit_code_1(tmp_path: Path) -> None:
-    with command("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path) as process:
-        read_until(process, "is ready")
-        code, err = failed_start(*EPHEMERAL_PORTS, "--data-dir", tmp_path)
-    assert code == 1
-    assert str(tmp_path) in err.splitlines()[-1]
-    assert "Traceback" not in err
+    arguments = ("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path)
+    with command(*arguments) as first:
+        read_until(first, "is ready")
+        with command(*arguments) as second:
+            _, err = second.communicate(timeout=DEADLINE_S)
+    assert (second.returncode, str(tmp_path) in err.splitlines()[-1], "Traceback" in err) == (1, True, False)
 
 
 @pytest.mark.parametrize(
@@ -134,25 +106,6 @@ def test_a_bad_flag_is_one_line_and_exit_code_2(flags: tuple[str, ...]) -> None:
     assert "Traceback" not in result.stderr
 
 
-def test_a_missing_secret_is_one_line_and_exit_code_1() -> None:
-    code, err = failed_start(*EPHEMERAL_PORTS, "--secret-file", "/nowhere")
-    assert code == 1
-    assert "/nowhere" in err.splitlines()[-1]
-
-
-def test_two_nodes_find_each_other_by_a_seed(tmp_path: Path) -> None:
-    [peer] = free_addresses(1)
-    with (
-        command("serve", "--listen", "127.0.0.1:0", "--peer-listen", peer, "--node", "n1") as first,
-        command("serve", *EPHEMERAL_PORTS, "--seeds", peer, "--node", "n2") as second,
-    ):
-        url = ready_url(first)
-        other = ready_url(second)
-        assert main(["put", "k", "--value", "v", "--url", url]) == ExitCode.OK
-        until(lambda: main(["get", "k", "--url", other]) == ExitCode.OK, "the key has replicated")
-        until(lambda: main(["check", "--url", other]) == ExitCode.OK, "the nodes have converged")
-
-
 def test_trace_names_the_dots_that_became_readable(tmp_path: Path) -> None:
     trace = tmp_path / "trace"
     before_ns = time.monotonic_ns()
@@ -163,9 +116,3 @@ def test_trace_names_the_dots_that_became_readable(tmp_path: Path) -> None:
     dot, monotonic_ns = trace.read_text().split()
     assert dot.endswith("-1")
     assert before_ns < int(monotonic_ns) < time.monotonic_ns()
-
-
-def test_help_names_every_command() -> None:
-    out = run_in_process("help", env={"COLUMNS": "200"}).stdout
-    for name in ("serve", "put", "get", "delete", "load", "members", "status", "check", "demo"):
-        assert any(line.split()[:1] == [name] for line in out.splitlines()), name

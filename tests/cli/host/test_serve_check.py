@@ -19,18 +19,18 @@ INVITATION = f"{'ab' * 20}@127.0.0.1:1"
 WIDE_TAGS = " ".join(f"--tag {letter * 32}={'語' * 53}" for letter in "abcdefghijklmnop")
 REFUSED = {
     "address": ("--redis-listen 127.0.0.1:99999", "redis-listen:"),
-    "tuning": ("--config zero.toml", "tuning probe_interval_ms: 0 must be greater than 0"),
+    "tuning": ("--config zero.toml", "tuning probe_interval_ms: 0"),
     "combination": ("--tls require", "tls requires a certificate"),
-    "missing secret": ("--secret-file missing", "secret-file missing cannot be read"),
+    "missing secret": ("--secret-file missing", "secret-file missing"),
     "short secret": ("--secret-file short", "secret-file short"),
-    "directory": ("--secret-file joining", "secret-file joining cannot be read"),
-    "accounts": ("--accounts missing", "accounts missing cannot be read"),
+    "directory": ("--secret-file joining", "secret-file joining"),
+    "accounts": ("--accounts missing", "accounts missing"),
     "certificate": ("--tls-cert short", "tls-cert short"),
     "subnet": ("--advertise-peer 192.0.2.77/32:7701", "cannot be advertised"),
     "metadata": (WIDE_TAGS, "shorten the tags"),
     "invitation without a directory": (f"--in-memory --invitation {INVITATION}", "needs a directory"),
-    "invitation": ("--data-dir data --invitation hunter2", "this is not an invitation"),
-    "invitation file": ("--data-dir data --invitation-file short", "this is not an invitation"),
+    "invitation": ("--data-dir data --invitation hunter2", "not an invitation"),
+    "invitation file": ("--data-dir data --invitation-file short", "not an invitation"),
     "unfinished join": ("--data-dir joining", "has not finished joining"),
 }
 

@@ -64,23 +64,19 @@ def test_a_ttl_that_was_set_during_the_edit_is_preserved(edit: Edit, server: Run
     assert "kv-expires" in server.get("/v1/kv/edit/touched").headers
 
 
+@pytest.mark.parametrize("is_new", [False, True])
 def test_conflict_keeps_both_the_concurrent_write_and_the_draft(
-    edit: Edit, server: RunningServer, tmp_path: Path, capfd: Captured
+    edit: Edit, server: RunningServer, tmp_path: Path, capfd: Captured, is_new: bool
 ) -> None:
-    server.put("/v1/kv/edit/race", b"old")
-    url = f"http://127.0.0.1:{server.port}/v1/kv/edit/race"
+    key = f"edit/race-{is_new}"
+    if not is_new:
+        server.put(f"/v1/kv/{key}", b"old")
+    url = f"{url_of(server)}/v1/kv/{key}"
     concurrent_write = f"import urllib.request as r; r.urlopen(r.Request({url!r}, b'theirs', method='PUT'))"
-    assert edit(f"file.write_text('mine'); {concurrent_write}", "edit/race") == ExitCode.CONFLICT
-    assert server.get("/v1/kv/edit/race").body == b"theirs"
+    assert edit(f"file.write_text('mine'); {concurrent_write}", key) == ExitCode.CONFLICT
+    assert server.get(f"/v1/kv/{key}").body == b"theirs"
     assert leftover_drafts(tmp_path) == ["mine"]
     assert str(next(tmp_path.rglob("race*"))) in capfd.readouterr().err
-
-
-def test_concurrently_created_key_is_not_overwritten(edit: Edit, server: RunningServer) -> None:
-    url = f"http://127.0.0.1:{server.port}/v1/kv/edit/made"
-    concurrent_write = f"import urllib.request as r; r.urlopen(r.Request({url!r}, b'theirs', method='PUT'))"
-    assert edit(f"file.write_text('mine'); {concurrent_write}", "edit/made") == ExitCode.CONFLICT
-    assert server.get("/v1/kv/edit/made").body == b"theirs"
 
 
 @pytest.mark.parametrize("script", ["sys.exit(3)", "file.write_bytes(b'x' * (1 << 21))"])
@@ -144,7 +140,7 @@ def test_mv_key_can_be_edited_unless_it_has_siblings(edit: Edit, server: Running
 def test_binary_value_cannot_be_edited(edit: Edit, server: RunningServer, capfd: Captured) -> None:
     server.put("/v1/kv/edit/bytes", b"\xff")
     assert edit("file.write_text('x')", "edit/bytes") == ExitCode.FAILURE
-    assert "is not UTF-8 text" in capfd.readouterr().err
+    assert "UTF-8" in capfd.readouterr().err
     assert server.get("/v1/kv/edit/bytes").body == b"\xff"
 
 
@@ -157,7 +153,7 @@ def test_sigint_is_ignored_while_the_editor_runs(edit: Edit, server: RunningServ
 def test_missing_editor_is_reported(edit: Edit, monkeypatch: pytest.MonkeyPatch, capfd: Captured) -> None:
     monkeypatch.setenv("VISUAL", "no-such-editor")
     assert edit("", "edit/editor") == ExitCode.FAILURE
-    assert "the editor 'no-such-editor' cannot be run" in capfd.readouterr().err
+    assert "'no-such-editor'" in capfd.readouterr().err
 
 
 @pytest.mark.parametrize(

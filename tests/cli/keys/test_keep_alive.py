@@ -12,7 +12,7 @@ from kvgossip.cli.main import main
 from kvgossip.lab.local_cluster import _environment, free_addresses
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, memory_node, serving
-from tests.cli.commands import Captured, exit_code
+from tests.cli.commands import Captured, Run
 from tests.cli.processes import signal_and_wait
 from tests.faults.forked_nodes import Launch
 from tests.security.accounts import token, write_accounts
@@ -53,20 +53,21 @@ def start(log: Path) -> Iterator[Start]:
 
 
 @pytest.mark.parametrize(
-    "flags", [["--mv"], ["--context", "x"], ["--if-absent"], ["--if-match", "x"], ["--replicas", "2"], []]
+    ("flags", "remedy"),
+    [
+        *(
+            (f"--ttl 1000s {flags}", f"with {flags.split()[0]}")
+            for flags in ("--mv", "--context x", "--if-absent", "--if-match x", "--replicas 2")
+        ),
+        ("", "needs a TTL"),
+        ("--ttl 1ms", "at least 1s"),
+    ],
 )
-def test_flags_that_contradict_it_are_usage_errors(flags: list[str], capfd: Captured) -> None:
-    words = [*COMMAND, *flags] if flags else ["set", "k", "v", "--keep-alive"]
-    assert exit_code(*words, "--url", free_addresses(1)[0]) == ExitCode.USAGE
-    assert (f"combined with {flags[0]}" if flags else "needs a TTL") in capfd.readouterr().err
-
-
-def test_ttl_that_is_too_short_to_renew_is_a_usage_error(capfd: Captured) -> None:
-    assert (
-        exit_code("set", "k", "v", "--ttl", "1ms", "--keep-alive", "--url", free_addresses(1)[0])
-        == ExitCode.USAGE
-    )
-    assert "at least 1s" in capfd.readouterr().err
+def test_flags_that_contradict_it_are_usage_errors(
+    run: Run, flags: str, remedy: str, capfd: Captured
+) -> None:
+    assert run("set", "k", "v", "--keep-alive", *flags.split()) == ExitCode.USAGE
+    assert remedy in capfd.readouterr().err
 
 
 def test_wrong_url_is_an_error(server: RunningServer) -> None:
@@ -113,7 +114,7 @@ def test_replacement_stays(start: Start, log: Path) -> None:
         server.put(TARGET, b"theirs")
         assert signal_and_wait(process, signal.SIGTERM) == ExitCode.OK
         assert server.get(TARGET).body == b"theirs"
-    assert "not deleted, because another client" in log.read_text()
+    assert "another client" in log.read_text()
 
 
 @pytest.mark.slow
@@ -139,7 +140,7 @@ def test_stopping_without_a_node_says_so(start: Start, log: Path) -> None:
         process = start(server)
     until(lambda: "keeps trying" in log.read_text())
     assert signal_and_wait(process, signal.SIGTERM) == ExitCode.UNREACHABLE
-    assert "not deleted, so it expires within 1000s" in log.read_text()
+    assert "within 1000s" in log.read_text()
 
 
 @pytest.mark.slow
@@ -152,4 +153,4 @@ def test_second_signal_ends_the_wait_for_a_frozen_node(start: Start, log: Path) 
             return signal_and_wait(process, signal.SIGTERM)
 
         assert server.in_loop(signal_twice) in (128 + signal.SIGINT, 128 + signal.SIGTERM)
-    assert "stopped before the delete was confirmed" in log.read_text()
+    assert "before the delete" in log.read_text()

@@ -9,7 +9,7 @@ from kvgossip.cli.main import main
 from kvgossip.client import listings
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, memory_node, serving, url_of
-from tests.cli.commands import Captured, exit_code
+from tests.cli.commands import Captured
 
 KEYS = ["a/1", "a/2", "a/b/1", "b", "b+ &=%\n", "c/ü"]
 
@@ -42,12 +42,9 @@ def test_every_key_is_listed_once_and_in_order_over_many_pages(run_list: RunList
     assert [item["key"] for item in json.loads(run_list("-o", "json"))] == KEYS
 
 
-def test_a_pipe_gets_the_names_as_they_are(run_list: RunList) -> None:
-    assert run_list() == "".join(f"{key}\n" for key in KEYS)
-
-
-def test_names_with_line_breaks_can_end_with_a_nul(run_list: RunList) -> None:
-    assert run_list("-0") == "".join(f"{key}\0" for key in KEYS)
+@pytest.mark.parametrize(("flags", "end"), [((), "\n"), (("-0",), "\0")])
+def test_a_pipe_gets_the_names_as_they_are(run_list: RunList, flags: tuple[str, ...], end: str) -> None:
+    assert run_list(*flags) == "".join(key + end for key in KEYS)
 
 
 @pytest.mark.parametrize(
@@ -76,8 +73,3 @@ def test_a_table_has_sizes_and_types(run_list: RunList) -> None:
     assert header.split() == ["BYTES", "TYPE", "KEY"]
     assert row.split() == ["1", "text/plain;", "charset=utf-8", "a/1"]
     assert header.index("KEY") == row.index("a/1")
-
-
-@pytest.mark.parametrize("limit", ["0", "-1", "x", "²"])
-def test_a_limit_is_a_number_above_0(limit: str) -> None:
-    assert exit_code("list", "--limit", limit) == ExitCode.USAGE

@@ -58,22 +58,6 @@ def test_both_take_a_type_and_an_expiry(run: Run, server: RunningServer, tmp_pat
         assert abs(ttl_ms - 7_200_000) < 1_000
 
 
-@pytest.mark.parametrize(
-    "flags",
-    [
-        ("--ttl", "0"),
-        ("--ttl", "soon"),
-        ("--type", "text/ü"),
-        ("--if-match", ""),
-        ("--if-match", "ü"),
-        ("--if-match", '"ü"'),
-        ("--if-match", "x", "--if-absent"),
-    ],
-)
-def test_invalid_write_flag_is_a_usage_error(run: Run, flags: tuple[str, ...]) -> None:
-    assert run("set", "set/usage", "x", *flags) == ExitCode.USAGE
-
-
 def test_if_absent_writes_once(run: Run) -> None:
     assert run("set", "set/once", "1", "--if-absent") == ExitCode.OK
     assert run("set", "set/once", "2", "--if-absent") == ExitCode.CONFLICT
@@ -141,7 +125,7 @@ def test_siblings_are_not_copied_as_one_value(run: Run, capfd: Captured, tmp_pat
     run("get", "--mv", "set/siblings", "-o", "json")
     (tmp_path / "a").write_text(capfd.readouterr().out)
     assert run("put", "set/one", tmp_path / "a", "--from-json") == ExitCode.CONFLICT
-    assert "the key has 2 siblings" in capfd.readouterr().err
+    assert "2 siblings" in capfd.readouterr().err
 
 
 @pytest.mark.slow

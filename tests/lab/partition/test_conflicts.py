@@ -91,7 +91,7 @@ def test_a_policy_of_the_user_is_used_if_it_keeps_enough_and_is_never_changed(ca
         for keep, code in (("10s", ExitCode.CONFLICT), ("1h", ExitCode.OK)):
             assert cluster.nodes[0].put(f"/v1/history/kv?prefix=&keep={keep}", b"").status == 200
             assert main(cluster.argv("--conflicts")) == code
-        assert "needs it to keep 3 versions for at least" in capsys.readouterr().err
+        assert "3 versions" in capsys.readouterr().err
         assert [(item["prefix"], item["keep_ms"]) for item in policies(cluster)] == [("", 3_600_000)] * 2
 
 

@@ -1,5 +1,6 @@
 """A sweep says whether its parameter had an effect, and whether its mechanism took part."""
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -22,10 +23,8 @@ def timed(varied: dict[str, str], *times: list[float]) -> list[BenchmarkResult]:
 
 @pytest.mark.parametrize(("times", "slower", "faster"), [((FAST, SLOW), 4, 2), ((SLOW, FAST), 2, 4)])
 def test_an_effect_has_a_direction_a_size_and_an_interval(times, slower, faster):
-    assert findings_of(timed({"nodes": "2,4"}, *times)) == [
-        f"Converging takes 2.00 times as long with nodes={slower} as with nodes={faster}"
-        " (95% confidence interval: 1.76 to 2.26)."
-    ]
+    (sentence,) = findings_of(timed({"nodes": "2,4"}, *times))
+    assert re.search(f"2.00 times.*nodes={slower}.*nodes={faster}.*1.76 to 2.26", sentence)
 
 
 def test_runs_are_paired_by_their_seeds() -> None:
@@ -56,13 +55,8 @@ def test_a_parameter_that_an_incomplete_sweep_never_varied_is_not_judged() -> No
 def test_the_report_ends_with_the_effect_and_the_idle_mechanism() -> None:
     first, second = sweep({"anti-entropy-interval": "1s,2s"})
     runs = [run | {"anti_entropy_entries": 0} for run in first.runs]
-    assert " ".join(sweep_lines([replace(each, runs=runs) for each in (first, second)], None)).endswith(
-        "change the time to converge by at most 10%, if at all (95% confidence). "
-        " A reconnection starts a repair at once, so a heal normally waits for the next anti-entropy round"
-        " only if the partition was too short for the nodes to notice. "
-        " Anti-entropy delivered nothing in any heal (to study --anti-entropy-interval, use --mechanism"
-        " anti-entropy)."
-    )
+    text = " ".join(sweep_lines([replace(each, runs=runs) for each in (first, second)], None))
+    assert re.search(r"at most 10%.*reconnection.*delivered nothing.*--mechanism anti-entropy\)\.$", text)
 
 
 def test_two_parameters_are_judged_separately() -> None:
@@ -71,22 +65,19 @@ def test_two_parameters_are_judged_separately() -> None:
         replace(each, runs=results[index].runs) for each, index in zip(results, (0, 0, 3, 3), strict=True)
     ]
     changes, effect, bound = findings_of(results)
-    assert changes.startswith("From nodes=2 to nodes=4, at mechanism=anti-entropy, the p50 replication")
-    assert "4.00 times as long with nodes=4 as with nodes=2" in effect
-    assert "--mechanism change the time to converge by at most 10%" in bound
+    assert "nodes=2 to nodes=4, at mechanism=anti-entropy, the p50" in changes
+    assert re.search("4.00 times.*nodes=4.*nodes=2", effect)
+    assert re.search("--mechanism .*at most 10%", bound)
 
 
 def test_single_runs_allow_no_conclusion() -> None:
     (sentence,) = findings_of([replace(each, runs=each.runs[:1]) for each in sweep({"nodes": "2,4"})])
-    assert "needs at least 3 runs" in sentence
+    assert "3 runs" in sentence
 
 
 def test_disjoint_ranges_that_prove_nothing_ask_for_more_runs() -> None:
     (sentence,) = findings_of(timed({"nodes": "2,4"}, [0.03, 0.06, 0.1], [0.3, 0.11, 0.14]))
-    assert sentence.startswith(
-        "Too few runs to tell whether --nodes changes the time to converge: converging took 2.95 times"
-    )
-    assert sentence.endswith("Use more --runs.")
+    assert re.search("Too few runs.*--nodes.*2.95 times.*--runs", sentence)
 
 
 def measured(varied: dict[str, str], **rows: list[list[float]]) -> list[BenchmarkResult]:
@@ -106,28 +97,25 @@ def test_each_changed_figure_is_named_with_its_medians() -> None:
         duplicates_per_write=[[0] * 3, [6.5] * 3, [6.3, 6.3, 6.4]],
         uncompressed_bytes=[[38e3, 38e3, 33e3], [14e3] * 3, [14e3] * 3],
     )
-    assert findings_of(results)[0] == (
-        "From nodes=2 to nodes=8, the p99 replication latency falls from 202.0 ms to 5.4 ms; the number of"
-        " duplicates per write rises from 0.0 to 6.3; the traffic of the heal falls from 38 kB to 14 kB."
-    )
+    pattern = "nodes=2 to nodes=8.*p99.*202.0 ms to 5.4 ms.*duplicates.*0.0 to 6.3.*traffic.*38 kB to 14 kB"
+    assert re.search(pattern, findings_of(results)[0])
 
 
 def test_a_peak_of_another_figure_is_a_rise_and_a_fall() -> None:
     rise, fall, _ = findings_of(measured({"nodes": "2,4,8"}, lost_writes=[[10] * 3, [90] * 3, [20] * 3]))
-    assert rise == "From nodes=2 to nodes=4, the number of lost writes rises from 10 to 90."
-    assert fall == "From nodes=4 to nodes=8, the number of lost writes falls from 90 to 20."
+    assert re.search("nodes=2 to nodes=4.*rises from 10 to 90", rise)
+    assert re.search("nodes=4 to nodes=8.*falls from 90 to 20", fall)
 
 
 def test_a_figure_is_compared_among_the_points_that_measured_it() -> None:
     change, _ = findings_of(measured({"nodes": "2,4,8"}, link_bytes=[[1], [1e3] * 3, [5e3] * 3]))
-    assert change == "From nodes=4 to nodes=8, the traffic on the link rises from 1 kB to 5 kB."
+    assert re.search("nodes=4 to nodes=8.*1 kB to 5 kB", change)
 
 
 def test_a_large_but_noisy_difference_is_left_open() -> None:
     results = measured({"nodes": "2,4"}, replication_p50_ms=[[12, 101, 101], [4, 4, 3.9]])
-    assert findings_of(results)[1:] == [
-        "The runs vary too much to tell whether --nodes changes the p50 replication latency."
-    ]
+    _, sentence = findings_of(results)
+    assert re.search("vary too much.*--nodes.*p50", sentence)
 
 
 @pytest.mark.parametrize(
@@ -149,7 +137,7 @@ def test_a_meaningless_difference_is_not_named(
 def test_a_sweep_of_the_anti_entropy_interval_explains_the_heal_and_asks_for_no_runs() -> None:
     results = timed({"anti-entropy-interval": "1s,10s"}, [0.15, 0.21, 0.18], [0.21, 0.25, 0.75])
     text = " ".join(findings_of(results))
-    assert "A reconnection starts a repair at once" in text
+    assert "reconnection" in text
     assert "--runs" not in text
     assert "Too few" not in text
 

@@ -43,4 +43,4 @@ def test_where_a_member_is_tried(first: str, api: str | None, expected: str) -> 
 def test_a_member_that_cannot_be_reached_is_named(cluster: RunningCluster, capsys, monkeypatch):
     advertise(cluster.urls[:1] * 3, monkeypatch)
     assert main(["bench", "partition", "--url", cluster.urls[0]]) == ExitCode.USAGE
-    assert f"cannot reach the member n2 ({cluster.urls[0]} is another node); add" in capsys.readouterr().err
+    assert f"n2 ({cluster.urls[0]}" in capsys.readouterr().err

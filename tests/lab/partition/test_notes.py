@@ -38,12 +38,12 @@ def test_a_note_says_when_the_writer_reaches_all(
     node_count: int, tuning: Tuning, zone_count: int, has_note: bool
 ) -> None:
     note = forwarding_note([result_of(node_count, tuning, zone_count)])
-    assert note.startswith("In this cluster, a writer reaches all") if has_note else not note
+    assert "this cluster" in note if has_note else not note
 
 
 def test_a_sweep_names_the_points_at_which_the_writer_reaches_all() -> None:
     note = forwarding_note([result_of(count, Tuning()) for count in (3, 5, 9)])
-    assert note.startswith("In the runs with nodes=3 or nodes=5, a writer")
+    assert "with nodes=3 or nodes=5," in note
 
 
 def test_the_note_omits_parameters_that_make_no_difference() -> None:
@@ -52,4 +52,4 @@ def test_the_note_omits_parameters_that_make_no_difference() -> None:
         for count in (3, 9)
         for loss in ("0%", "1%")
     ]
-    assert forwarding_note(results).startswith("In the runs with nodes=3, a writer")
+    assert "with nodes=3," in forwarding_note(results)

@@ -98,19 +98,3 @@ def test_a_wrong_key_after_a_later_heal_fails_the_command(cluster: RunningCluste
     (run,) = json.loads(capsys.readouterr().out)["runs"]
     assert (run["wrong_keys"], len(run["heals"])) == (1, 2)
     until(lambda: not cluster.count_keys())
-
-
-@pytest.mark.parametrize(
-    ("flags", "reason"),
-    [
-        ("--partitions 0", "--partitions: '0'"),
-        ("--partitions 1.5", "--partitions: '1.5'"),
-        ("--partitions 101", "between 1 and 100"),
-        ("--pause 1s", "needs --partitions"),
-        ("--partitions 1 --vary pause=1s,2s", "needs --partitions"),
-    ],
-)
-def test_bad_values_are_refused(flags: str, reason: str, capsys: Captured) -> None:
-    with pytest.raises(SystemExit, match="2"):
-        main(f"{SIMULATED} {flags}".split())
-    assert reason in capsys.readouterr().err

@@ -93,7 +93,7 @@ def test_a_write_that_crossed_before_it_was_overwritten_lost_no_conflict(monkeyp
 
 def test_a_split_must_fit_the_running_cluster(cluster: RunningCluster, capsys):
     assert main(cluster.argv("--split", "2,2")) == ExitCode.USAGE
-    assert "the split 2+2 needs 4 nodes, but the cluster has 3" in capsys.readouterr().err
+    assert "2+2 needs 4 nodes" in capsys.readouterr().err
 
 
 @pytest.mark.slow

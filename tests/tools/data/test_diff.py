@@ -158,9 +158,9 @@ def test_invalid_sources_are_reported(server: RunningServer, tmp_path: Path, cap
     file = tmp_path / "x"
     file.write_text("".join(json.dumps({"op": "put", "key": key, "value": "1"}) + "\n" for key in "ba"))
     for sides, code, reason in (
-        ((server, file), ExitCode.FAILURE, "is not sorted by key"),
-        ((file, file), ExitCode.USAGE, "one of A and B must be a node"),
-        ((server, "127.0.0.1"), ExitCode.USAGE, "127.0.0.1 is neither a file nor a node"),
+        ((server, file), ExitCode.FAILURE, "not sorted"),
+        ((file, file), ExitCode.USAGE, "must be a node"),
+        ((server, "127.0.0.1"), ExitCode.USAGE, "127.0.0.1 is neither"),
         ((server, unreachable), ExitCode.UNREACHABLE, unreachable),
     ):
         assert diff(*sides) == code

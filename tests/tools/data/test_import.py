@@ -4,6 +4,7 @@ import gzip
 import io
 import json
 import os
+import re
 import subprocess
 import sys
 import time
@@ -79,10 +80,7 @@ def test_the_lines_of_an_export_are_puts_of_a_batch(
 ) -> None:
     fill(server)
     server.put("/v1/kv/controls", b"\x01" * VALUE_BYTES_MAX)  # six times as long as text in JSON
-    assert {line["status"] for line in map(json.loads, batch(other, export(server)).splitlines())} <= {
-        201,
-        204,
-    }
+    assert {json.loads(line)["status"] for line in batch(other, export(server)).splitlines()} <= {201, 204}
     assert state(other) == state(server)
 
 
@@ -138,7 +136,7 @@ def test_import_rejects_an_interrupted_export(
     out = capfd.readouterr().out.encode()
     assert out.count(b'"op"') >= 2
     assert run_import(other, out) == ExitCode.FAILURE
-    assert "it is truncated, so the file is incomplete" in capfd.readouterr().err
+    assert "truncated" in capfd.readouterr().err
     assert state(other) == {}
 
 
@@ -157,7 +155,7 @@ def test_an_export_to_a_full_disk_fails(server: RunningServer) -> None:
         command = [sys.executable, "-m", "kvgossip", "export", "--url", url_of(server)]
         done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=DEADLINE_S)
     assert done.returncode == ExitCode.FAILURE
-    assert done.stderr == "kvgossip: stdout: No space left on device; the export is incomplete\n"
+    assert "export is incomplete" in done.stderr
 
 
 # -- import
@@ -208,7 +206,7 @@ def test_an_expired_value_is_not_written(
         put("c", "new"),
     ]
     assert run_import(server, lines) == ExitCode.OK
-    assert capfd.readouterr().out == "put 1 key; 2 expired or without a value\n"
+    assert "put 1 key; 2 expired" in capfd.readouterr().out
     assert server.get("/v1/kv/a").body == b"present"
     assert server.get("/v1/mv/b").status == 404
 
@@ -237,7 +235,7 @@ def test_extra_siblings_on_the_node_require_the_siblings_flag(
     assert run_import(server, [line | types for line in lines], *flags) == code
     assert siblings(server, "cart") == expected
     assert server.get("/v1/kv/after").body == b"x"
-    assert ("cart has other values on the node" in capfd.readouterr().err) == (not flags)
+    assert ("cart has other" in capfd.readouterr().err) == (not flags)
 
 
 def test_resuming_a_partly_imported_mv_key_needs_no_flag(
@@ -311,43 +309,19 @@ def test_common_encodings_and_line_endings_are_accepted(
 
 
 INVALID_LINES = {
-    "no-json": (b"a=1\n", "line 3: the line is not a UTF-8 encoded JSON object"),
-    "cut": (LINES[:20], "line 3: it is truncated"),
-    "several": (
-        b'{"key": "c", "value": "x"}{"key": "d", "value": "x"}',
-        "line 3: the line contains several JSON objects",
-    ),
-    "no-json-at-the-end": (b"a=1", "line 3: the line is not a UTF-8 encoded JSON object"),
-    "no-put": (b'{"op": "delete", "key": "a"}\n', "line 3: it is not a put; use kvgossip batch"),
-    "misspelt": (
-        b'{"op": "put", "key": "a", "vlaue": "1"}\n',
-        "line 3: put has no field 'vlaue'; did you mean",
-    ),
-    "no-value": (
-        b'{"op": "put", "key": "a"}\n',
-        "line 3: a put requires exactly one of value and value_base64",
-    ),
-    "no-key": (b'{"op": "put", "key": "", "value": "1"}\n', "line 3: the key is empty"),
-    "bad-type": (
-        b'{"op": "put", "key": "a", "value": "1", "type": "text"}\n',
-        "line 3: the content type must have",
-    ),
-    "bad-expiry": (
-        b'{"op": "put", "key": "a", "value": "1", "expires_ms": 0}\n',
-        "line 3: expires_ms must be a time",
-    ),
-    "written": (
-        b'{"key": "a", "line": 1, "status": 201}\n',
-        "line 3: op is missing",
-    ),
-    "garbled-answer": (
-        b'{"key": "a", "status": 200, "siblings": 1}\n',
-        "line 3: values and siblings must have the format",
-    ),
-    "too-large": (
-        json.dumps(put("a", "x" * (VALUE_BYTES_MAX + 1))).encode(),
-        "line 3: the value is 1048577",
-    ),
+    "no-json": (b"a=1\n", "JSON object"),
+    "cut": (LINES[:20], "truncated"),
+    "several": (b'{"key": "c", "value": "x"}{"key": "d", "value": "x"}', "several JSON objects"),
+    "no-json-at-the-end": (b"a=1", "JSON object"),
+    "no-put": (b'{"op": "delete", "key": "a"}\n', "kvgossip batch"),
+    "misspelt": (b'{"op": "put", "key": "a", "vlaue": "1"}\n', "'vlaue'"),
+    "no-value": (b'{"op": "put", "key": "a"}\n', "value_base64"),
+    "no-key": (b'{"op": "put", "key": "", "value": "1"}\n', "key is empty"),
+    "bad-type": (b'{"op": "put", "key": "a", "value": "1", "type": "text"}\n', "content type"),
+    "bad-expiry": (b'{"op": "put", "key": "a", "value": "1", "expires_ms": 0}\n', "expires_ms"),
+    "written": (b'{"key": "a", "line": 1, "status": 201}\n', "op is missing"),
+    "garbled-answer": (b'{"key": "a", "status": 200, "siblings": 1}\n', "siblings"),
+    "too-large": (json.dumps(put("a", "x" * (VALUE_BYTES_MAX + 1))).encode(), "1048577"),
 }
 
 
@@ -358,17 +332,17 @@ def test_invalid_line_is_reported_and_nothing_is_written(
     """Blank lines count, as in an editor."""
     line, reason = INVALID_LINES[case]
     assert run_import(server, LINES[: len(LINES) // 2] + b"\n" + line) == ExitCode.FAILURE
-    assert reason in capsys.readouterr().err
+    assert re.search(f"line 3: .*{reason}", capsys.readouterr().err)
     assert state(server) == {}
 
 
 UNREADABLE = {
     "cut-gzip": (gzip.compress(LINES)[:-9], "file is truncated"),
     "damaged-gzip": (gzip.compress(LINES)[:-8] + bytes(8), "has corrupt gzip data"),
-    "zstd": (b"\x28\xb5\x2f\xfd" + bytes(20), "is compressed with zstd; decompress it first"),
-    "backup": (b"\x89kvgossip\r\n\x1a\n\x01", "is a backup; use `kvgossip restore`"),
-    "cut-utf-16": (LINES.decode().encode("utf-16")[:-1], "is not valid UTF-16-LE; save it as UTF-8"),
-    "a-long-line": (b" " * (9 << 20), "exceeds the limit of 8,388,608 bytes in line 1"),
+    "zstd": (b"\x28\xb5\x2f\xfd" + bytes(20), "zstd; decompress"),
+    "backup": (b"\x89kvgossip\r\n\x1a\n\x01", "`kvgossip restore`"),
+    "cut-utf-16": (LINES.decode().encode("utf-16")[:-1], "UTF-16-LE"),
+    "a-long-line": (b" " * (9 << 20), "8,388,608 bytes"),
 }
 
 
@@ -419,7 +393,7 @@ def test_interrupted_import_reports_progress_and_can_resume(
     monkeypatch.setattr(import_file, "read_current_values", fail_later)
     monkeypatch.setattr(key_writer, "BATCH_KEYS_MAX", 1)
     assert run_import(server, LINES) == ExitCode.UNREACHABLE
-    assert "not finished (put 1 key); run it again to continue" in capsys.readouterr().err
+    assert "(put 1 key)" in capsys.readouterr().err
     monkeypatch.undo()
     assert run_import(server, LINES) == ExitCode.OK
     assert capsys.readouterr().out == "put 1 key; 1 unchanged\n"

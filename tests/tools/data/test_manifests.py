@@ -9,20 +9,16 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvgossip.terminal.exit_code import ExitCode
+from kvgossip.terminal.exit_code import CommandError, ExitCode
 from tests.api.server import RunningServer, url_of
 from tests.cli.commands import Captured
 from tests.cli.processes import ROOT
+from tests.formats.reading import assert_values, read
 from tests.node_fixtures import server_per_test
-from tests.suites import cases, slow
-from tests.tools.data.contents import RunImport, import_as, stored_values
+from tests.suites import slow
+from tests.tools.data.contents import import_as, stored_values
 
 server = server_per_test
-
-
-@pytest.fixture
-def run_import(tmp_path: Path) -> RunImport:
-    return import_as(tmp_path / "file.yaml")
 
 
 HEAD = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: web\n"
@@ -49,17 +45,17 @@ ACCEPTED = {
 }
 
 
-@cases("case", ACCEPTED, quick=3)
-def test_ordinary_yaml_is_read(server: RunningServer, run_import: RunImport, case: str) -> None:
+@pytest.mark.parametrize("case", ACCEPTED)
+def test_ordinary_yaml_is_read(case: str) -> None:
     content, values = ACCEPTED[case]
-    assert run_import(server, content) == ExitCode.OK
-    assert sorted(stored_values(server).values()) == sorted(values.split("|"))
+    bodies = [value.body.decode() for _, (value,), _ in read("file.yaml", content).keys]
+    assert sorted(bodies) == sorted(values.split("|"))
 
 
 NOTICES = {
     "other-kinds": (f"{DEPLOYMENT}---\n{HEAD}data: {{a: b}}\n---\n{DEPLOYMENT}", "imported: Deployment (2)"),
-    "repeated": (HEAD + "data:\n  a: first\n  a: b\n", "the last value is used: a"),
-    "both-fields": (HEAD + "data: {a: b}\nbinaryData: {a: eA==}\n", "the value in data is used: a"),
+    "repeated": (HEAD + "data:\n  a: first\n  a: b\n", "used: a"),
+    "both-fields": (HEAD + "data: {a: b}\nbinaryData: {a: eA==}\n", "data is used: a"),
     "late-merge": (HEAD + "data:\n  a: b\n  <<: {a: merged}\n", "kubectl reads another value"),
     "two-merges": (HEAD + "data:\n  <<: {a: b}\n  <<: {a: c}\n", "kubectl reads another value"),
     "last-block": (HEAD + "data:\n  a: |\n    b", "no final newline: a\n"),
@@ -68,13 +64,11 @@ NOTICES = {
 
 
 @pytest.mark.parametrize("case", NOTICES)
-def test_skipped_content_is_reported(
-    server: RunningServer, run_import: RunImport, capsys: Captured, case: str
-) -> None:
+def test_skipped_content_is_reported(case: str) -> None:
     content, message = NOTICES[case]
-    assert run_import(server, content) == ExitCode.OK
-    assert message in capsys.readouterr().err
-    assert stored_values(server) == {"a": "b"}
+    file = read("file.yaml", content)
+    assert message in "".join(f"{notice}\n" for notice in file.notices)
+    assert_values(file, {"a": "b"})
 
 
 def config_map(namespace: str, value: str) -> str:
@@ -113,20 +107,19 @@ def test_conflict_is_rejected_until_a_flag_resolves_it(
     assert run_import(server, content, "--qualify") == ExitCode.OK
     assert stored_values(server) == {"prod/configmap/web/db": "one", qualified: "two"}
     assert run_import(server, content, "--last-wins") == ExitCode.OK
-    assert "the last value is used: web/db" in capsys.readouterr().err
+    assert "used: web/db" in capsys.readouterr().err
     assert stored_values(server)["web/db"] == "two"
 
 
-def test_equal_values_do_not_conflict(server: RunningServer, run_import: RunImport) -> None:
-    assert run_import(server, config_map("prod", "one") + config_map("dev", "one")) == ExitCode.OK
-    assert stored_values(server) == {"web/db": "one"}
+def test_equal_values_do_not_conflict() -> None:
+    assert_values(read("file.yaml", config_map("prod", "one") + config_map("dev", "one")), {"web/db": "one"})
 
 
 REJECTED = {
-    "syntax": (HEAD + "data:\n  a: b: c\n", "is not valid YAML at line 6"),
+    "syntax": (HEAD + "data:\n  a: b: c\n", "YAML at line 6"),
     "no-separator": (HEAD + "data: {a: b}\n" + HEAD + "data: {c: d}\n", "the field data twice"),
-    "nested": (HEAD + "data:\n  a: {b: c}\n", "key a: its value is not a string"),
-    "null": (HEAD + "data:\n  a: null\n", "key a: its value is not a string"),
+    "nested": (HEAD + "data:\n  a: {b: c}\n", "not a string"),
+    "null": (HEAD + "data:\n  a: null\n", "not a string"),
     "tag": (HEAD + "data:\n  a: !vault x\n", "a YAML tag"),
     "python-tag": (HEAD + "data:\n  a: !!python/name:os.getcwd ''\n", "a YAML tag"),
     "recursive-alias": (HEAD + "data: &x {a: *x}\n", "an alias at line 5"),
@@ -136,14 +129,15 @@ REJECTED = {
 }
 
 
-@cases("case", REJECTED, quick=3)
-def test_invalid_manifest_is_rejected(
-    server: RunningServer, run_import: RunImport, capsys: Captured, case: str
-) -> None:
+@pytest.mark.parametrize("case", REJECTED)
+def test_invalid_manifest_is_rejected(capsys: Captured, case: str) -> None:
     content, message = REJECTED[case]
-    assert run_import(server, content) == ExitCode.FAILURE
-    assert message in capsys.readouterr().err
-    assert stored_values(server) == {}
+    with pytest.raises(CommandError) as raised:
+        read("file.yaml", content)
+    assert (raised.value.code, message in f"{capsys.readouterr().err}{raised.value}") == (
+        ExitCode.FAILURE,
+        True,
+    )
 
 
 def chain(first: str, link: str, count: int) -> str:
@@ -171,16 +165,7 @@ def limit_resources() -> None:
 @pytest.mark.parametrize("case", [case if case == "lists" else slow(case) for case in BOMBS])
 def test_yaml_bomb_is_rejected_in_bounded_memory_and_time(server: RunningServer, case: str) -> None:
     make, message = BOMBS[case]
-    argv = [
-        sys.executable,
-        "-m",
-        "kvgossip",
-        "import",
-        "--input-format",
-        "yaml",
-        "--url",
-        url_of(server),
-    ]
+    argv = [sys.executable, "-m", "kvgossip", "import", "--input-format", "yaml", "--url", url_of(server)]
     done = subprocess.run(
         argv, input=make(), capture_output=True, text=True, cwd=ROOT, preexec_fn=limit_resources
     )

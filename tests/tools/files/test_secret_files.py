@@ -103,7 +103,7 @@ def test_a_named_credentials_file_is_refused(run: Run, server: RunningServer, li
     Path("db.toml").write_text("port = 1\n")
     shutil.copy(ADMIN, "app.toml")
     result = run(line)
-    assert (result.returncode, "is a credentials file" in result.stderr) == (ExitCode.FAILURE, True)
+    assert (result.returncode, "credentials file" in result.stderr) == (ExitCode.FAILURE, True)
     assert not stored(server)
 
 

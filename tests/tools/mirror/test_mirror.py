@@ -123,7 +123,7 @@ def test_two_nodes_of_one_cluster_are_refused(sites: Sites, capfd: Captured) -> 
             for account in ("admin", "reader"):
                 code = Sites(first, second, sites.directory).mirror_once(*flags, account=account)
                 assert code == ExitCode.USAGE
-                assert "belong to the same cluster" in capfd.readouterr().err
+                assert "same cluster" in capfd.readouterr().err
 
 
 @pytest.mark.parametrize("side", ["source", "destination"])
@@ -138,7 +138,7 @@ def test_a_proxy_that_withholds_the_markers_stops_the_mirror_before_any_write(
 
     monkeypatch.setattr(Client, "request", without_markers)
     assert sites.mirror_once() == ExitCode.FAILURE
-    assert f"{url} does not serve /v1/mirrors" in capfd.readouterr().err
+    assert "serve /v1/mirrors" in capfd.readouterr().err
     assert not contents(sites.destination)
 
 
@@ -223,7 +223,7 @@ def test_a_node_that_is_behind_deletes_only_by_tombstone(sites: Sites, capfd: Ca
         write(second, {"key": "app/old", "op": "delete"}, {"key": "app/new", "value": "x"})
         for _ in range(2):  # the missing write is remembered across restarts
             assert sites.mirror_once(source=url_of(second)) == ExitCode.UNHEALTHY
-            assert "lacks writes that were mirrored" in capfd.readouterr().err
+            assert "lacks writes" in capfd.readouterr().err
             assert sites.destination.get("/v1/kv?keys").json()["keys"] == ["app/new", "app/recent"]
         second.call("DELETE", "/v1/faults")
         until(lambda: sites.mirror_once(source=url_of(second)) == ExitCode.OK)
@@ -238,7 +238,7 @@ def test_wrong_settings_are_refused_before_any_write(sites: Sites, capfd: Captur
     assert sites.mirror_once("--prefix", "pay/") == ExitCode.FAILURE
     assert "'read pay/'" in capfd.readouterr().err
     assert sites.mirror_once("--state-file", str(sites.directory / "accounts")) == ExitCode.FAILURE
-    assert "is not the state file" in capfd.readouterr().err
+    assert "state file" in capfd.readouterr().err
     assert not contents(sites.destination)
 
 

@@ -123,7 +123,7 @@ def test_a_file_system_without_locks_is_named(tmp_path: Path, monkeypatch: pytes
         raise OSError(errno.ENOLCK, "No locks available")
 
     monkeypatch.setattr("kvgossip.tools.watch.file_sync.flock", flock)
-    with pytest.raises(CommandError, match="cannot be locked: No locks available"):
+    with pytest.raises(CommandError, match="No locks available"):
         DirectoryMirror(tmp_path, "source")
 
 

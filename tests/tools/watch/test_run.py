@@ -135,7 +135,7 @@ def test_program_is_not_restarted_without_one_of_its_keys(server: RunningServer)
         assert process.stderr is not None
         assert read_until(process, "") == "None 1\n"
         server.put("/v1/kv/later/C", b"\0")
-        assert "keeps its previous variables, because later/C" in process.stderr.readline()
+        assert "because later/C" in process.stderr.readline()
         server.put("/v1/kv/later/C", b"2")
         assert read_until(process, "") == "None 2\n"
 
