@@ -52,7 +52,7 @@ from tests.client.probe_responses import (
     run,
 )
 from tests.middleboxes import Tap, running
-from tests.tools.mirror.test_acceptance import Mirror
+from tests.tools.mirror.sites import Mirror
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.usefixtures("findings")

@@ -9,8 +9,8 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.store.directory.files import DATABASE
 from kvgossip.store.sqlite.checksums import SUMS
 from kvgossip.store.sqlite.repair import repair_directory
-from tests.store.damage import flip_bit_in
 from tests.runtime.nodes import LoopbackNode, converged, kv, pair_on_disk, start_node
+from tests.store.damage import flip_bit_in
 from tests.waiting import until_async
 
 ROWS = 400

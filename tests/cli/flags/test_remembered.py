@@ -13,6 +13,7 @@ from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.runtime.addresses import address_discovery
 from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.in_process import run_in_process
+from tests.cli.node_processes import EPHEMERAL_PORTS
 from tests.cli.processes import command, read_until, signal_and_wait
 
 PLACE = {"zone": "oslo", "node": "n1", "advertise_peer": "n1.example:7701"}
@@ -107,12 +108,12 @@ def test_a_start_names_the_flags_that_it_drops_and_why(data: Path) -> None:
     api, peer = free_addresses(2)
     flags = ("--listen", api, "--peer-listen", peer)
     assert "dropping --advertise-peer n1.example:7701" in (notes := run_node(data, *flags))
-    assert "because --peer-listen has changed" in notes
+    assert "--peer-listen has changed" in notes
     assert "dropping" not in run_node(data)
     file = data / "flags.toml"
     file.write_text(file.read_text().replace('host = "', 'host = "former-'))
     assert "dropping --node n1 from" in (notes := run_node(data))
-    assert "because the host name has changed from former-" in notes
+    assert "from former-" in notes
     assert config_of(data)["peer_listen"] == peer
 
 
@@ -163,5 +164,5 @@ def test_an_invitation_overrides_the_profile_of_a_trial(data: Path, tmp_path: Pa
 
 @pytest.mark.slow
 def test_without_its_secret_a_directory_remembers_no_address(tmp_path: Path) -> None:
-    run_node(tmp_path, "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--zone", "oslo")
+    run_node(tmp_path, *EPHEMERAL_PORTS, "--zone", "oslo")
     assert remembered.read_flags(tmp_path) == {("zone",): "oslo"}

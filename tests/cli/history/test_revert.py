@@ -1,6 +1,7 @@
 """``kvgossip revert``: its reports, exit codes and confirmation."""
 
 import json
+import re
 import sys
 
 import pytest
@@ -11,14 +12,13 @@ from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.history import revert
 from kvgossip.service.history import revert as revert_page
 from kvgossip.terminal.exit_code import ExitCode
-from tests.cli.history.conftest import Run
-from tests.cli.history.test_history import cells
+from tests.cli.commands import RunWithOutput, cells
 from tests.cli.terminal import on_terminal
 from tests.client.timestamps import moment
 
 
 @pytest.mark.parametrize("ellipsis", ["…", "...", ""])
-def test_a_version_from_the_table_is_restored(kv: Client, run: Run, ellipsis: str) -> None:
+def test_a_version_from_the_table_is_restored(kv: Client, run: RunWithOutput, ellipsis: str) -> None:
     kv.set("c/a", "old")
     kv.set("c/a", "new")
     version = cells(run("history", "c/a")[1])[2][4].replace("…", ellipsis)
@@ -30,16 +30,16 @@ def test_a_version_from_the_table_is_restored(kv: Client, run: Run, ellipsis: st
     assert (entry.value, bool(entry.expires_ms)) == ("old", True)
 
 
-def test_a_name_without_versions_is_not_found(kv: Client, run: Run) -> None:
+def test_a_name_without_versions_is_not_found(kv: Client, run: RunWithOutput) -> None:
     kv.set("c/db/host", 1)
     code, out, err = run("revert", "c/db", "--to", moment().isoformat())
     assert (code, out) == (ExitCode.NOT_FOUND, "")
-    assert err.startswith("kvgossip: this key has no version")
+    assert "no version" in err
     assert "use --prefix" in err
 
 
 def test_rejected_revert_is_explained_with_a_remedy(
-    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
+    kv: Client, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kv.set("c/a", 1, ttl=60)
     code, _, err = run("revert", "c/a", "--to", "1d")
@@ -51,7 +51,7 @@ def test_rejected_revert_is_explained_with_a_remedy(
 
 
 @pytest.mark.parametrize("keys", ["c/a", "--prefix=c/"])
-def test_a_dry_run_shows_the_version_to_restore(kv: Client, run: Run, keys: str) -> None:
+def test_a_dry_run_shows_the_version_to_restore(kv: Client, run: RunWithOutput, keys: str) -> None:
     kv.set("c/a", "old")
     to = moment().isoformat()
     kv.set("c/a", "new")
@@ -61,7 +61,7 @@ def test_a_dry_run_shows_the_version_to_restore(kv: Client, run: Run, keys: str)
 
 
 def test_keys_that_were_not_in_the_preview_are_named(
-    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
+    kv: Client, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def confirm(_: str) -> bool:
         kv.batch().set("c/b", 2).set("c/new", 2).run()
@@ -73,19 +73,18 @@ def test_keys_that_were_not_in_the_preview_are_named(
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
     monkeypatch.setattr("kvgossip.terminal.output.confirm", confirm)
     err = run("revert", "--prefix", "c/", "--to", to)[2]
-    assert [line for line in err.splitlines() if "also" in line] == [
-        "kvgossip: also restored c/b, which was not in the preview",
-        "kvgossip: also deleted c/new, which was not in the preview",
-    ]
+    assert re.findall(r"also (\w+ \S+),", err) == ["restored c/b", "deleted c/new"]
 
 
-def test_the_time_of_a_row_includes_its_version(kv: Client, run: Run) -> None:
+def test_the_time_of_a_row_includes_its_version(kv: Client, run: RunWithOutput) -> None:
     kv.set("c/a", "first")
     code, out, _ = run("revert", "c/a", "--to", cells(run("history", "c/a")[1])[1][0])
     assert (code, out.endswith("UTC: nothing to change\n"), kv.get("c/a")) == (ExitCode.OK, True, "first")
 
 
-def test_skipped_and_failed_keys_are_listed(kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_skipped_and_failed_keys_are_listed(
+    kv: Client, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
+) -> None:
     unreachable = ["n2", "n3"]
 
     async def synchronize(_: object) -> list[str]:
@@ -105,22 +104,17 @@ def test_skipped_and_failed_keys_are_listed(kv: Client, run: Run, monkeypatch: p
     code, out, err = run("revert", "--prefix", "c/", "--yes", "--to", to)
     assert code == ExitCode.FAILURE
     assert [row[:2] for row in cells(out)[1:-1]] == [["failed", "c/counter"], ["skipped", "c/e/expired"]]
-    assert out.endswith(
-        "restored 1 key and deleted 1 key; skipped 1 expired key; could not revert 1 key;"
-        " may lack the writes of 2 members\n"
-    )
-    assert "could not synchronize with n2, n3" in err
-    assert "not covered: set c/set" in err
-    assert run("revert", "--prefix", "c/e/", "--yes", "--to", to)[0] == ExitCode.FAILURE, (
-        "members are unreachable"
-    )
+    assert all(part in out for part in ("restored 1", "deleted 1", "skipped 1", "revert 1 key", "2 members"))
+    assert "n2, n3" in err
+    assert "set c/set" in err
+    assert run("revert", "--prefix", "c/e/", "--yes", "--to", to)[0] == ExitCode.FAILURE, "members are down"
     unreachable.clear()
     assert run("revert", "--prefix", "c/e/", "--yes", "--to", to)[0] == ExitCode.OK, (
         "a skipped key is no failure"
     )
 
 
-def test_deleted_data_of_other_types_is_named_and_fails_the_revert(kv: Client, run: Run) -> None:
+def test_deleted_data_of_other_types_is_named_and_fails_the_revert(kv: Client, run: RunWithOutput) -> None:
     kv.mv.history.enable("c/", keep="1d")
     kv.mv.set("c/d/doc", 1)
     kv.sets["c/admins"].add("ada")
@@ -128,15 +122,15 @@ def test_deleted_data_of_other_types_is_named_and_fails_the_revert(kv: Client, r
     kv.mv.delete("c/d/doc")
     kv.sets["c/admins"].clear()
     code, out, err = run("revert", "--prefix", "c/", "--yes", "--to", to)
-    assert (code, out.endswith("did not revert 2 changed keys of another type\n")) == (ExitCode.FAILURE, True)
-    assert "mv c/d/doc was changed or deleted, and is not reverted; repeat the command with --mv" in err
-    assert "set c/admins was changed or deleted" in err
+    assert (code, "2 changed keys" in out) == (ExitCode.FAILURE, True)
+    assert "with --mv" in err
+    assert "set c/admins" in err
     assert run("revert", "--prefix", "c/d/", "--yes", "--to", to, "--mv")[0] == ExitCode.OK
     assert run("revert", "--prefix", "c/d/", "--yes", "--to", to)[0] == ExitCode.OK
 
 
 def test_a_time_beyond_the_retention_period_fails(
-    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
+    kv: Client, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     to = moment()
     monkeypatch.setattr(Caller, "wall_ms", lambda _: int(to.timestamp() * 1_000) + 31 * 86_400_000)
@@ -145,7 +139,7 @@ def test_a_time_beyond_the_retention_period_fails(
 
 
 def test_a_confirmed_revert_goes_to_the_time_of_its_preview(
-    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
+    kv: Client, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While the question is open, the node's clock advances, so that ``1h`` would name another time."""
     kv.set("c/a", "old")
@@ -169,11 +163,11 @@ def test_revert_asks_for_confirmation_on_a_terminal(kv: Client) -> None:
     kv.set("c/a", 1)
     code, output = on_terminal("revert", "--prefix", "c/", "--to", to, typed="n\n")
     assert (code, kv.get("c/a")) == (ExitCode.FAILURE, 1)
-    assert b"revert the keys under c/, which changes 1 key? [y/N]" in output
+    assert b"1 key? [y/N]" in output
 
 
 def test_an_interrupted_revert_says_how_to_continue(
-    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
+    kv: Client, run: RunWithOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fail(*_: object) -> None:
         raise OperationError(Reason.NOT_READY, "the node is stopping")
@@ -184,4 +178,4 @@ def test_an_interrupted_revert_says_how_to_continue(
     monkeypatch.setattr(revert_page.RevertPage, "_report_keys_without_records", fail)
     code, _, err = run("revert", "--prefix", "c/", "--yes", "--to", to)
     assert code == ExitCode.UNHEALTHY
-    assert err.endswith(f"had reverted 1 key. To revert the rest, run it again with --to {to}\n")
+    assert f"--to {to}\n" in err

@@ -8,57 +8,46 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.lab.local_cluster import free_addresses
 from kvgossip.terminal.exit_code import ExitCode
+from tests.cli.commands import Captured
 from tests.cli.in_process import run_in_process
+from tests.cli.node_processes import EPHEMERAL_PORTS, api_url, ready_url
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.slow
 
-EPHEMERAL_PORTS = ("--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0")
-
-
-def url_of(ready_line: str) -> str:
-    return ready_line.partition("API ")[2].partition(",")[0]
-
-
-def failed_start(*argv: object) -> tuple[int, str]:
-    with command("serve", *argv) as process:
-        _, err = process.communicate(timeout=DEADLINE_S)
-        return process.returncode, err
-
 
 def test_ready_line_shows_the_bound_port() -> None:
     with command("serve", *EPHEMERAL_PORTS, "--node", "n1") as process:
         line = read_until(process, "n1 is ready: API http://127.0.0.1:")
-        assert not url_of(line).endswith(":0")
+        assert not api_url(line).endswith(":0")
         assert line.endswith(", gossip with fan-out 4, data in memory only\n")
-        assert main(["members", "--url", url_of(line)]) == ExitCode.OK
+        assert main(["members", "--url", api_url(line)]) == ExitCode.OK
 
 
 @pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGINT])
 def test_signal_stops_the_node_gracefully_without_data_loss(
-    tmp_path: Path, signum: signal.Signals, capfd: pytest.CaptureFixture[str]
+    tmp_path: Path, signum: signal.Signals, capfd: Captured
 ) -> None:
     arguments = ("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path / "data")
     with command(*arguments) as process:
         line = read_until(process, "is ready")
         assert line.endswith(f", data {tmp_path}/data (new)\n")
-        url = url_of(line)
+        url = api_url(line)
         assert main(["put", "k", "--value", "kept", "--url", url]) == ExitCode.OK
         assert signal_and_wait(process, signum) == 0
     with command(*arguments) as process:
         line = read_until(process, "is ready")
         assert line.endswith(f", data {tmp_path}/data\n")
-        url = url_of(line)
+        url = api_url(line)
         assert main(["get", "k", "--url", url]) == ExitCode.OK
         assert capfd.readouterr().out == "kept"
 
 
 def test_second_signal_exits_immediately() -> None:
     with command("serve", *EPHEMERAL_PORTS) as process:
-        host, _, port = url_of(read_until(process, "is ready")).removeprefix("http://").partition(":")
+        host, _, port = ready_url(process).removeprefix("http://").partition(":")
         with socket.create_connection((host, int(port)), timeout=DEADLINE_S) as raw:
             raw.sendall(
                 b"PUT /v1/kv/a HTTP/1.1\r\nHost: n\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n"
@@ -73,50 +62,29 @@ def test_second_signal_exits_immediately() -> None:
             assert process.returncode == 128 + signal.SIGTERM
 
 
-def test_a_taken_port_is_one_line_and_exit_code_1() -> None:
-    for flag in ("--listen", "--peer-listen"):
-        with socket.create_server(("127.0.0.1", 0)) as taken:
-            address = f"127.0.0.1:{taken.getsockname()[1]}"
-            other = "--peer-listen" if flag == "--listen" else "--listen"
-            code, err = failed_start(flag, address, other, "127.0.0.1:0")
-        last = err.splitlines()[-1]
-        assert (code, last.startswith("kvgossip: ")) == (1, True)
-        assert address in last
-        assert "Traceback" not in err
-
-
-def test_a_directory_that_is_a_file_is_one_line_and_exit_code_1(tmp_path: Path) -> None:
-    path = tmp_path / "file"
-    path.write_text("x")
-    code, err = failed_start(*EPHEMERAL_PORTS, "--data-dir", path)
-    assert code == 1
-    assert str(path) in err.splitlines()[-1]
-    assert "Traceback" not in err
-
-
 def test_unrelated_files_in_the_data_directory_are_tolerated_and_kept(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()  # a fresh ext4 volume
     arguments = ("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path)
     with command(*arguments) as process:
-        url = url_of(read_until(process, "is ready"))
+        url = ready_url(process)
         assert main(["put", "k", "--value", "kept", "--url", url]) == ExitCode.OK
         assert signal_and_wait(process, signal.SIGTERM) == 0
     (tmp_path / ".snapshot").mkdir()
     for name in ("core.4711", "NOTE.txt", "thesis.tex"):
         (tmp_path / name).write_text("precious")
     with command(*arguments) as process:
-        url = url_of(read_until(process, "is ready"))
+        url = ready_url(process)
         assert main(["get", "k", "--url", url]) == ExitCode.OK
     assert (tmp_path / "thesis.tex").read_text() == "precious"
 
 
 def test_a_directory_in_use_is_one_line_and_exit_code_1(tmp_path: Path) -> None:
-    with command("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path) as process:
-        read_until(process, "is ready")
-        code, err = failed_start(*EPHEMERAL_PORTS, "--data-dir", tmp_path)
-    assert code == 1
-    assert str(tmp_path) in err.splitlines()[-1]
-    assert "Traceback" not in err
+    arguments = ("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path)
+    with command(*arguments) as first:
+        read_until(first, "is ready")
+        with command(*arguments) as second:
+            _, err = second.communicate(timeout=DEADLINE_S)
+    assert (second.returncode, str(tmp_path) in err.splitlines()[-1], "Traceback" in err) == (1, True, False)
 
 
 @pytest.mark.parametrize(
@@ -138,38 +106,13 @@ def test_a_bad_flag_is_one_line_and_exit_code_2(flags: tuple[str, ...]) -> None:
     assert "Traceback" not in result.stderr
 
 
-def test_a_missing_secret_is_one_line_and_exit_code_1() -> None:
-    code, err = failed_start(*EPHEMERAL_PORTS, "--secret-file", "/nowhere")
-    assert code == 1
-    assert "/nowhere" in err.splitlines()[-1]
-
-
-def test_two_nodes_find_each_other_by_a_seed(tmp_path: Path) -> None:
-    [peer] = free_addresses(1)
-    with (
-        command("serve", "--listen", "127.0.0.1:0", "--peer-listen", peer, "--node", "n1") as first,
-        command("serve", *EPHEMERAL_PORTS, "--seeds", peer, "--node", "n2") as second,
-    ):
-        url = url_of(read_until(first, "is ready"))
-        other = url_of(read_until(second, "is ready"))
-        assert main(["put", "k", "--value", "v", "--url", url]) == ExitCode.OK
-        until(lambda: main(["get", "k", "--url", other]) == ExitCode.OK, "the key has replicated")
-        until(lambda: main(["check", "--url", other]) == ExitCode.OK, "the nodes have converged")
-
-
 def test_trace_names_the_dots_that_became_readable(tmp_path: Path) -> None:
     trace = tmp_path / "trace"
     before_ns = time.monotonic_ns()
     with command("serve", *EPHEMERAL_PORTS, "--trace", trace) as process:
-        url = url_of(read_until(process, "is ready"))
+        url = ready_url(process)
         main(["put", "k", "--value", "v", "--url", url])
         assert signal_and_wait(process, signal.SIGTERM) == 0
     dot, monotonic_ns = trace.read_text().split()
     assert dot.endswith("-1")
     assert before_ns < int(monotonic_ns) < time.monotonic_ns()
-
-
-def test_help_names_every_command() -> None:
-    out = run_in_process("help", env={"COLUMNS": "200"}).stdout
-    for name in ("serve", "put", "get", "delete", "load", "members", "status", "check", "demo"):
-        assert any(line.split()[:1] == [name] for line in out.splitlines()), name

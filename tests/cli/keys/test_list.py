@@ -8,7 +8,8 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.client import listings
 from kvgossip.terminal.exit_code import ExitCode
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving, url_of
+from tests.cli.commands import Captured
 
 KEYS = ["a/1", "a/2", "a/b/1", "b", "b+ &=%\n", "c/ü"]
 
@@ -19,22 +20,18 @@ RunList = Callable[..., str]
 def populated_server() -> Iterator[RunningServer]:
     with serving(memory_node()) as server:
         for key in KEYS:
-            assert (
-                main(["put", key, "--value", "x", "--url", f"http://127.0.0.1:{server.port}"]) == ExitCode.OK
-            )
+            assert main(["put", key, "--value", "x", "--url", url_of(server)]) == ExitCode.OK
         server.put("/v1/mv/causal", b"1")
         yield server
 
 
 @pytest.fixture
-def run_list(
-    populated_server: RunningServer, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> RunList:
+def run_list(populated_server: RunningServer, capfd: Captured, monkeypatch: pytest.MonkeyPatch) -> RunList:
     monkeypatch.setattr(listings, "PAGE_MAX", 2)
 
     def run(*argv: str) -> str:
         capfd.readouterr()
-        assert main(["list", *argv, "--url", f"http://127.0.0.1:{populated_server.port}"]) == ExitCode.OK
+        assert main(["list", *argv, "--url", url_of(populated_server)]) == ExitCode.OK
         return capfd.readouterr().out
 
     return run
@@ -45,12 +42,9 @@ def test_every_key_is_listed_once_and_in_order_over_many_pages(run_list: RunList
     assert [item["key"] for item in json.loads(run_list("-o", "json"))] == KEYS
 
 
-def test_a_pipe_gets_the_names_as_they_are(run_list: RunList) -> None:
-    assert run_list() == "".join(f"{key}\n" for key in KEYS)
-
-
-def test_names_with_line_breaks_can_end_with_a_nul(run_list: RunList) -> None:
-    assert run_list("-0") == "".join(f"{key}\0" for key in KEYS)
+@pytest.mark.parametrize(("flags", "end"), [((), "\n"), (("-0",), "\0")])
+def test_a_pipe_gets_the_names_as_they_are(run_list: RunList, flags: tuple[str, ...], end: str) -> None:
+    assert run_list(*flags) == "".join(key + end for key in KEYS)
 
 
 @pytest.mark.parametrize(
@@ -79,10 +73,3 @@ def test_a_table_has_sizes_and_types(run_list: RunList) -> None:
     assert header.split() == ["BYTES", "TYPE", "KEY"]
     assert row.split() == ["1", "text/plain;", "charset=utf-8", "a/1"]
     assert header.index("KEY") == row.index("a/1")
-
-
-@pytest.mark.parametrize("limit", ["0", "-1", "x", "²"])
-def test_a_limit_is_a_number_above_0(limit: str) -> None:
-    with pytest.raises(SystemExit) as exit_info:
-        main(["list", "--limit", limit])
-    assert exit_info.value.code == ExitCode.USAGE

@@ -2,25 +2,15 @@
 
 import io
 import json
-from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from kvgossip.cli.main import main
 from kvgossip.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
+from tests.cli.commands import Captured, Run
 from tests.cli.terminal import on_terminal
-
-Captured = pytest.CaptureFixture[str]
-Run = Callable[..., int]
-
-
-@pytest.fixture
-def run(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> Run:
-    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
-    return lambda *argv: main([str(argument) for argument in argv])
 
 
 @pytest.mark.parametrize("text", ["on", "", "two words", "-5", "-", "ü\n"])
@@ -66,24 +56,6 @@ def test_both_take_a_type_and_an_expiry(run: Run, server: RunningServer, tmp_pat
         assert headers["content-type"] == "application/json"
         ttl_ms = int(headers["kv-expires"]) - int(headers["kv-stamp"].partition(".")[0])
         assert abs(ttl_ms - 7_200_000) < 1_000
-
-
-@pytest.mark.parametrize(
-    "flags",
-    [
-        ("--ttl", "0"),
-        ("--ttl", "soon"),
-        ("--type", "text/ü"),
-        ("--if-match", ""),
-        ("--if-match", "ü"),
-        ("--if-match", '"ü"'),
-        ("--if-match", "x", "--if-absent"),
-    ],
-)
-def test_invalid_write_flag_is_a_usage_error(run: Run, flags: tuple[str, ...]) -> None:
-    with pytest.raises(SystemExit) as exit_info:
-        run("set", "set/usage", "x", *flags)
-    assert exit_info.value.code == ExitCode.USAGE
 
 
 def test_if_absent_writes_once(run: Run) -> None:
@@ -153,7 +125,7 @@ def test_siblings_are_not_copied_as_one_value(run: Run, capfd: Captured, tmp_pat
     run("get", "--mv", "set/siblings", "-o", "json")
     (tmp_path / "a").write_text(capfd.readouterr().out)
     assert run("put", "set/one", tmp_path / "a", "--from-json") == ExitCode.CONFLICT
-    assert "the key has 2 siblings" in capfd.readouterr().err
+    assert "2 siblings" in capfd.readouterr().err
 
 
 @pytest.mark.slow

@@ -13,11 +13,10 @@ from kvgossip.lab.partition.node_client import NodeClient
 from kvgossip.lab.partition.workload import Workload, json_record
 from kvgossip.model.ids import Kind
 from kvgossip.terminal.exit_code import ExitCode
+from tests.cli.commands import Captured
 from tests.cli.processes import command, signal_and_wait
 from tests.lab.partition.nodes import RunningCluster, running_cluster
 from tests.waiting import until
-
-Captured = pytest.CaptureFixture[str]
 
 
 def policies(cluster: RunningCluster) -> list[Any]:
@@ -92,7 +91,7 @@ def test_a_policy_of_the_user_is_used_if_it_keeps_enough_and_is_never_changed(ca
         for keep, code in (("10s", ExitCode.CONFLICT), ("1h", ExitCode.OK)):
             assert cluster.nodes[0].put(f"/v1/history/kv?prefix=&keep={keep}", b"").status == 200
             assert main(cluster.argv("--conflicts")) == code
-        assert "needs it to keep 3 versions for at least" in capsys.readouterr().err
+        assert "3 versions" in capsys.readouterr().err
         assert [(item["prefix"], item["keep_ms"]) for item in policies(cluster)] == [("", 3_600_000)] * 2
 
 

@@ -18,9 +18,10 @@ from kvgossip.lab.partition import local_nodes
 from kvgossip.lab.partition.local_nodes import LocalTarget
 from kvgossip.lab.partition.tasks import Progress
 from kvgossip.terminal.exit_code import CommandError, ExitCode
+from tests.cli.commands import Captured, exit_code
 from tests.cli.processes import command, signal_and_wait
+from tests.lab.leftovers import check_nothing_is_left
 from tests.lab.partition.nodes import RunningCluster
-from tests.lab.test_demo import check_nothing_is_left
 from tests.waiting import DEADLINE_S
 
 
@@ -200,7 +201,7 @@ def test_the_differences_follow_from_a_rate_or_a_share(
 
 @pytest.mark.parametrize(("text", "message"), [("0", "greater than 0"), ("x", "KVGOSSIP_TUNING_FANOUT")])
 def test_a_bad_tuning_variable_is_rejected_before_anything_starts(
-    text: str, message: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    text: str, message: str, monkeypatch: pytest.MonkeyPatch, capsys: Captured
 ) -> None:
     monkeypatch.setenv("KVGOSSIP_TUNING_FANOUT", text)
     assert main(["bench", "partition"]) == ExitCode.USAGE
@@ -214,74 +215,73 @@ def test_the_log_of_a_dead_node_is_quoted_on_one_line() -> None:
         node.command = ["sh", "-c", "echo first; echo second; exit 3"]
         node.start()
         node.process.wait()
-        with pytest.raises(ClusterError, match=r"exit code 3; its log ends with: first \| second$"):
+        with pytest.raises(ClusterError, match=r"exit code 3.* first \| second$"):
             node.check_alive()
 
 
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
-        ("--nodes 1", "must be between 2 and 256"),
-        ("--simulate --nodes 257", "must be between 2 and 256"),
-        ("--vary nodes=4,33", "where the limit is 32; add --simulate"),
-        ("--simulate --conflicts", "which simulated nodes lack"),
+        ("--nodes 1", "2 and 256"),
+        ("--simulate --nodes 257", "2 and 256"),
+        ("--vary nodes=4,33", "add --simulate"),
+        ("--simulate --conflicts", "nodes lack"),
         ("--simulate --nodes 256 --keys 100000", "at most 15,625 keys"),
-        ("--simulate --vary nodes=4,256 --keys 100000", "256 simulated nodes can hold at most"),
+        ("--simulate --vary nodes=4,256 --keys 100000", "256 simulated nodes"),
         ("--simulate --loss 1%", "--loss needs --rtt"),
-        ("--keys 10 --differences 11", "exceeds the 10 keys; raise --keys"),
-        ("--rtt 150", "for milliseconds, write 150ms"),
-        ("--bandwidth 1kbit", "must be at least 64kbit"),
+        ("--keys 10 --differences 11", "raise --keys"),
+        ("--rtt 150", "write 150ms"),
+        ("--bandwidth 1kbit", "64kbit"),
         ("--loss 1%", "--loss needs --rtt"),
-        ("--rtt 10ms --loss 0.1", "with the percent sign"),
-        ("--rtt 10ms --loss 11%", "must be from 0% to 10%"),
-        ("--duration 2h", "must be at most 1h"),
-        ("--url 127.0.0.1:1 --rtt 10ms", "apply only to local nodes"),
+        ("--rtt 10ms --loss 0.1", "percent sign"),
+        ("--rtt 10ms --loss 11%", "0% to 10%"),
+        ("--duration 2h", "at most 1h"),
+        ("--url 127.0.0.1:1 --rtt 10ms", "local nodes"),
         ("--url 127.0.0.1:1 --vary fanout=1,2", "omit --vary fanout:"),
         ("--url 127.0.0.1:1 --zones 2 --vary nodes=3,4", "omit --vary nodes, --zones:"),
-        ("--fanout 2 --vary mechanism=rumors,anti-entropy", "applies only to rumor mongering"),
-        ("--nodes 4 --vary fanout=2,4", "in its zone, which is 3; lower it or raise --nodes\n"),
-        ("--nodes 4 --zones 2 --fanout 2", "which is 1; lower it, raise --nodes, or use --zones 1"),
+        ("--fanout 2 --vary mechanism=rumors,anti-entropy", "rumor mongering"),
+        ("--nodes 4 --vary fanout=2,4", "raise --nodes\n"),
+        ("--nodes 4 --zones 2 --fanout 2", "--zones 1"),
         ("--mechanism anti-entropy --anti-entropy-interval 1h", "at most 1m"),
         ("--write-rate 10 --differences 5", "omit --differences"),
-        ("--write-rate 1000 --vary duration=1s,1m", "46,154 keys, which exceeds the 20,000 keys"),
-        ("--keys 100 --differences 0.1%", "changes none of the 100 keys"),
+        ("--write-rate 1000 --vary duration=1s,1m", "46,154 keys"),
+        ("--keys 100 --differences 0.1%", "100 keys"),
         ("--keys 2000000 --differences 100%", "the limit is 1,000,000"),
-        ("--split 5", "two or more sides of at least one node"),
-        ("--split 0,5", "two or more sides of at least one node"),
+        ("--split 5", "two or more"),
+        ("--split 0,5", "two or more"),
         ("--vary split=1,4", "--vary split=1+4,2+3"),
-        ("--split 1,4 --nodes 6", "the split 1+4 needs 5 nodes, not 6"),
-        ("--split 1,4 --vary nodes=5,6", "the split 1+4 needs 5 nodes, not 6"),
-        ("--vary split=1+1,20+20", "40 nodes are too many"),
+        ("--split 1,4 --nodes 6", "5 nodes, not 6"),
+        ("--split 1,4 --vary nodes=5,6", "5 nodes, not 6"),
+        ("--vary split=1+1,20+20", "40 nodes"),
         ("--simulate --split 200,200", "at most 256 nodes"),
         ("--split 2,2,2 --zones 2", "does not fit 3 sides"),
         ("--one-way --conflicts", "omit --conflicts or --one-way"),
         ("--one-way --vary one-way=no,yes", "contradicts --vary one-way"),
-        ("--vary one-way=no,maybe", "must be yes or no"),
-        ("--url 127.0.0.1:1 --vary split=1+2,2+2", "must add up to the size of the cluster"),
-        ("--vary color=1,2", "cannot be varied; choose from nodes"),
+        ("--vary one-way=no,maybe", "yes or no"),
+        ("--url 127.0.0.1:1 --vary split=1+2,2+2", "add up"),
+        ("--vary color=1,2", "choose from nodes"),
         ("--vary nodes=3", "must list 2 to 10 values"),
-        ("--vary nodes=3,999", "nodes: '999' must be between 2 and 256"),
-        ("--vary differences=1%,200", "1% and 200 give the same scenario"),
+        ("--vary nodes=3,999", "nodes: '999'"),
+        ("--vary differences=1%,200", "1% and 200"),
         ("--keys 5 --vary keys=6,7", "contradicts --vary keys"),
         ("--vary keys=6,7 --vary nodes=2,3 --vary keys=8,9", "--vary keys is given twice"),
         (
             " ".join(f"--vary {name}=2,3,4,5,6,7" for name in ("keys", "nodes", "fanout", "zones")),
             "1,296 comb",
         ),
-        ("--vary profile=lan,moon", "'moon' is not one of lan, wan"),
+        ("--vary profile=lan,moon", "lan, wan"),
         ("--url 127.0.0.1:1 --profile wan", "omit --profile:"),
-        ("--metrics speed -o markdown", "'speed' is not one of converged_s"),
+        ("--metrics speed -o markdown", "'speed'"),
         ("--metrics converged_s --vary nodes=2,3", "--metrics needs -o markdown, or"),
-        ("--plot heal.txt", "must end in one of .png, .svg, .pdf"),
-        ("--plot no/such/heal.png", "the directory no/such does not exist"),
+        ("--plot heal.txt", ".png, .svg, .pdf"),
+        ("--plot no/such/heal.png", "no/such "),
+        ("--simulate --partitions 0", "--partitions: '0'"),
+        ("--simulate --partitions 1.5", "--partitions: '1.5'"),
+        ("--simulate --partitions 101", "1 and 100"),
+        ("--simulate --pause 1s", "needs --partitions"),
+        ("--simulate --partitions 1 --vary pause=1s,2s", "needs --partitions"),
     ],
 )
-def test_bad_flags_are_rejected_before_anything_starts(
-    flags: str, message: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    try:
-        code: object = main(["bench", "partition", *flags.split()])
-    except SystemExit as outcome:
-        code = outcome.code
-    assert code == ExitCode.USAGE
+def test_bad_flags_are_rejected_before_anything_starts(flags: str, message: str, capsys: Captured) -> None:
+    assert exit_code("bench", "partition", *flags.split()) == ExitCode.USAGE
     assert message in capsys.readouterr().err

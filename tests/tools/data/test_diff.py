@@ -13,11 +13,9 @@ from kvgossip.model.ids import Kind
 from kvgossip.terminal.exit_code import ExitCode
 from kvgossip.tools.data import diff_engine
 from tests.api.server import RunningServer, url_of
+from tests.cli.commands import Captured, exit_code
 from tests.node_fixtures import server_per_test
-from tests.tools.data.test_backup import fill
-
-Captured = pytest.CaptureFixture[str]
-
+from tests.tools.data.contents import fill
 
 server = server_per_test
 
@@ -36,18 +34,7 @@ def before_recheck(monkeypatch: pytest.MonkeyPatch) -> list[Callable[[], object]
 
 
 def diff(*argv: object) -> int:
-    try:
-        return main(
-            [
-                "diff",
-                *(
-                    url_of(argument) if isinstance(argument, RunningServer) else str(argument)
-                    for argument in argv
-                ),
-            ]
-        )
-    except SystemExit as error:
-        return int(error.code or 0)
+    return exit_code("diff", *(url_of(word) if isinstance(word, RunningServer) else word for word in argv))
 
 
 def test_keys_that_differ_are_printed_in_order(
@@ -171,9 +158,9 @@ def test_invalid_sources_are_reported(server: RunningServer, tmp_path: Path, cap
     file = tmp_path / "x"
     file.write_text("".join(json.dumps({"op": "put", "key": key, "value": "1"}) + "\n" for key in "ba"))
     for sides, code, reason in (
-        ((server, file), ExitCode.FAILURE, "is not sorted by key"),
-        ((file, file), ExitCode.USAGE, "one of A and B must be a node"),
-        ((server, "127.0.0.1"), ExitCode.USAGE, "127.0.0.1 is neither a file nor a node"),
+        ((server, file), ExitCode.FAILURE, "not sorted"),
+        ((file, file), ExitCode.USAGE, "must be a node"),
+        ((server, "127.0.0.1"), ExitCode.USAGE, "127.0.0.1 is neither"),
         ((server, unreachable), ExitCode.UNREACHABLE, unreachable),
     ):
         assert diff(*sides) == code

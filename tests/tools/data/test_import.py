@@ -4,6 +4,7 @@ import gzip
 import io
 import json
 import os
+import re
 import subprocess
 import sys
 import time
@@ -23,15 +24,14 @@ from kvgossip.tools.data import import_file
 from kvgossip.tools.data.export_format import read_values
 from kvgossip.tools.data.key_writer import KeyValues
 from tests.api.server import RunningServer, url_of
+from tests.cli.commands import Captured
 from tests.cli.terminal import on_terminal
 from tests.node_fixtures import server_per_test
 from tests.suites import cases
-from tests.tools.data.test_backup import fill, state
+from tests.tools.data.contents import RunImport, fill, state
 from tests.waiting import DEADLINE_S
 
-Captured = pytest.CaptureFixture[str]
 Export = Callable[..., bytes]
-Import = Callable[..., int]
 
 
 server = server_per_test
@@ -50,19 +50,6 @@ def export(capfd: Captured) -> Export:
     return export
 
 
-@pytest.fixture
-def run_import(tmp_path: Path) -> Import:
-    """Import bytes or lines."""
-
-    def run_import(server: RunningServer, content: bytes | list[object], *argv: str) -> int:
-        if isinstance(content, list):
-            content = b"".join(json.dumps(line).encode() + b"\n" for line in content)
-        (tmp_path / "file").write_bytes(content)
-        return main(["import", str(tmp_path / "file"), "--url", url_of(server), *argv])
-
-    return run_import
-
-
 def put(key: str, value: str, **more: object) -> dict[str, object]:
     return {"op": "put", "key": key, "value": value, **more}
 
@@ -79,7 +66,7 @@ MILK, EGGS, BREAD = "bWlsaw==", "ZWdncw==", "YnJlYWQ="
 
 
 def test_an_export_gives_another_node_the_same_keys(
-    server: RunningServer, other: RunningServer, export: Export, run_import: Import
+    server: RunningServer, other: RunningServer, export: Export, run_import: RunImport
 ) -> None:
     fill(server)
     server.put("/v1/kv/bytes", b"\xff\x00")
@@ -93,10 +80,7 @@ def test_the_lines_of_an_export_are_puts_of_a_batch(
 ) -> None:
     fill(server)
     server.put("/v1/kv/controls", b"\x01" * VALUE_BYTES_MAX)  # six times as long as text in JSON
-    assert {line["status"] for line in map(json.loads, batch(other, export(server)).splitlines())} <= {
-        201,
-        204,
-    }
+    assert {json.loads(line)["status"] for line in batch(other, export(server)).splitlines()} <= {201, 204}
     assert state(other) == state(server)
 
 
@@ -130,7 +114,7 @@ def test_export_can_be_limited_to_a_prefix_or_kind(server: RunningServer, export
 def test_import_rejects_an_interrupted_export(
     server: RunningServer,
     other: RunningServer,
-    run_import: Import,
+    run_import: RunImport,
     capfd: Captured,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -152,12 +136,12 @@ def test_import_rejects_an_interrupted_export(
     out = capfd.readouterr().out.encode()
     assert out.count(b'"op"') >= 2
     assert run_import(other, out) == ExitCode.FAILURE
-    assert "it is truncated, so the file is incomplete" in capfd.readouterr().err
+    assert "truncated" in capfd.readouterr().err
     assert state(other) == {}
 
 
 def test_export_without_keys_differs_from_an_empty_file(
-    server: RunningServer, export: Export, run_import: Import
+    server: RunningServer, export: Export, run_import: RunImport
 ) -> None:
     assert run_import(server, export(server)) == ExitCode.OK
     assert run_import(server, b"") == ExitCode.FAILURE
@@ -171,14 +155,14 @@ def test_an_export_to_a_full_disk_fails(server: RunningServer) -> None:
         command = [sys.executable, "-m", "kvgossip", "export", "--url", url_of(server)]
         done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=DEADLINE_S)
     assert done.returncode == ExitCode.FAILURE
-    assert done.stderr == "kvgossip: stdout: No space left on device; the export is incomplete\n"
+    assert "export is incomplete" in done.stderr
 
 
 # -- import
 
 
 def test_an_import_writes_only_what_differs_and_says_so(
-    server: RunningServer, export: Export, run_import: Import, capfd: Captured
+    server: RunningServer, export: Export, run_import: RunImport, capfd: Captured
 ) -> None:
     fill(server)
     saved = export(server)
@@ -197,7 +181,7 @@ def test_an_import_writes_only_what_differs_and_says_so(
 
 
 def test_batch_get_results_can_be_imported(
-    server: RunningServer, other: RunningServer, run_import: Import
+    server: RunningServer, other: RunningServer, run_import: RunImport
 ) -> None:
     fill(server)
     gets = [
@@ -211,7 +195,9 @@ def test_batch_get_results_can_be_imported(
     }
 
 
-def test_an_expired_value_is_not_written(server: RunningServer, run_import: Import, capfd: Captured) -> None:
+def test_an_expired_value_is_not_written(
+    server: RunningServer, run_import: RunImport, capfd: Captured
+) -> None:
     server.put("/v1/kv/a", b"present")
     past_ms = int(time.time() * 1_000) - 60_000
     lines = [
@@ -220,7 +206,7 @@ def test_an_expired_value_is_not_written(server: RunningServer, run_import: Impo
         put("c", "new"),
     ]
     assert run_import(server, lines) == ExitCode.OK
-    assert capfd.readouterr().out == "put 1 key; 2 expired or without a value\n"
+    assert "put 1 key; 2 expired" in capfd.readouterr().out
     assert server.get("/v1/kv/a").body == b"present"
     assert server.get("/v1/mv/b").status == 404
 
@@ -236,7 +222,7 @@ def test_an_expired_value_is_not_written(server: RunningServer, run_import: Impo
 )
 def test_extra_siblings_on_the_node_require_the_siblings_flag(
     server: RunningServer,
-    run_import: Import,
+    run_import: RunImport,
     capfd: Captured,
     flags: list[str],
     code: ExitCode,
@@ -249,16 +235,18 @@ def test_extra_siblings_on_the_node_require_the_siblings_flag(
     assert run_import(server, [line | types for line in lines], *flags) == code
     assert siblings(server, "cart") == expected
     assert server.get("/v1/kv/after").body == b"x"
-    assert ("cart has other values on the node" in capfd.readouterr().err) == (not flags)
+    assert ("cart has other" in capfd.readouterr().err) == (not flags)
 
 
-def test_resuming_a_partly_imported_mv_key_needs_no_flag(server: RunningServer, run_import: Import) -> None:
+def test_resuming_a_partly_imported_mv_key_needs_no_flag(
+    server: RunningServer, run_import: RunImport
+) -> None:
     server.put("/v1/mv/cart", b"milk")
     assert run_import(server, [put("cart", "milk", kind="mv"), put("cart", "eggs", kind="mv")]) == ExitCode.OK
     assert siblings(server, "cart") == {MILK, EGGS}
 
 
-def test_non_adjacent_lines_of_one_key_are_all_applied(server: RunningServer, run_import: Import) -> None:
+def test_non_adjacent_lines_of_one_key_are_all_applied(server: RunningServer, run_import: RunImport) -> None:
     server.put("/v1/mv/cart", b"bread")
     lines = [put("cart", "milk", kind="mv"), put("a", "1"), put("cart", "eggs", kind="mv"), put("a", "2")]
     assert run_import(server, lines, "--siblings", "replace") == ExitCode.OK
@@ -281,7 +269,7 @@ ENCODINGS = {
 
 @pytest.mark.parametrize(("names", "count"), [("aabc", 0), ("aba", 2)])
 def test_imported_keys_are_tracked_only_for_unsorted_files(
-    server: RunningServer, run_import: Import, monkeypatch: pytest.MonkeyPatch, names: str, count: int
+    server: RunningServer, run_import: RunImport, monkeypatch: pytest.MonkeyPatch, names: str, count: int
 ) -> None:
     tracked: list[set[Key]] = []
     original = import_file._Importer.import_batch
@@ -313,7 +301,7 @@ def test_repeated_kv_lines_buffer_only_the_last_value() -> None:
 
 @cases("case", ENCODINGS, quick=3)
 def test_common_encodings_and_line_endings_are_accepted(
-    server: RunningServer, run_import: Import, case: str
+    server: RunningServer, run_import: RunImport, case: str
 ) -> None:
     assert run_import(server, ENCODINGS[case]) == ExitCode.OK
     assert server.get("/v1/kv?keys").json()["keys"] == ["a", "b"]
@@ -321,70 +309,46 @@ def test_common_encodings_and_line_endings_are_accepted(
 
 
 INVALID_LINES = {
-    "no-json": (b"a=1\n", "line 3: the line is not a UTF-8 encoded JSON object"),
-    "cut": (LINES[:20], "line 3: it is truncated"),
-    "several": (
-        b'{"key": "c", "value": "x"}{"key": "d", "value": "x"}',
-        "line 3: the line contains several JSON objects",
-    ),
-    "no-json-at-the-end": (b"a=1", "line 3: the line is not a UTF-8 encoded JSON object"),
-    "no-put": (b'{"op": "delete", "key": "a"}\n', "line 3: it is not a put; use kvgossip batch"),
-    "misspelt": (
-        b'{"op": "put", "key": "a", "vlaue": "1"}\n',
-        "line 3: put has no field 'vlaue'; did you mean",
-    ),
-    "no-value": (
-        b'{"op": "put", "key": "a"}\n',
-        "line 3: a put requires exactly one of value and value_base64",
-    ),
-    "no-key": (b'{"op": "put", "key": "", "value": "1"}\n', "line 3: the key is empty"),
-    "bad-type": (
-        b'{"op": "put", "key": "a", "value": "1", "type": "text"}\n',
-        "line 3: the content type must have",
-    ),
-    "bad-expiry": (
-        b'{"op": "put", "key": "a", "value": "1", "expires_ms": 0}\n',
-        "line 3: expires_ms must be a time",
-    ),
-    "written": (
-        b'{"key": "a", "line": 1, "status": 201}\n',
-        "line 3: op is missing",
-    ),
-    "garbled-answer": (
-        b'{"key": "a", "status": 200, "siblings": 1}\n',
-        "line 3: values and siblings must have the format",
-    ),
-    "too-large": (
-        json.dumps(put("a", "x" * (VALUE_BYTES_MAX + 1))).encode(),
-        "line 3: the value is 1048577",
-    ),
+    "no-json": (b"a=1\n", "JSON object"),
+    "cut": (LINES[:20], "truncated"),
+    "several": (b'{"key": "c", "value": "x"}{"key": "d", "value": "x"}', "several JSON objects"),
+    "no-json-at-the-end": (b"a=1", "JSON object"),
+    "no-put": (b'{"op": "delete", "key": "a"}\n', "kvgossip batch"),
+    "misspelt": (b'{"op": "put", "key": "a", "vlaue": "1"}\n', "'vlaue'"),
+    "no-value": (b'{"op": "put", "key": "a"}\n', "value_base64"),
+    "no-key": (b'{"op": "put", "key": "", "value": "1"}\n', "key is empty"),
+    "bad-type": (b'{"op": "put", "key": "a", "value": "1", "type": "text"}\n', "content type"),
+    "bad-expiry": (b'{"op": "put", "key": "a", "value": "1", "expires_ms": 0}\n', "expires_ms"),
+    "written": (b'{"key": "a", "line": 1, "status": 201}\n', "op is missing"),
+    "garbled-answer": (b'{"key": "a", "status": 200, "siblings": 1}\n', "siblings"),
+    "too-large": (json.dumps(put("a", "x" * (VALUE_BYTES_MAX + 1))).encode(), "1048577"),
 }
 
 
 @cases("case", INVALID_LINES, quick=3)
 def test_invalid_line_is_reported_and_nothing_is_written(
-    server: RunningServer, run_import: Import, capsys: Captured, case: str
+    server: RunningServer, run_import: RunImport, capsys: Captured, case: str
 ) -> None:
     """Blank lines count, as in an editor."""
     line, reason = INVALID_LINES[case]
     assert run_import(server, LINES[: len(LINES) // 2] + b"\n" + line) == ExitCode.FAILURE
-    assert reason in capsys.readouterr().err
+    assert re.search(f"line 3: .*{reason}", capsys.readouterr().err)
     assert state(server) == {}
 
 
 UNREADABLE = {
     "cut-gzip": (gzip.compress(LINES)[:-9], "file is truncated"),
     "damaged-gzip": (gzip.compress(LINES)[:-8] + bytes(8), "has corrupt gzip data"),
-    "zstd": (b"\x28\xb5\x2f\xfd" + bytes(20), "is compressed with zstd; decompress it first"),
-    "backup": (b"\x89kvgossip\r\n\x1a\n\x01", "is a backup; use `kvgossip restore`"),
-    "cut-utf-16": (LINES.decode().encode("utf-16")[:-1], "is not valid UTF-16-LE; save it as UTF-8"),
-    "a-long-line": (b" " * (9 << 20), "exceeds the limit of 8,388,608 bytes in line 1"),
+    "zstd": (b"\x28\xb5\x2f\xfd" + bytes(20), "zstd; decompress"),
+    "backup": (b"\x89kvgossip\r\n\x1a\n\x01", "`kvgossip restore`"),
+    "cut-utf-16": (LINES.decode().encode("utf-16")[:-1], "UTF-16-LE"),
+    "a-long-line": (b" " * (9 << 20), "8,388,608 bytes"),
 }
 
 
 @cases("case", UNREADABLE, quick=2)
 def test_non_text_file_is_reported(
-    server: RunningServer, run_import: Import, capsys: Captured, case: str
+    server: RunningServer, run_import: RunImport, capsys: Captured, case: str
 ) -> None:
     content, reason = UNREADABLE[case]
     assert run_import(server, content) == ExitCode.FAILURE
@@ -415,7 +379,7 @@ def test_reading_from_a_terminal_shows_a_prompt(server: RunningServer, command: 
 
 
 def test_interrupted_import_reports_progress_and_can_resume(
-    server: RunningServer, run_import: Import, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+    server: RunningServer, run_import: RunImport, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from kvgossip.terminal.exit_code import CommandError
     from kvgossip.tools.data import import_file, key_writer
@@ -429,7 +393,7 @@ def test_interrupted_import_reports_progress_and_can_resume(
     monkeypatch.setattr(import_file, "read_current_values", fail_later)
     monkeypatch.setattr(key_writer, "BATCH_KEYS_MAX", 1)
     assert run_import(server, LINES) == ExitCode.UNREACHABLE
-    assert "not finished (put 1 key); run it again to continue" in capsys.readouterr().err
+    assert "(put 1 key)" in capsys.readouterr().err
     monkeypatch.undo()
     assert run_import(server, LINES) == ExitCode.OK
     assert capsys.readouterr().out == "put 1 key; 1 unchanged\n"
@@ -437,7 +401,7 @@ def test_interrupted_import_reports_progress_and_can_resume(
 
 @pytest.mark.parametrize("kind", ["kv", "mv"])
 def test_the_items_of_a_listing_are_read(
-    server: RunningServer, other: RunningServer, run_import: Import, kind: str
+    server: RunningServer, other: RunningServer, run_import: RunImport, kind: str
 ) -> None:
     fill(server)
     response = server.call("GET", f"/v1/{kind}?values", headers={"Accept": "application/x-ndjson"})

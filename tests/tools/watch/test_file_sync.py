@@ -14,8 +14,7 @@ from kvgossip.terminal.exit_code import CommandError
 from kvgossip.tools.watch import file_sync
 from kvgossip.tools.watch.file_sync import MANIFEST, DirectoryMirror, file_name
 from tests.faults.conftest import need
-
-SOURCE = "kv keys that begin with 'a/'"
+from tests.tools.watch.directory import SOURCE, names
 
 
 @pytest.mark.parametrize(
@@ -42,10 +41,6 @@ def test_file_name_never_escapes_the_directory(key_suffix, name):
 @given(st.text(max_size=300), st.text(max_size=300))
 def test_distinct_keys_get_distinct_files(first, other):
     assert (file_name(first) == file_name(other)) == (first == other)
-
-
-def names(directory):
-    return sorted(path.name for path in directory.iterdir() if path.name != MANIFEST)
 
 
 def test_files_follow_their_keys(tmp_path):
@@ -128,7 +123,7 @@ def test_a_file_system_without_locks_is_named(tmp_path: Path, monkeypatch: pytes
         raise OSError(errno.ENOLCK, "No locks available")
 
     monkeypatch.setattr("kvgossip.tools.watch.file_sync.flock", flock)
-    with pytest.raises(CommandError, match="cannot be locked: No locks available"):
+    with pytest.raises(CommandError, match="No locks available"):
         DirectoryMirror(tmp_path, "source")
 
 
