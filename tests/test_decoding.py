@@ -24,6 +24,7 @@ from kvgossip.tools.apply import files as apply_files
 from kvgossip.tools.data.export_format import read_values
 from tests.formats.reading import SAMPLES, read
 from tests.security.certificates import write_authority, write_pair
+from tests.suites import cases
 
 WAYS = {
     "BOM": lambda text: text.encode("utf-8-sig"),
@@ -97,7 +98,7 @@ KINDS = {
 }
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@cases("kind", KINDS, quick=2)
 def test_result_does_not_depend_on_how_the_file_was_saved(kind: str, tmp_path: Path) -> None:
     text, reader = KINDS[kind]
     text = text(tmp_path) if callable(text) else text

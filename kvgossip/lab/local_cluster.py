@@ -24,7 +24,7 @@ from secrets import token_hex
 lazy from http.client import HTTPConnection, HTTPException
 
 import kvgossip
-from kvgossip.terminal.variables import PREFIX
+from kvgossip.terminal import PREFIX
 from kvgossip.tools.files.temporary import temporary_file_error
 
 TUNING_PREFIX = f"{PREFIX}TUNING_"

@@ -58,6 +58,7 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
         yield running
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_short", [False, True])
 @pytest.mark.parametrize("name", UPLOADS)
 def test_a_paused_upload_survives_and_delays_others_only_if_memory_is_short(

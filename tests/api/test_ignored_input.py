@@ -24,6 +24,7 @@ def path_of(route: Route) -> str:
     return re.sub(r"{\w+}", "walk", route.path)
 
 
+@pytest.mark.slow
 def test_every_route_rejects_what_it_would_ignore(server, monkeypatch) -> None:
     async def succeed(*_: object) -> BufferedResponse:
         return BufferedResponse(204, {})
@@ -44,6 +45,7 @@ def test_every_route_rejects_what_it_would_ignore(server, monkeypatch) -> None:
             assert server.call(method, path, b"copies=2").status == 400, route
 
 
+@pytest.mark.slow
 def test_every_route_rejects_a_repeated_parameter_and_explains_a_stray_slash(server) -> None:
     for route in ROUTES:
         method, path = route.method, path_of(route)

@@ -15,6 +15,7 @@ from tests.api.large_transfers import JSON_LINES, LISTING, VALUE, exhausted, get
 from tests.api.server import RunningServer, memory_node, serving
 from tests.kernel import needs_unsent_limit
 from tests.security.accounts import token, write_accounts
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
 
 
@@ -53,7 +54,7 @@ def filled() -> Iterator[RunningServer]:
         yield server
 
 
-@pytest.mark.parametrize("name", LARGE)
+@cases("name", LARGE, quick=2)
 def test_a_large_response_waits_for_memory_and_small_ones_do_not(filled: RunningServer, name: str) -> None:
     for _ in range(3):  # so that it is cached, if it can be
         expected = read(filled.open_with(LARGE[name]))

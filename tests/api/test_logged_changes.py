@@ -66,6 +66,7 @@ def test_the_delete_of_a_whole_collection_is_logged(kind: str, element: str) -> 
     assert lines == [{"account": "ada", "kind": kind, "name": "admins", "count": 2, "outcome": "complete"}]
 
 
+@pytest.mark.slow
 @cases("is_interrupted", [False, True], quick=1)
 def test_a_rewind_of_several_batches_is_one_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_interrupted: bool

@@ -62,6 +62,7 @@ def test_terminal_escapes_are_reversible(populated_server: RunningServer, encodi
     assert sorted(decoded) == sorted(NAMES)
 
 
+@pytest.mark.slow
 @cases("env", [{"PYTHONIOENCODING": "ascii"}, {"PYTHONIOENCODING": "latin-1"}, {"LC_ALL": "C"}], ci=1)
 @cases(
     "argv",

@@ -71,6 +71,7 @@ def test_every_command_gets_the_rules_without_code_of_its_own(
             assert "accepted 1 write request" in run(path, stop_after("DELETE", cause))[1], path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("argv", ["put kept -", "put kept /dev/stdin", "batch", "import -"])
 def test_a_closed_stdin_is_not_empty_input(url: str, argv: str) -> None:
     run_in_process("set", "kept", "1", "--url", url)

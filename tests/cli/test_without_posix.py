@@ -57,6 +57,7 @@ def test_unsupported_command_fails_with_one_line_and_leaves_no_files(tmp_path: P
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_the_client_can_be_imported_and_the_node_says_why_it_cannot(tmp_path: Path) -> None:
     done = without_posix(tmp_path, "from kvgossip import AsyncClient, Client, Node")
     assert done.stderr.endswith(f"ImportError: kvgossip.Node {kvgossip.NEEDS_POSIX}\n")

@@ -145,6 +145,7 @@ def write_many(kv):
 # -- giving up
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", [write_one, write_many])
 def test_a_timeout_discards_the_request(stalled, write):
     with (
@@ -155,6 +156,7 @@ def test_a_timeout_discards_the_request(stalled, write):
     assert stalled.is_reset()
 
 
+@pytest.mark.slow
 @needs_disconnect
 @pytest.mark.parametrize("write", [write_one, write_many])
 def test_an_async_timeout_discards_the_request(stalled, run, write):
@@ -180,6 +182,7 @@ def test_a_cancellation_discards_the_request(stalled, run, write):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_failover_discards_the_first_attempt(stalled, server, connect):
     kv = connect(f"{stalled.url},http://127.0.0.1:{server.port}", ca_file=stalled.ca_file, timeout=2)
     kv.set("abandoned", VALUE, retry=True)
@@ -199,6 +202,7 @@ def test_an_interrupt_discards_the_request_while_its_traceback_is_alive(stalled,
     assert caught.tb is not None
 
 
+@pytest.mark.slow
 @needs_disconnect
 def test_a_copy_of_the_socket_as_after_a_fork_does_not_keep_the_request(stalled, monkeypatch):
     round_trip = Transport.round_trip

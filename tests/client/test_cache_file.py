@@ -70,6 +70,7 @@ def test_only_renewed_keys_outlive_their_ttl_after_a_close_or_a_crash(connect, k
             assert values_of(keys) == {"renewed": "up"}
 
 
+@pytest.mark.slow
 def test_the_last_changes_are_saved_while_the_stream_is_quiet(kv, prefix, file, clock):
     kv.set(prefix + "dead", "up", ttl=HOUR_S)
     with kv.follow(prefix, cache_file=file) as keys:

@@ -121,6 +121,7 @@ def test_line_endings_and_a_bom_make_no_difference(file: Path, start: bytes, new
     assert CredentialsFile.read(file) == clean
 
 
+@pytest.mark.slow
 def test_every_truncated_file_is_refused(file: Path) -> None:
     content = file.read_bytes().rstrip()
     for size in range(len(content)):

@@ -144,6 +144,7 @@ def test_a_mirror_chooses_its_nodes_again(nodes: list[Node]) -> None:
         mirror.step(Mock())
 
 
+@pytest.mark.slow
 def test_a_keep_alive_moves_to_the_new_nodes(nodes: list[Node]) -> None:
     old, new = nodes
     old.server.respond = new.server.respond = lambda handler: (

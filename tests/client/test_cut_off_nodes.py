@@ -84,6 +84,7 @@ def test_a_stream_reports_a_partition_once_and_not_where_released_clients_look(s
         assert "cut_off" not in next(events)
 
 
+@pytest.mark.slow
 def test_a_follower_warns_once_while_all_nodes_are_cut_off_and_then_moves(connect, pair, findings, caplog):
     first, second = pair
     with connect(f"{url_of(first)},{url_of(second)}").follow("both/") as flags:

@@ -13,6 +13,7 @@ from kvgossip.replica.watches import cursor
 from kvgossip.service import watch
 from tests.api.server import memory_node, serving, url_of
 from tests.client.blocking_adapter import values_of
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
 
 
@@ -22,7 +23,7 @@ def short_catch_up(monkeypatch):
     monkeypatch.setattr(cursor, "CATCH_UP_MS_MAX", 100)
 
 
-@pytest.mark.parametrize("restarts_program", [False, True])
+@cases("restarts_program", [False, True], quick=2)
 def test_a_mapping_and_its_file_wait_for_the_keys_to_be_written_again(
     connect, tmp_path, caplog, restarts_program
 ):
@@ -64,6 +65,7 @@ def test_a_kept_value_still_expires(monkeypatch, caplog):
             assert flags.copy() == {"a": 1}
 
 
+@pytest.mark.slow
 def test_a_watch_reports_no_delete_that_nobody_made(caplog):
     with ExitStack() as stack:
         with serving(memory_node()) as old:

@@ -223,6 +223,7 @@ def test_a_probe_covers_the_writes_that_overtake_it_unless_they_never_pause(writ
     assert len(probed) == len(set(probed)) < 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_closed", [True, False])
 def test_the_probes_end_with_their_client(request, site, is_closed):
     kv = Client(site.urls)
@@ -270,6 +271,7 @@ def test_a_forked_process_returns(site):
         assert os.waitpid(pid, 0)[1] == 0
 
 
+@pytest.mark.slow
 def test_a_keep_alive_that_began_after_a_failover_returns(connect, site):
     kv = connect(site.urls)
     kv.get("a")

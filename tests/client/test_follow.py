@@ -65,6 +65,7 @@ def test_a_failing_callback_does_not_stop_the_follower(kv, fail, caplog):
     assert "on_change failed for 'a'" in caplog.text
 
 
+@pytest.mark.slow
 def test_a_follower_survives_an_outage_and_starts_from_a_snapshot(connect, tmp_path):
     saved = tmp_path / "flags.json"
     with serving(memory_node()) as server:
@@ -88,6 +89,7 @@ def test_a_follower_survives_an_outage_and_starts_from_a_snapshot(connect, tmp_p
         pass
 
 
+@pytest.mark.slow
 def test_a_snapshot_is_brought_up_to_date_by_another_node(connect, tmp_path, monkeypatch):
     """The watch resumes from the saved token, or is reset if the node lacks the token's writes."""
     monkeypatch.setattr(cursor, "CATCH_UP_MS_MAX", 100)  # how long the node waits for those writes
@@ -105,6 +107,7 @@ def test_a_snapshot_is_brought_up_to_date_by_another_node(connect, tmp_path, mon
             until(lambda: values_of(flags) == {"b": 2}, "keys that were not resent are gone")
 
 
+@pytest.mark.slow
 def test_an_empty_cluster_does_not_wipe_a_snapshot(connect, tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(cursor, "CATCH_UP_MS_MAX", 10)
     saved = tmp_path / "flags.json"

@@ -88,6 +88,7 @@ def test_a_symbolic_link_stays_and_its_target_decides(file, content):
     assert (target.read_bytes() == DEFAULTS) if content == DEFAULTS else (list(load(target)) == ["new"])
 
 
+@pytest.mark.slow
 def test_a_snapshot_that_is_cut_short_anywhere_is_replaced(file):
     snapshot = FIRST_RELEASE.replace(b'""', json.dumps('é"/').encode())
     for size in range(len(snapshot) + 1):

@@ -59,6 +59,7 @@ def run(server, *parts, **constants):
     programs.run(server, PREAMBLE + definitions + "".join(map(dedent, parts)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_no_background_thread_imports_a_module(server, encrypted, dead_port, scheme, host, tmp_path):
@@ -123,6 +124,7 @@ def test_no_background_thread_imports_a_module(server, encrypted, dead_port, sch
     run(server, OPENFEATURE, program, UP=up, DOWN=down, CA_FILE=ca_file, FILE=str(tmp_path / "cache"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("holder", ["resolver", "context", "handshake", "record", "log", "on_change"])
 def test_a_fork_waits_for_a_thread_that_holds_the_lock_of_a_library(server, encrypted, holder):
     """The thread keeps a lock until a fork has begun. If the fork does not wait, the child inherits it."""
@@ -185,6 +187,7 @@ def test_a_callback_may_fork(server):
     run(server, program)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fork", ["os.fork", "fork_in_c"])
 def test_a_child_finishes_the_start_of_the_provider_from_any_point(server, fork):
     """The SDK's thread stops before ``initialize``, inside it, and after it with the SDK's locks held."""
@@ -233,6 +236,7 @@ def test_a_child_finishes_the_start_of_the_provider_from_any_point(server, fork)
     run(server, OPENFEATURE, program)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_cache_file", [False, True])
 def test_a_child_reports_a_node_that_is_down_and_recovers(server, dead_port, has_cache_file, tmp_path):
     program = """

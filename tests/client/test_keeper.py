@@ -411,6 +411,7 @@ def test_own_value_without_a_ttl_does_not_outlive_its_holder(end, after_s):
     assert world.value(world.nodes[0]) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pause_s", [0, 2, 45])
 @pytest.mark.parametrize("values", [(MINE, MINE), (b"second", b"third"), (b"second", MINE)])
 @pytest.mark.parametrize("ttls_s", [(TTL_S, TTL_S), (60, 20)])
@@ -430,6 +431,7 @@ def test_key_has_a_running_holders_value_until_the_last_one_stops(ttls_s, values
             assert world.value(world.nodes[0]) in (running.values() or [None]), order
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("survivor_count", [0, 1])
 @pytest.mark.parametrize("values", [[MINE] * 3, [b"second", b"third", b"fourth"]])
 def test_holders_stop_at_once(values, survivor_count):

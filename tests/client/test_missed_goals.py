@@ -33,6 +33,7 @@ def stored_set(kv, name):
     return BlockingAdapter(kv.inner.sets[name], kv.loop) if isinstance(kv, BlockingAdapter) else kv.sets[name]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("counts", [{}, {"Kv_Copies": "2/5"}])
 def test_a_missed_goal_raises_with_or_without_a_count(connect, counts):
     with stub_server(lacking_copies(**counts)) as node:
@@ -69,6 +70,7 @@ def test_an_earlier_failure_in_a_batch_does_not_hide_a_missed_goal(server, tmp_p
     assert result.stderr.count("too few nodes") == 1
 
 
+@pytest.mark.slow
 def test_a_stored_write_that_lacks_its_copies_is_sent_only_once(connect):
     respond = lacking_copies()
     methods = []

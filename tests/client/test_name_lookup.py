@@ -85,6 +85,7 @@ def test_only_names_count_toward_the_limit_on_threads(dns, monkeypatch):
         dns.resolve()
 
 
+@pytest.mark.slow
 def test_a_hung_lookup_delays_neither_a_forked_process_nor_the_exit():
     program = """if True:
         import asyncio, atexit, os, socket, threading, kvgossip

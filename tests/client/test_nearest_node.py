@@ -96,6 +96,7 @@ def read_everywhere(path: Path, capfd: pytest.CaptureFixture[str]) -> set[str]:
     return {*values, capfd.readouterr().out.strip()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_listed", [True, False])
 def test_a_local_node_is_used_without_contacting_another_host(site: Site, capfd, is_listed: bool) -> None:
     path = site.save(site.local) if is_listed else site.save(local_url=url_of(site.local))

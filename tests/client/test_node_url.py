@@ -43,6 +43,7 @@ def test_user_password_and_path_go_to_the_proxy(capfd: Captured) -> None:
     assert capfd.readouterr().out == "value"
 
 
+@pytest.mark.slow
 @cases(
     "url",
     [

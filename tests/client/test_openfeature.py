@@ -118,6 +118,7 @@ def test_shutdown_is_idempotent_and_returns_to_the_uninitialized_state(provider)
     assert provider.resolve_integer_details("number", 0).value == 3
 
 
+@pytest.mark.slow
 def test_the_status_follows_the_connection(monkeypatch, tmp_path, caplog):
     def has_status(status):
         return lambda: flags.get_provider_status() == status

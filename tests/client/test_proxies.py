@@ -112,6 +112,7 @@ def put(value):
     return {"event": "put", "key": "k/a", "value": value, "type": "text/plain", "etag": value, "token": value}
 
 
+@pytest.mark.slow
 @cases("name", [*ALL_FAULTS, "garbage"], quick=3)
 def test_follow_and_watch_resume_from_their_token_whatever_came_between(connect, name, monkeypatch):
     monkeypatch.setattr(subscription, "DELAY_S_MAX", 0.01)
@@ -154,7 +155,7 @@ def test_follow_recovers_after_its_account_is_temporarily_removed(tmp_path, capl
 LIMITS = {403: "denied access", 413: "body as too large", 414: "URL", 429: "rate limit", 431: "headers"}
 
 
-@pytest.mark.parametrize("status", LIMITS)
+@cases("status", LIMITS, quick=2)
 def test_a_limit_of_a_proxy_is_not_reported_as_a_wrong_url(connect, status, capsys):
     with stub_server(respond_with(status, gzip.compress(b"<html>"), Content_Encoding="gzip")) as proxy:
         kv = connect(proxy.url)

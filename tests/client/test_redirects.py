@@ -13,6 +13,7 @@ from kvgossip.client.http.request import Headers, HttpResponse, Request
 from kvgossip.client.nodes.node_url import parse_urls
 from tests.api.server import memory_node, serving
 from tests.api.stub_server import Handler, hang_up, respond_with, stub_server
+from tests.suites import cases
 
 
 @pytest.fixture(autouse=True)
@@ -51,13 +52,13 @@ def redirecting_proxy(status, *, forwards_first=False, head=None, **headers):
         assert node.get("/v1/kv/a").status == 404
 
 
-@pytest.mark.parametrize("status", [301, 302, 307, 308])
+@cases("status", [301, 302, 307, 308], quick=2)
 def test_a_redirected_write_is_applied_once(increment, status):
     with redirecting_proxy(status) as (urls, stored):
         assert (increment(urls.partition(",")[0]), stored()) == (1, b"1")
 
 
-@pytest.mark.parametrize(
+@cases(
     ("status", "options"),
     [
         (303, {}),
@@ -66,6 +67,7 @@ def test_a_redirected_write_is_applied_once(increment, status):
         (302, {"Kv_Dot": "1-1"}),
         (301, {"Kv_Dot": "1-1"}),
     ],
+    quick=2,
 )
 def test_a_write_that_was_forwarded_before_the_redirect_is_not_repeated(increment, status, options):
     with redirecting_proxy(status, forwards_first=True, **options) as (urls, stored):

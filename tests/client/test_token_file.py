@@ -49,6 +49,7 @@ def site(tmp_path, monkeypatch):
         yield Site(server, tmp_path)
 
 
+@pytest.mark.slow
 def test_no_request_fails_or_is_applied_twice(connect, site):
     reader, writer, counter, batcher = clients = [connect(site.url) for _ in range(4)]
     for client in clients:
@@ -63,6 +64,7 @@ def test_no_request_fails_or_is_applied_twice(connect, site):
     assert [result.is_new for result in batch.run()] == [True] * 8
 
 
+@pytest.mark.slow
 def test_a_revoked_token_fails_until_the_file_has_a_valid_one(connect, site):
     kv = connect(site.url)
     site.revoke()
@@ -76,6 +78,7 @@ def test_a_revoked_token_fails_until_the_file_has_a_valid_one(connect, site):
     assert kv.get("app/a") is None
 
 
+@pytest.mark.slow
 def test_a_working_token_is_kept_until_it_lacks_a_permission(connect, site):
     kv = connect(site.url)
     site.file.write_text("not-valid-yet")
@@ -100,6 +103,7 @@ def test_a_relative_symlink_is_followed_after_a_swap_and_a_chdir(site, tmp_path,
         assert kv.get("app/a") is None
 
 
+@pytest.mark.slow
 def test_a_token_from_an_argument_or_a_variable_ignores_the_file(connect, site, monkeypatch):
     clients = [connect(site.url, token="wrong")]
     monkeypatch.setenv("KVGOSSIP_TOKEN", "wrong")
@@ -117,6 +121,7 @@ def test_a_pipe_is_not_opened_again(tmp_path):
     assert not account.refresh_token("old")
 
 
+@pytest.mark.slow
 def test_a_request_is_resent_only_once(connect, site, monkeypatch):
     kv, numbers = connect(site.url), count()
     site.revoke()
@@ -133,6 +138,7 @@ def test_a_consumed_body_is_not_resent(site):
             kv._pool.send(Request("POST", "/v1/batch", body_chunks=iter([b'{"op":"get","key":"app/a"}\n'])))
 
 
+@pytest.mark.slow
 def test_background_work_resumes_after_a_late_update_of_the_file(connect, site, caplog):
     changes = connect(site.url).watch("app/late", partial_prefix=True)
     site.call("PUT", "app/late", b"1")

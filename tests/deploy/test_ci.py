@@ -44,6 +44,7 @@ def test_a_failing_gate_ends_the_run(tmp_path: Path) -> None:
     assert "gate: FAILED in " in result.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.parametrize(("failing", "code", "outcome"), [("", 0, "passed"), ("test-sim", 3, "FAILED")])
 def test_the_simulations_run_beside_the_later_suites_and_decide_the_result(

@@ -120,6 +120,7 @@ def resize(directory: Path, size: int, *options: str, **variables: str) -> tuple
     return result.returncode, (directory / "docker.log").read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.parametrize("size", [3, 5, 9])
 @pytest.mark.parametrize("running", [FIVE, "n2 n3", "node"])
@@ -147,6 +148,7 @@ def test_a_first_start_or_an_option_lets_compose_build_and_recreate(
     assert f"compose up --wait {option} {FIVE}\nvariables: ,,\n" in log
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.parametrize("has_converged", [False, True])
 @pytest.mark.parametrize(
@@ -183,6 +185,7 @@ def test_a_cluster_shrinks_only_if_all_its_nodes_have_converged(
     assert stopped == removed == (surplus if has_converged else [])
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.parametrize(("extra", "first"), [("0", "n4"), ("2", "node-1")])
 @pytest.mark.parametrize(

@@ -51,6 +51,7 @@ def service(name: str) -> Yaml:
 # -- the published schemas
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("directory", DIRECTORIES, ids=lambda directory: directory.name)
 def test_every_resource_follows_the_published_schema(directory: Path, version: str) -> None:
@@ -88,6 +89,7 @@ def _claim(document: dict[str, Yaml]) -> dict[str, Yaml]:
     return mapping(at(document, "spec", "volumeClaimTemplates", 0, "spec"))
 
 
+@pytest.mark.slow
 @cases("mistake", MISTAKES, ids=lambda mistake: mistake.name, quick=3)
 def test_schemas_reject_a_mistake(mistake: Mistake) -> None:
     document = copy.deepcopy(statefulset())

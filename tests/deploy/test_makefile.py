@@ -76,6 +76,7 @@ def installed(machine: Machine) -> Machine:
     return machine
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", UNUSABLE)
 def test_make_names_the_supported_versions_until_one_is_installed(machine: Machine, kind: str) -> None:
     machine.add_python("python3", UNUSABLE[kind])
@@ -85,6 +86,7 @@ def test_make_names_the_supported_versions_until_one_is_installed(machine: Machi
     assert "bin/python3.16 ..." in machine.make()
 
 
+@pytest.mark.slow
 def test_a_killed_attempt_does_not_spoil_the_next(machine: Machine) -> None:
     machine.add_python("python3")
     machine.make(KILL="1", fails=True)

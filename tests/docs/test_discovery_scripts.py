@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs.markdown import blocks, read, section
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.linux
@@ -53,7 +54,7 @@ def running(script: str, directory: Path, **programs: str) -> Iterator[subproces
                 os.killpg(process.pid, signal.SIGKILL)
 
 
-@pytest.mark.parametrize("stop", ["ctrl-c", "SIGINT", "SIGTERM", "SIGHUP", "instance"])
+@cases("stop", ["ctrl-c", "SIGINT", "SIGTERM", "SIGHUP", "instance"], quick=2)
 def test_registration_leaves_no_process_behind(tmp_path: Path, stop: str) -> None:
     with running(
         INSTANCE, tmp_path, python3=RUNS_UNTIL_STOPPED, kvgossip=RUNS_UNTIL_STOPPED, sleep=SHORT_SLEEP

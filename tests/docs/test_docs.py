@@ -14,6 +14,7 @@ from tests.simulation.checkers.dissemination import WritesReachZone
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.run import CHECKERS
 from tests.simulation.world.fault import Fault
+from tests.suites import cases
 
 FAULTS_PAGE = read("tests/FAULTS.md")
 TESTING_PAGE = read("docs/internals/testing.md")
@@ -50,7 +51,7 @@ def parsed(file: str) -> ast.Module:
     return ast.parse(read(file))
 
 
-@pytest.mark.parametrize(("file", "name"), NAMED_TESTS)
+@cases(("file", "name"), NAMED_TESTS, quick=2)
 def test_every_named_test_exists_and_runs(file: str, name: str) -> None:
     assert Path(file).name.startswith("test_"), f"pytest does not collect {file}"
     module = parsed(file)
@@ -130,7 +131,7 @@ def test_every_action_of_the_simulator_that_is_named_exists() -> None:
 # -- links -------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("name", PAGES)
+@cases("name", PAGES, quick=2)
 def test_every_internal_link_resolves(name: str) -> None:
     directory = (ROOT / name).parent
     for link in links(read(name)):
@@ -149,6 +150,7 @@ def test_every_file_of_the_project_that_a_page_names_exists(name: str) -> None:
         assert (ROOT / path).exists(), f"{name}: {path}"
 
 
+@pytest.mark.slow
 def test_every_page_that_the_source_names_exists() -> None:
     """Error messages, alerts, comments and tests name pages, and sections of them."""
     sources = [ROOT / name for name in ("Makefile", "compose.yaml", "pyproject.toml")]

@@ -48,6 +48,7 @@ LIMITS = {
 }
 
 
+@pytest.mark.slow
 @has_curl
 def test_the_http_examples_do_what_they_say(tmp_path: Path) -> None:
     run_page(PAGE + ADMIN_PAGE, tmp_path)

@@ -34,6 +34,7 @@ def scrape(server: RunningServer) -> str:
     return response.body.decode()
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 def test_docs_and_node_agree_on_every_metric_its_type_and_its_labels(tmp_path: Path) -> None:
     with serving(disk_node(tmp_path)) as server:

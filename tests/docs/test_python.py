@@ -8,6 +8,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from kvgossip.client import errors
 from tests.api.server import memory_node, serving
 from tests.docs.markdown import blocks, read, rows, section
@@ -58,11 +60,13 @@ def test_the_examples_run_one_after_the_other(monkeypatch, tmp_path, capsys):
         names["api"].shutdown()
 
 
+@pytest.mark.slow
 def test_a_node_runs_in_a_process(capsys):
     exec(program("A node in your process"), {})
     assert capsys.readouterr().out == "hello\n"
 
 
+@pytest.mark.slow
 def test_the_fixtures_run_under_xdist(tmp_path):
     for index, example in enumerate(blocks(section(PAGE, "Testing an application"), "python")):
         for worker in "ab":  # a second test would fail if it shared the node of the first

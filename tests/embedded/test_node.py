@@ -87,6 +87,7 @@ def test_a_client_package_from_another_release_is_reported(monkeypatch):
         Node()
 
 
+@pytest.mark.slow
 async def test_a_node_whose_seed_is_down_raises_instead_of_serving(monkeypatch):
     monkeypatch.setattr(node, "STUCK_S_MAX", 0.0)
     (seed,) = free_addresses(1)
@@ -95,6 +96,7 @@ async def test_a_node_whose_seed_is_down_raises_instead_of_serving(monkeypatch):
             pass
 
 
+@pytest.mark.slow
 async def test_a_default_peer_port_rejects_public_peers(monkeypatch, caplog):
     monkeypatch.setattr(node, "DISCOVERY_PORTS", ())
     monkeypatch.setattr(link_opener, "is_public_address", lambda _: True)

@@ -12,6 +12,7 @@ from kvgossip.embedded import node_loop
 from kvgossip.service import operations, ranges
 from kvgossip.service.caller import Caller
 from kvgossip.service.watch import Watcher
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until_async
 
 
@@ -144,7 +145,7 @@ def test_a_running_node_cannot_be_entered_again(home, node):
         home.run_until_complete(node.__aenter__())
 
 
-@pytest.mark.parametrize(
+@cases(
     "call",
     [
         lambda node: node.set("b", 2),
@@ -157,6 +158,7 @@ def test_a_running_node_cannot_be_entered_again(home, node):
         lambda node: node.count(),
     ],
     ids=["set", "batch", "keep_alive", "close", "replicas", "delete_prefix", "get", "count"],
+    quick=2,
 )
 def test_a_call_that_needs_a_stalled_loop_raises(node, stall, short_timeouts, call):
     with pytest.raises(UnreachableError, match=f"this node is {stall}") as caught:
@@ -170,6 +172,7 @@ def test_a_refused_write_is_not_applied_when_the_loop_resumes(home, node, short_
     assert home.run_until_complete(node.set("b", 3, if_absent=True)).is_new
 
 
+@pytest.mark.slow
 def test_a_write_raises_if_the_loop_stops_in_the_middle(home, node, monkeypatch):
     async def stop_the_loop(*_):
         home.stop()

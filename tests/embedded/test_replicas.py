@@ -11,6 +11,7 @@ from tests.service.three_nodes import peer_address
 from tests.waiting import until_async
 
 
+@pytest.mark.slow
 def test_reads_and_deletes_involve_the_other_node():
     async def main(server):
         async with Node(node="e", peer_listen="127.0.0.1:0", seeds=peer_address(server)) as node:

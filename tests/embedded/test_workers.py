@@ -98,6 +98,7 @@ def test_each_event_reaches_logging_at_its_level(records: pytest.LogCaptureFixtu
     assert {name: levels(records, name) for name in expected} == {n: [v] for n, v in expected.items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "level"),
     [("127.0.0.1:{}", logging.WARNING), ("127.0.0.1", logging.INFO), slow("localhost", logging.INFO)],

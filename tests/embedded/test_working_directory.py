@@ -86,6 +86,7 @@ def test_a_cache_file_yields_to_the_keys_of_another_cluster_before_the_first_rea
     assert [asyncio.run(cached_keys(cluster)) for cluster in ("a", "a", "b")] == [[], ["a"], ["b"]]
 
 
+@pytest.mark.slow
 async def test_a_node_in_the_wrong_directory_does_not_empty_a_cache_file(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

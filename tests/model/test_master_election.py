@@ -117,6 +117,7 @@ def test_a_node_that_was_paused_is_the_last_successor(seed):
     assert zone.master_of(zone.ids) == senior
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [2, 3, 5])
 @pytest.mark.parametrize("is_shuffled", [False, True])
 @pytest.mark.parametrize("seed", range(3))

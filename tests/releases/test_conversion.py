@@ -71,6 +71,7 @@ def flip_bit(data: bytes) -> bytes:
     return data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", WITH_ROCKSDB, ids=lambda release: release.name)
 def test_every_directory_of_a_release_opens_whole(release: Release, data: Path) -> None:
     """The root is the one that the release reported, and depends on every byte of every row."""
@@ -107,6 +108,7 @@ def test_progress_is_reported_and_a_second_start_converts_nothing(killed: Path) 
     assert not any("convert" in step.description for step in second)
 
 
+@pytest.mark.slow
 def test_a_tree_with_another_seed_is_replaced(killed: Path) -> None:
     expected = convert_copy(killed)
     with closing(open_directory(killed, 12_345)) as store:
@@ -136,6 +138,7 @@ def test_a_crash_at_any_step_loses_nothing(killed: Path) -> None:
 # -- the WAL and the MANIFEST
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tail", ["zeros", "text", "torn record", "stale records"])
 @pytest.mark.parametrize("pattern", ["*.log", "MANIFEST-*"])
 def test_an_unsynced_tail_is_no_loss(killed: Path, pattern: str, tail: str) -> None:
@@ -148,6 +151,7 @@ def test_an_unsynced_tail_is_no_loss(killed: Path, pattern: str, tail: str) -> N
     assert convert(killed) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", ["missing", "missing with its markers", "cut"])
 def test_a_lost_wal_is_marked(killed: Path, loss: str) -> None:
     whole = convert_copy(killed)
@@ -162,6 +166,7 @@ def test_a_lost_wal_is_marked(killed: Path, loss: str) -> None:
     assert converted["root"] != whole["root"]
 
 
+@pytest.mark.slow
 def test_a_clean_stop_needs_no_wal_and_no_hidden_or_empty_file(stopped: Path) -> None:
     expected = convert_copy(stopped)
     for file in (*stopped.glob("*.log"), *stopped.glob(".*"), stopped / "LOCK"):
@@ -174,6 +179,7 @@ def test_an_earlier_loss_stays_marked(stopped: Path) -> None:
     assert "a repair lost 3 rows" in convert(stopped)["loss"]
 
 
+@pytest.mark.slow
 def test_a_directory_without_current_is_not_taken_for_an_empty_one(killed: Path) -> None:
     expected = convert_copy(killed)
     (killed / "CURRENT").unlink()
@@ -207,6 +213,7 @@ def test_damage_in_a_wal_without_markers_is_told_from_a_tail(killed: Path) -> No
     check_refused(killed, DAMAGED_MESSAGE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["stopped", "killed"])
 def test_a_manifest_without_its_end_never_loses_rows_silently(stopped: Path, name: str) -> None:
     """Without ``CLOSED.txt``, only the other files show what is missing."""
@@ -241,6 +248,7 @@ def test_rows_that_disagree_with_the_old_root_are_damage(killed: Path, monkeypat
     check_refused(killed, "Merkle root")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "part"),
     [("scan", "rows"), ("scan_meta", "metadata"), ("scan_hashes", "digests"), ("scan_gc_deadlines", "GC")],
@@ -276,6 +284,7 @@ def test_a_directory_that_an_earlier_release_has_open_is_refused(killed: Path) -
         node.stdin.write(b"\n")
 
 
+@pytest.mark.slow
 def test_files_that_are_not_ours_stay(killed: Path) -> None:
     expected = convert_copy(killed)
     names = ["20270103.log", "000001.log", "000095.log", "7.log", "2027.sst", "notes", "secret"]
@@ -304,6 +313,7 @@ def test_an_unfinished_restore_is_refused(killed: Path) -> None:
     check_refused(killed, "unfinished restore")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("phase", ["copying", "COMPLETE", "SWAPPING"])
 def test_an_interrupted_repair_of_an_earlier_release_is_finished(
     stopped: Path, killed: Path, phase: str

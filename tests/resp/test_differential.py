@@ -121,6 +121,7 @@ def compare(reference, seed, count):
                     )
 
 
+@pytest.mark.slow
 @cases("seed", [0, *map(slow, range(1, 30))], ci=2)
 def test_the_replies_equal_those_of_redis(reference, seed):
     compare(reference, seed, 400)
@@ -149,6 +150,7 @@ def pubsub_transcript(publisher, subscriber, protocol):
     return transcript
 
 
+@pytest.mark.slow
 @cases("protocol", [2, 3], quick=1)
 def test_pubsub_across_two_nodes_equals_that_of_one_redis(reference, protocol, monkeypatch):
     monkeypatch.setattr("kvgossip.replica.pubsub.stream.UNRESPONSIVE_MS", 30_000)

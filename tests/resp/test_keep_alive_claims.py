@@ -102,6 +102,7 @@ def test_a_flush_deletes_unlisted_claims(port):
     assert replies == ["OK", [], 1, "OK", 0]
 
 
+@pytest.mark.slow
 def test_claims_are_written_and_expire_without_notifications(port):
     subscriber = port.connect()
     subscriber("psubscribe __keyspace@0__:*")

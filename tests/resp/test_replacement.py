@@ -131,6 +131,7 @@ def events_until_marker(client, subscriber):
     return events
 
 
+@pytest.mark.slow
 def test_removing_the_ttl_of_a_set_is_not_reported_as_an_expiry(port):
     client, subscriber = port.connect(), port.connect()
     client.pipeline("sadd persisted m", "pexpire persisted 1")
@@ -160,7 +161,7 @@ def test_a_ttl_that_runs_out_before_its_commit_is_reported_as_an_expiry(port, mo
     assert {subscriber.read()[2] for _ in range(3)} == {b"a", b"b", b"c"}
 
 
-@pytest.mark.parametrize("history", MISSING_KEYS, ids=", ".join)
+@cases("history", MISSING_KEYS, ids=", ".join, quick=2)
 def test_deleting_a_missing_key_is_not_a_change(port, history):
     client, subscriber = port.connect(), port.connect()
     client.pipeline(*history)
@@ -172,6 +173,7 @@ def test_deleting_a_missing_key_is_not_a_change(port, history):
     assert events_until_marker(client, subscriber) == []
 
 
+@pytest.mark.slow
 @cases("history", MISSING_KEYS, ids=", ".join, quick=3)
 @cases("create", ["set k v", "incr k", "sadd k m"], ci=1)
 def test_creating_and_deleting_a_key_in_one_commit_is_a_change(port, history, create):

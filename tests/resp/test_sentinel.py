@@ -16,6 +16,7 @@ from kvgossip.runtime.settings import Settings, SettingsError
 from tests.resp.port import Client, cluster, encode, redis_port
 from tests.runtime.disk.hung_disk import NO_TIMEOUT, hung_disk, recover
 from tests.security.accounts import token, write_accounts
+from tests.suites import cases
 from tests.waiting import until
 
 WITH_SERVICE = ("get-master-addr-by-name", "master", "sentinels", "replicas", "slaves")
@@ -88,6 +89,7 @@ def test_any_account_may_discover_and_subscribe(tmp_path):
         assert client("psubscribe [-+]sdown") == [b"psubscribe", b"[-+]sdown", 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("port", ["self"], indirect=True)
 def test_a_stalled_node_closes_only_the_connections_of_sentinel_clients(port):
     earlier = port.connect()
@@ -130,7 +132,7 @@ def test_a_stopping_node_closes_the_connection_instead_of_failing_a_command(port
     assert_declines(port)
 
 
-@pytest.mark.parametrize(
+@cases(
     ("part", "name", "value"),
     [
         ("accounts", "mode", AccountMode.SUSPENDED),
@@ -138,6 +140,7 @@ def test_a_stopping_node_closes_the_connection_instead_of_failing_a_command(port
         ("replica.admission", "health_problem", HealthProblem.DISK_FAILED),
         ("replica.catch_up", "cause", HealthProblem.CATCHING_UP),
     ],
+    quick=2,
 )
 def test_a_node_that_cannot_serve_declines(port, monkeypatch, part, name, value):
     client = discover(port)

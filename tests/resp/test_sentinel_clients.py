@@ -97,6 +97,7 @@ def test_lettuce_is_disconnected_from_a_sick_node_which_then_names_a_healthy_one
             assert connect_lettuce(successor)("SET cart 1") == "OK"
 
 
+@pytest.mark.slow
 @in_both_modes
 def test_lettuce_with_read_from_is_told_to_refresh_by_a_node_that_it_never_asked(mode):
     with cluster(2, redis_master=mode, tuning=NO_TIMEOUT) as ports:

@@ -79,6 +79,7 @@ def test_a_handshake_carries_the_whole_reason(reason: str) -> None:
     check_remedies(reason)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_dialer_closed", [True, False])
 @pytest.mark.parametrize("has_accounts", [True, False])
 def test_a_peer_is_refused_whichever_node_dials(
@@ -97,6 +98,7 @@ def test_a_peer_is_refused_whichever_node_dials(
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_secret", [True, False])
 def test_a_secret_or_the_flag_admits_other_hosts_despite_accounts(tmp_path: Path, has_secret: bool) -> None:
     (secret := tmp_path / "secret").write_text("s" * 32)
@@ -110,6 +112,7 @@ def test_a_secret_or_the_flag_admits_other_hosts_despite_accounts(tmp_path: Path
         until(lambda: member_count(first) == member_count(second) == 2, "they have met")
 
 
+@pytest.mark.slow
 def test_replicated_accounts_refuse_peers_after_a_restart_without_the_secret(tmp_path: Path) -> None:
     (secret := tmp_path / "secret").write_text("s" * 32)
     file = write_accounts(tmp_path / "accounts", admin=[*ADMIN, "replicate"])

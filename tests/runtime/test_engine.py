@@ -298,6 +298,7 @@ async def test_timer_ends_the_commit_delay_if_the_clients_stay_away(
     await until_async(lambda: results)
 
 
+@pytest.mark.slow
 async def test_plain_write_does_not_wait_for_writes_that_wait_for_their_copies(
     stack: AsyncExitStack,
     monkeypatch: pytest.MonkeyPatch,

@@ -74,6 +74,7 @@ async def test_node_joins_if_any_of_its_seeds_is_up(stack: AsyncExitStack) -> No
     await until_async(lambda: all_alive(first, second))
 
 
+@pytest.mark.slow
 async def test_node_of_another_cluster_is_rejected_and_both_sides_log_why(stack: AsyncExitStack) -> None:
     blue = await start_node(stack, "n1", cluster="blue")
     green = await start_node(stack, "n2", cluster="green", seeds=(blue.peer,))

@@ -176,6 +176,7 @@ print(resident_bytes() - before)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 def test_large_blocks_return_to_the_kernel_under_a_low_limit():
     assert int(subprocess.check_output([sys.executable, "-c", PRINT_RETAINED_BYTES])) < 4 * MIB

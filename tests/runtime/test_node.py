@@ -158,6 +158,7 @@ async def test_a_node_whose_log_lost_records_writes_under_a_new_id(tmp_path: Pat
     assert "log-lost" not in restarted.logged()  # logged only on the first restart
 
 
+@pytest.mark.slow
 async def test_failed_commit_rejects_its_writes_and_the_next_succeeds(
     stack: AsyncExitStack,
     monkeypatch: pytest.MonkeyPatch,
@@ -178,6 +179,7 @@ async def test_failed_commit_rejects_its_writes_and_the_next_succeeds(
     assert "commits-again" in node.logged()
 
 
+@pytest.mark.slow
 async def test_node_started_on_a_failing_disk_is_read_only_until_it_recovers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -22,6 +22,7 @@ from tests.kernel import needs_tcp_counters
 from tests.resp.port import cluster, encode, redis_port
 from tests.runtime.waiting_writes import LONG_MS, dial, http, pause
 from tests.security.certificates import write_authority, write_certificate
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.linux
@@ -115,7 +116,7 @@ def test_first_verdict_after_a_pause_reports_it():
         until(lambda: port.http.get("/readyz").status == 200)
 
 
-@pytest.mark.parametrize("name", WRITES)
+@cases("name", WRITES, quick=2)
 def test_abandoned_write_is_rejected_and_counted(port, name):
     request, before = WRITES[name], port.node.abandoned_writes.rejected_count
     sock = dial(port, request)

@@ -59,6 +59,7 @@ def test_the_budget_holds_for_any_sizes() -> None:
         cache.check_invariants()
 
 
+@pytest.mark.slow
 def test_the_responses_that_one_write_invalidates_are_bounded() -> None:
     cache = ReadCache(64 << 20)
     for index in range(RESPONSES_PER_KEY_MAX + 10):

@@ -116,6 +116,7 @@ WRAPPED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("old", WRAPPED.values(), ids=WRAPPED)
 @pytest.mark.parametrize("is_new_wrapped", [False, True])
 def test_the_manuals_lists_hold_the_secrets_of_both_files(

@@ -175,6 +175,7 @@ def test_tls_admits_other_hosts_only_together_with_accounts(
         assert port.connect(context)("AUTH", TOKEN).startswith("OK" if has_accounts else "DENIED")
 
 
+@pytest.mark.slow
 def test_an_invited_node_sends_other_hosts_elsewhere_until_it_has_the_accounts(
     tmp_path: Path, secret: Path
 ) -> None:

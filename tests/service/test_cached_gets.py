@@ -161,6 +161,7 @@ def warm(server, target, **headers):
     raise AssertionError(f"the response is not cached: {response}")
 
 
+@pytest.mark.slow
 def test_a_read_right_after_any_change_returns_that_change():
     tuning = Tuning(expired_kept_ms=1_000, frontier_interval_ms=100, clock_drift_ms_max=200)
     with serving_cluster("ab", tuning=tuning) as (node_a, other):

@@ -172,6 +172,7 @@ async def running():
         yield node, f"http://{address}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("writer", FRONT_ENDS)
 @pytest.mark.parametrize("case", CASES)
 def test_all_front_ends_give_the_same_results(case, writer):
@@ -322,6 +323,7 @@ def test_values_that_json_would_escape_fit_into_a_batch():
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_an_embedded_node_gives_up_a_lost_session_once_and_keeps_its_later_writes(caplog):
     async def main():
         async with running() as (node, _):

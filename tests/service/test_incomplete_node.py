@@ -322,6 +322,7 @@ def test_a_watch_command_waits_until_the_copy_is_declared_complete(tmp_path):
         assert port.http.get("/v1/kv/x").status == 404
 
 
+@pytest.mark.slow
 def test_serve_incomplete_reports_missing_keys_as_absent(tmp_path):
     with interrupted(tmp_path, serve_incomplete=True) as port:
         assert port.http.get("/v1/kv/x").status == 404

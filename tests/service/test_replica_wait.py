@@ -7,6 +7,7 @@ import pytest
 from kvgossip.replica.interface.status import ReadQuorumReport
 from tests.node_fixtures import server_per_module, three_nodes_per_module
 from tests.service.three_nodes import MAJORITY, lose_acknowledgments, three_nodes, with_query
+from tests.suites import cases
 from tests.waiting import until
 
 NO_WAIT = "copies=majority&max-wait=0.05"
@@ -63,6 +64,7 @@ def test_every_result_of_a_read_has_the_replica_count(alone):
         assert (read.status, read.headers["kv-copies"]) == (status, "1/1"), target
 
 
+@pytest.mark.slow
 def test_a_node_that_is_cut_off_refuses_even_reads_that_it_has_cached(nodes):
     nodes.c.put("/v1/kv/r", b"1")
     with nodes.cutting_off_c():
@@ -116,7 +118,7 @@ def delete_case(case, name):
     return (create_method, element, b""), element.removesuffix("?add=1"), method, target, body
 
 
-@pytest.mark.parametrize("case", DELETES)
+@cases("case", DELETES, quick=2)
 def test_a_delete_removes_what_only_other_nodes_had(nodes, case):
     create, element, method, target, body = delete_case(case, "unseen")
     nodes.write_without_c(create)
@@ -126,7 +128,7 @@ def test_a_delete_removes_what_only_other_nodes_had(nodes, case):
     assert nodes.a.get(with_query(element, MAJORITY)).status == 404
 
 
-@pytest.mark.parametrize("case", DELETES)
+@cases("case", DELETES, quick=2)
 def test_a_repeated_delete_waits_for_the_first(nodes, monkeypatch, case):
     """Catching up succeeds, so only the missing acknowledgments of the first delete can cause the error."""
 
@@ -209,6 +211,7 @@ def test_a_retried_increment_counts_once(nodes):
     assert nodes.c.call("POST", f"{target}&{MAJORITY}").body == b"1\n"
 
 
+@pytest.mark.slow
 def test_an_increment_stores_nothing_while_a_needed_disk_is_full():
     def is_known_to_be_full():
         members = nodes.a.in_loop(lambda: nodes.a.node.replica.members(nodes.a.node.now()))

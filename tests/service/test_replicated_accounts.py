@@ -32,6 +32,7 @@ RESCUE = [token("rescue"), "write", "operate"]
 cluster = cluster_per_test
 
 
+@pytest.mark.slow
 def test_an_open_node_closes_for_good_when_its_cluster_opts_in(cluster: AccountCluster) -> None:
     first = cluster.start("n0", accounts=cluster.file("n0"))
     second = cluster.start("n1", first, is_on_disk=True)
@@ -108,6 +109,7 @@ def test_a_node_that_opted_in_again_from_its_old_file_is_no_survivor(cluster: Ac
     assert login_statuses(secret, first, restored) == [503, 503]
 
 
+@pytest.mark.slow
 def test_a_removal_returns_once_all_members_enforce_it(cluster: AccountCluster) -> None:
     ports = cluster.replicating(3)
     watches = [open_request(port, "/v1/kv?watch&prefix=app/", "app") for port in ports]
@@ -164,6 +166,7 @@ def test_the_digest_of_many_accounts_is_published(
     until(lambda: port.in_loop(is_published), "the member record has the digest")
 
 
+@pytest.mark.slow
 @cases("has_survivor", [True, False], quick=1)
 def test_a_restored_node_waits_for_a_survivor_or_an_operator(
     cluster: AccountCluster, has_survivor: bool

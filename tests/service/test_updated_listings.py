@@ -64,6 +64,7 @@ async def compare(kind, connection, turns):
                 await is_hit(ends, path + query, connection)
 
 
+@pytest.mark.slow
 @each_connection
 @pytest.mark.parametrize("kind", [Kind.KV, Kind.MV])
 @cases("turns", [6, pytest.param(100, marks=pytest.mark.slow)], ci=1)

@@ -1,8 +1,11 @@
 """The histories of majority writes meet the conflicts and refusals that they are meant to check."""
 
+import pytest
+
 from tests.simulation.scenarios import majority_writes
 
 
+@pytest.mark.slow
 def test_a_history_keeps_its_order_through_rewrites_and_refusals():
     metrics = majority_writes.run(1)
     assert metrics["rewrites"] > 0

@@ -57,6 +57,7 @@ for violation in find_violations(reduce(Cluster.after, {history!r}, Cluster.star
 """
 
 
+@pytest.mark.slow
 @cases("scenario", SCENARIOS, ids=str, quick=3)
 def test_rules_hold_in_every_history_of_two_steps(scenario: Scenario) -> None:
     for cluster in explore(Cluster.start(scenario), depth=2):

@@ -170,7 +170,7 @@ def test_a_hash_scan_includes_both_ends(store: Store) -> None:
         assert store.scan_positions(first, last, rows_max=MANY, after=None) == [row[:2] for row in expected]
 
 
-@pytest.mark.parametrize("rows_max", [1, 2, 3, 5, 24])
+@cases("rows_max", [1, 2, 3, 5, 24], quick=2)
 def test_hash_scan_resumes_within_a_collision(store: Store, rows_max: int) -> None:
     rows = put_colliding_rows(store)
     found = store.scan_hashes(0, HASH_MAX, rows_max=rows_max)
@@ -316,6 +316,7 @@ def test_a_crash_after_every_commit_loses_nothing(disk: Disk) -> None:
         store.check_invariants()
 
 
+@pytest.mark.slow
 def test_new_seed_rehashes_every_row(disk: Disk) -> None:
     store = disk.open()
     for start in range(0, 700, 100):

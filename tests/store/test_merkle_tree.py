@@ -52,6 +52,7 @@ def test_rows_that_come_in_order_of_hash_are_counted_in_their_own_leaves(
         store.check_invariants()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_leaves")
 def test_fingerprints_equal_a_naive_sum_at_all_depths(store: Store) -> None:
     rng = Random(1)
@@ -90,6 +91,7 @@ def test_may_contain_has_no_false_negatives(store: Store) -> None:
     assert tree.may_contain(5, 11), "not a range of the tree"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_leaves")
 def test_children_of_several_ranges_may_be_requested_in_any_order(store: Store) -> None:
     rng = Random(4)
@@ -128,6 +130,7 @@ def test_trees_of_different_depth_compare(monkeypatch: pytest.MonkeyPatch) -> No
         assert shallow.tree.children(0, 0, child_bits) == deep.tree.children(0, 0, child_bits)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_leaves")
 def test_the_order_of_commits_does_not_matter(store: Store) -> None:
     rng = Random(9)
@@ -143,6 +146,7 @@ def test_the_order_of_commits_does_not_matter(store: Store) -> None:
     assert store.tree.children(0, 0, 12) == other.tree.children(0, 0, 12)
 
 
+@pytest.mark.slow
 def test_rows_of_one_hash_fill_one_leaf(store: Store) -> None:
     for start in range(0, 9_000, 1_000):
         commit(
@@ -298,6 +302,7 @@ def test_tree_encoding_is_stable() -> None:
     }
 
 
+@pytest.mark.slow
 def test_halves_of_leaves_are_found_by_reading_half_of_the_rows(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:

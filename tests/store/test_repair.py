@@ -18,6 +18,7 @@ from kvgossip.store.sqlite.store import SqliteStore
 from tests.store.crashes import crash_images, read_files
 from tests.store.damage import KEYS, ROWS, fill, flip_bit_in
 from tests.store.rows import SEED, change, commit, key, put, removal, value
+from tests.suites import cases
 
 PAGE_BYTES = 4_096
 
@@ -46,6 +47,7 @@ def read_repaired(path: Path) -> tuple[dict[Key, bytes], str | None]:
         return dict(store.scan(Key(b""), None, rows_max=9_999, bytes_max=1 << 30)), store.data_loss_reason
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [SEED, 0])
 def test_an_intact_directory_loses_nothing(tmp_path: Path, seed: int) -> None:
     fill(tmp_path)
@@ -66,7 +68,7 @@ def test_a_flipped_bit_loses_one_row_and_the_damaged_file_is_kept(tmp_path: Path
     assert "a repair lost 1 row" in loss
 
 
-@pytest.mark.parametrize("indexes", [[0], [300], [999], [300, 340, 420, 800]], ids=str)
+@cases("indexes", [[0], [300], [999], [300, 340, 420, 800]], ids=str, quick=2)
 def test_rows_of_damaged_pages_are_named_and_all_others_kept(tmp_path: Path, indexes: list[int]) -> None:
     fill(tmp_path)
     data = (tmp_path / DATABASE).read_bytes()
@@ -79,7 +81,7 @@ def test_rows_of_damaged_pages_are_named_and_all_others_kept(tmp_path: Path, ind
     assert f"lost {len(lost)} rows" in loss
 
 
-@pytest.mark.parametrize("name", ["hashes", "deadlines", "tree", "state", "sqlite_autoindex_entries_1"])
+@cases("name", ["hashes", "deadlines", "tree", "state", "sqlite_autoindex_entries_1"], quick=2)
 def test_damage_in_derived_data_loses_no_rows(tmp_path: Path, name: str) -> None:
     fill(tmp_path)
     erase_page(tmp_path, root_pages(tmp_path)[name])
@@ -111,6 +113,7 @@ def test_a_truncated_file_keeps_the_rows_that_remain(tmp_path: Path) -> None:
     assert loss is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["record", "meta", "header", "header and hashes"])
 def test_unreadable_metadata_loses_no_row_and_no_commit(tmp_path: Path, damage: str) -> None:
     fill(tmp_path / "live")
@@ -146,6 +149,7 @@ def test_a_leaf_without_its_first_sector_keeps_its_other_rows(tmp_path: Path) ->
     assert read_repaired(tmp_path)[0].items() <= ROWS.items()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("content", [b"", b"damaged" * 10_000], ids=["emptied", "overwritten"])
 def test_a_repair_that_would_keep_nothing_fails_and_changes_nothing(tmp_path: Path, content: bytes) -> None:
     fill(tmp_path)
@@ -163,6 +167,7 @@ def test_a_store_that_never_had_rows_is_repaired(tmp_path: Path) -> None:
     assert repair_directory(tmp_path, SEED).kept_count == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_damaged", [False, True])
 def test_commits_in_the_journal_are_kept_up_to_any_damage(tmp_path: Path, is_damaged: bool) -> None:
     fill(tmp_path / "live")
@@ -182,6 +187,7 @@ def test_commits_in_the_journal_are_kept_up_to_any_damage(tmp_path: Path, is_dam
     assert (rows, loss is not None) == (expected, is_damaged)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["journal removed", "salt changed"])
 def test_a_journal_that_cannot_be_found_is_a_loss(tmp_path: Path, damage: str) -> None:
     fill(tmp_path / "live")
@@ -207,6 +213,7 @@ def test_a_database_of_another_program_is_not_repaired(tmp_path: Path) -> None:
     assert [*read_files(tmp_path)] == [DATABASE]
 
 
+@pytest.mark.slow
 def test_a_loss_stays_marked_after_a_second_repair(tmp_path: Path) -> None:
     fill(tmp_path)
     flip_bit_in(tmp_path / DATABASE, ROWS[KEYS[0]])

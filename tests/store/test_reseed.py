@@ -42,6 +42,7 @@ def test_restoring_the_seed_restores_the_fingerprints(store: Store) -> None:
     assert store.tree.root == before
 
 
+@pytest.mark.slow
 def test_reads_use_the_old_seed_until_a_rehash_is_published(store: Store) -> None:
     put(store, **{f"k{number}": value(b"x") for number in range(9_000)})  # enough to split leaves
     rows, root = all_hash_rows(store), store.tree.root

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import IO, NamedTuple
 
 from kvgossip.formats.text import body_from_json, escape_fully, pluralize
+from kvgossip.terminal import CHANGED_VARIABLE
 from kvgossip.terminal.exit_code import CommandError, ExitCode
 from kvgossip.terminal.output import print_note
-from kvgossip.terminal.variables import CHANGED_VARIABLE
 from kvgossip.tools.files.temporary import temporary_copy
 from kvgossip.tools.remote.nodes import Nodes
 from kvgossip.tools.remote.seed_warning import warn_about_unreached_seeds

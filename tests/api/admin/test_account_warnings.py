@@ -103,6 +103,7 @@ def test_check_gives_a_change_time_to_spread(
     assert ("the accounts differ" in capsys.readouterr().err) is is_reported
 
 
+@pytest.mark.slow
 def test_invite_and_restore_explain_replicated_accounts(tmp_path: Path, capsys: Captured) -> None:
     (tmp_path / "token").write_text("sesame")
     (tmp_path / "secret").write_text("x" * 32)

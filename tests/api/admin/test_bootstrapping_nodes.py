@@ -60,6 +60,7 @@ def test_failed_backup_of_incomplete_node_keeps_old_file(
     assert [path.name for path in tmp_path.iterdir()] == ["latest"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", [("backup",), ("export", "--to")], ids=["backup", "export"])
 def test_unjoined_node_serves_but_rejects_backups(
     alone: RunningServer, capsys: Captured, tmp_path: Path, command: tuple[str, ...]
@@ -73,6 +74,7 @@ def test_unjoined_node_serves_but_rejects_backups(
     assert latest.read_bytes() == b"the good one"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["declare-complete", "join"])
 def test_a_new_node_with_a_silent_seed_serves_only_after_an_operator_acts(remedy: str) -> None:
     with socket.socket() as silent, serving(memory_node()) as other:
@@ -118,6 +120,7 @@ def test_allow_partial_exports_what_the_node_has(
         assert other.get("/v1/kv/k").body == b"1"
 
 
+@pytest.mark.slow
 def test_partial_backup_is_marked_and_rewind_requires_allow_partial(
     alone: RunningServer, capsys: Captured, tmp_path: Path
 ) -> None:
@@ -154,6 +157,7 @@ def test_export_fails_if_node_becomes_incomplete(monkeypatch: pytest.MonkeyPatch
     assert latest.read_bytes() == b"the good one"
 
 
+@pytest.mark.slow
 def test_last_backup_metric_survives_restart(tmp_path: Path) -> None:
     def last_backup_s(server: RunningServer) -> float:
         (line,) = [

@@ -17,6 +17,7 @@ from kvgossip.runtime.event_loop import _loop_factory
 from tests.api.http_server.shutdown import begin_blocked_shutdown
 from tests.api.server import RunningServer, memory_node, read_to_end, serving
 from tests.runtime.listeners.limits import limit_connections
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
 
 GET = b"GET /v1/kv/missing HTTP/1.1\r\nHost: n\r\n\r\n"
@@ -88,7 +89,7 @@ def short_lived(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
         yield server
 
 
-@pytest.mark.parametrize("before", [b"", GET, LIVEZ, PUT % b"a" + b"ok"])
+@cases("before", [b"", GET, LIVEZ, PUT % b"a" + b"ok"], quick=2)
 def test_idle_connection_is_closed_after_timeout(short_lived: RunningServer, before: bytes) -> None:
     with short_lived.open_with(before) as sock:
         assert read_to_end(sock).count(b"HTTP/1.1 ") == bool(before)

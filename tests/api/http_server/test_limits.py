@@ -17,6 +17,7 @@ def test_a_half_sent_request_has_at_most_15_seconds() -> None:
     assert BODY_TIMEOUT_S + connection.LINGER_S <= 15
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "part", [b"G", b"GET /v1/kv/a HTTP/1.1\r\nHost: n\r\n", b"GET /livez HTTP/1.1\r\nHo"]
 )

@@ -189,6 +189,7 @@ def test_close_waits_until_all_data_is_acknowledged(monkeypatch: pytest.MonkeyPa
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_a_client_that_does_not_read_loses_the_connection(
     directory: Path,
     context: ssl.SSLContext,

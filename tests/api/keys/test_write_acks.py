@@ -86,6 +86,7 @@ def test_max_staleness_triggers_anti_entropy(cluster):
             assert server.get("/v1/kv/fresh?max-staleness=0&max-wait=60").body == b"1"
 
 
+@pytest.mark.slow
 def test_partitioned_node_rejects_stale_reads():
     with serving_cluster("ab", tuning=Tuning(exchange_interval_ms=200)) as (node_a, node_b):
         for node in (node_a.node, node_b.node):

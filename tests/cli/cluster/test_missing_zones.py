@@ -51,6 +51,7 @@ def test_missing_zones_are_only_a_warning(monkeypatch: pytest.MonkeyPatch) -> No
     assert logged == [("warning", "n3")]
 
 
+@pytest.mark.slow
 def test_a_node_with_a_zone_does_not_warn(monkeypatch: pytest.MonkeyPatch) -> None:
     with serving(memory_node(tuning=QUICK, zone="a")) as first, joined(first):
         emulate_distance(monkeypatch, first, "n2")

@@ -25,6 +25,7 @@ def make_node(settings: Settings, profile: str | None, log: StringIO | None = No
     return Node(settings, log=Log(node=settings.node, cluster="c", stream=log or StringIO()), profile=profile)
 
 
+@pytest.mark.slow
 def test_a_slow_disk_is_shown_everywhere_until_it_recovers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

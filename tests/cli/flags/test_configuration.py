@@ -13,8 +13,8 @@ from kvgossip.cli.flags.setting import Setting
 from kvgossip.cli.main import build_parser, main
 from kvgossip.config import Tuning
 from kvgossip.runtime.settings import Settings
+from kvgossip.terminal import PREFIX
 from kvgossip.terminal.exit_code import ExitCode
-from kvgossip.terminal.variables import PREFIX
 from tests.cli.commands import Captured, printed, settings_error
 from tests.suites import cases
 

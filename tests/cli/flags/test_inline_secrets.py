@@ -19,6 +19,7 @@ from kvgossip.security.auth.password_hash import make_token
 from kvgossip.security.invitation import Invitation
 from tests.cli.commands import Captured, exit_code
 from tests.cli.node_processes import EPHEMERAL_PORTS
+from tests.suites import cases
 
 MARK = "c0ffee42"
 """A part of every secret, and of each of its lines."""
@@ -79,7 +80,7 @@ def run(capsys: Captured, *words: str) -> tuple[object, str]:
     return exit_code(*words), "".join(capsys.readouterr())
 
 
-@pytest.mark.parametrize(("dest", "flag"), FILE_FLAGS)
+@cases(("dest", "flag"), FILE_FLAGS, quick=2)
 def test_every_file_flag_variable_and_key_hides_a_secret(
     dest: str, flag: str, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -121,6 +122,7 @@ def test_an_existing_file_may_have_any_name(capsys: Captured) -> None:
     assert f'secret_file = "{LINE}"' in run(capsys, "serve", "--print-config", "--secret-file", LINE)[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     [
@@ -193,7 +195,7 @@ def test_a_value_of_the_wrong_type_is_hidden(capsys: Captured) -> None:
     assert (code, MARK in output, REMEDY in output) == (2, False, True)
 
 
-@pytest.mark.parametrize("secret", SECRETS.values(), ids=SECRETS)
+@cases("secret", SECRETS.values(), ids=SECRETS, quick=2)
 def test_no_traceback_shows_a_secret(secret: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(SettingError, match=REMEDY) as caught, kvgossip.Client(HTTPS, ca_file=secret) as kv:
         kv.get("k")

@@ -7,6 +7,7 @@ from kvgossip.cli.main import main
 from tests.cli.commands import printed, settings_error
 
 
+@pytest.mark.slow
 def test_the_flag_overrides_the_variable_which_overrides_the_file(capfd, monkeypatch, tmp_path):
     def interval(*flags):
         return printed(capfd, "serve", "--config", str(file), *flags)["exchange_interval_ms"]
@@ -20,6 +21,7 @@ def test_the_flag_overrides_the_variable_which_overrides_the_file(capfd, monkeyp
     assert not any("interval" in key for key in printed(capfd, "bench", "partition"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("guess", "key", "flag_hint"),
     [

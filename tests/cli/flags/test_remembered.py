@@ -15,6 +15,7 @@ from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.in_process import run_in_process
 from tests.cli.node_processes import EPHEMERAL_PORTS
 from tests.cli.processes import command, read_until, signal_and_wait
+from tests.suites import cases
 
 PLACE = {"zone": "oslo", "node": "n1", "advertise_peer": "n1.example:7701"}
 
@@ -58,7 +59,7 @@ def test_another_host_gets_only_the_zone(data: Path, monkeypatch: pytest.MonkeyP
     assert kept(data) == {"zone"}
 
 
-@pytest.mark.parametrize(
+@cases(
     ("peer_listen", "expected"),
     [
         ("10.50.0.1:7701", {*PLACE, "peer_listen"}),
@@ -68,6 +69,7 @@ def test_another_host_gets_only_the_zone(data: Path, monkeypatch: pytest.MonkeyP
         ("127.0.0.1:7701", {"zone", "peer_listen"}),
         (":7801", {"zone", "peer_listen"}),
     ],
+    quick=2,
 )
 def test_under_a_new_host_name_a_node_keeps_what_still_applies(
     data: Path, monkeypatch: pytest.MonkeyPatch, peer_listen: str, expected: set[str]
@@ -79,6 +81,7 @@ def test_under_a_new_host_name_a_node_keeps_what_still_applies(
     assert kept(shutil.copytree(data, data.with_name("copy"))) == {"zone"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("listen", "advertise"),
     [("listen", "advertise_api"), ("peer_listen", "advertise_peer"), ("redis_listen", "advertise_redis")],

@@ -22,6 +22,7 @@ from tests.cli.node_processes import EPHEMERAL_PORTS
 from tests.cli.processes import command
 from tests.cli.terminal import conversation
 from tests.security.accounts import password, token, write_accounts
+from tests.suites import cases
 from tests.waiting import DEADLINE_S
 
 
@@ -371,7 +372,7 @@ def test_a_credential_is_revoked_by_the_id_that_was_printed(run: RunWithOutput, 
     assert run("revoke", "ci", created)[0] == ExitCode.NOT_FOUND
 
 
-@pytest.mark.parametrize("redirection", ["", ">&-", ">/dev/full", "2>&1"])
+@cases("redirection", ["", ">&-", ">/dev/full", "2>&1"], quick=2)
 def test_a_token_that_cannot_be_printed_is_saved(path: Path, redirection: str) -> None:
     reader, writer = os.pipe()
     os.close(reader)

@@ -12,6 +12,7 @@ from tests.api.replicating_server import ADMIN, replicating_server
 from tests.api.server import url_of
 from tests.cli.in_process import run_in_process
 from tests.security.accounts import token, write_accounts
+from tests.suites import cases
 
 ADD = ("account", "add", "web", "--token")
 ACTIONS = ("add new --token", "password web", "token web", "remove web", "revoke web 0", "list", "replicate")
@@ -62,7 +63,7 @@ def test_a_named_accounts_file_is_still_edited(
     assert not cluster_has_web(credentials)
 
 
-@pytest.mark.parametrize(
+@cases(
     ("setup", "env"),
     [
         ("init", {}),
@@ -70,6 +71,7 @@ def test_a_named_accounts_file_is_still_edited(
         ("init --data-dir data", {}),
         ("init --data-dir ../data", {"KVGOSSIP_DATA_DIR": "../data"}),
     ],
+    quick=2,
 )
 def test_after_init_no_action_uses_the_default_file(setup: str, env: dict[str, str]) -> None:
     assert run_in_process(*setup.split()).returncode == ExitCode.OK

@@ -18,6 +18,7 @@ from kvgossip.store.directory.checks import check_directory
 from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.commands import Captured
 from tests.cli.processes import command, read_until, signal_and_wait
+from tests.suites import cases
 from tests.waiting import DEADLINE_S
 
 PARENT = Path("kvgossip-data")
@@ -45,7 +46,7 @@ def chosen(capsys: Captured, *flags: str) -> str | None:
     return tomllib.loads(text).get("data_dir")
 
 
-@pytest.mark.parametrize(
+@cases(
     ("flags", "directory"),
     [
         ("", "kvgossip-data/default"),
@@ -63,11 +64,13 @@ def chosen(capsys: Captured, *flags: str) -> str | None:
         ("--node /a/../b", "kvgossip-data/%2Fa%2F..%2Fb"),
         ("--node %2Fa", "kvgossip-data/%252Fa"),
     ],
+    quick=2,
 )
 def test_the_flags_choose_the_directory(flags: str, directory: str | None, capsys: Captured) -> None:
     assert chosen(capsys, *flags.split()) == directory
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("memory_source", SOURCES)
 @pytest.mark.parametrize("directory_source", SOURCES)
 def test_the_source_with_the_higher_precedence_wins_and_a_tie_is_refused(
@@ -162,6 +165,7 @@ def refusal(*flags: str) -> str:
     return err.splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_a_restored_directory_is_not_announced_as_new() -> None:
     with serve("--in-memory") as (node, url), Client(url) as client:
         read_until(node, "is ready")
@@ -172,6 +176,7 @@ def test_a_restored_directory_is_not_announced_as_new() -> None:
         assert read_until(node, "is ready").endswith("/restored\n")
 
 
+@pytest.mark.slow
 def test_a_write_survives_a_restart_by_default() -> None:
     with serve() as (node, url), Client(url) as client:
         assert read_until(node, "is ready").endswith(f"data {Path.cwd() / PARENT / 'default'} (new)\n")

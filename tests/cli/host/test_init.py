@@ -16,6 +16,7 @@ from kvgossip.terminal.exit_code import ExitCode
 from tests.cli.in_process import run_in_process
 from tests.cli.node_processes import NodeSpec, Start
 from tests.cli.processes import command, signal_and_wait
+from tests.suites import cases
 from tests.waiting import DEADLINE_S, until
 
 
@@ -83,7 +84,7 @@ def test_a_secured_node_does_not_start_without_its_secret(data: Path) -> None:
     assert "start: secret-file" in result.stderr
 
 
-@pytest.mark.parametrize("writes", range(6))
+@cases("writes", range(6), quick=2)
 def test_an_interrupted_run_is_completed_by_the_next(
     data: Path, monkeypatch: pytest.MonkeyPatch, writes: int
 ) -> None:

@@ -39,6 +39,7 @@ def test_a_directory_in_use_is_refused(tmp_path: Path, capsys: Captured) -> None
     store.close()
 
 
+@pytest.mark.slow
 def test_a_second_repair_keeps_the_files_of_the_first(tmp_path: Path, capsys: Captured) -> None:
     fill(tmp_path)
     assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.OK

@@ -47,6 +47,7 @@ def suggested_commands(text: str) -> list[str]:
     return re.findall(r"`kvgossip ([^`]*)`", text)
 
 
+@pytest.mark.slow
 @cases(
     ("argv", "code", "out", "advice"),
     [

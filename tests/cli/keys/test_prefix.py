@@ -67,6 +67,7 @@ def test_a_script_must_confirm(
     assert remaining_keys(server) == list(VALUES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["p", "p/1", "p/*", "p\n", "\udcff"])
 @pytest.mark.parametrize(
     "command",
@@ -184,5 +185,6 @@ def test_delete_asks_for_confirmation_on_a_terminal(
     assert len(server.get("/v1/kv?keys").json()["keys"]) == count
 
 
+@pytest.mark.slow
 def test_yes_skips_the_confirmation(run: Run, server: RunningServer) -> None:
     assert on_terminal("delete", "--prefix", "p/", "--yes") == (ExitCode.OK, b"deleted 3 keys\n")

@@ -16,6 +16,7 @@ def test_lane_queues_bytes_in_order_and_does_not_bank_idle_time() -> None:
     assert lane.sent_bytes == 2_000
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.parametrize("loss", [0.0, 0.1])
 @pytest.mark.parametrize(("caller_side", "crossings"), [(0, 2), (1, 0)])

@@ -96,6 +96,7 @@ def test_damaged_bytes_are_rejected_or_canonical():
         assert encode_entry(entry) == damaged
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("starts_in_old_format", [True, False])
 def test_sweep_changes_no_read(starts_in_old_format):
     for seed in range(100):

@@ -23,6 +23,7 @@ def without_source() -> tuple[ManualReplica, ManualReplica]:
     return old, new
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_rejected", [True, False])
 def test_empty_nodes_wait_for_a_pending_seed_until_it_fails_or_times_out(is_rejected: bool) -> None:
     new = [ManualReplica("n2", seeds=("n1", "n3"), start=2), ManualReplica("n3", seeds=("n1", "n2"), start=3)]

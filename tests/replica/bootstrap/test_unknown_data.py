@@ -72,6 +72,7 @@ def pair() -> tuple[ManualReplica, ManualReplica]:
 # -- a new node
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wait_for_seeds_ms", [0, 5_000])
 def test_a_new_node_waits_for_a_silent_seed_and_then_copies_its_data(pair, wait_for_seeds_ms):
     new = start(3, "n1", wait_for_seeds_ms=wait_for_seeds_ms)
@@ -82,6 +83,7 @@ def test_a_new_node_waits_for_a_silent_seed_and_then_copies_its_data(pair, wait_
     assert new.bodies(kv("a")) == [b"1"]
 
 
+@pytest.mark.slow
 def test_a_seed_that_itself_waits_for_a_seed_settles_nothing(pair):
     nodes = [start(3, "n1"), start(4, "n3")]
     run(nodes, LONG_MS)
@@ -91,6 +93,7 @@ def test_a_seed_that_itself_waits_for_a_seed_settles_nothing(pair):
     assert [node.bodies(kv("a")) for node in nodes] == [[b"1"]] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", list(permutations((1, 2, 3))))
 @pytest.mark.parametrize("seeds", [("n1",), ("n1", "n2"), ("n1", "n2", "n3")])
 def test_the_nodes_of_a_new_cluster_start_in_any_order(order, seeds):
@@ -101,6 +104,7 @@ def test_the_nodes_of_a_new_cluster_start_in_any_order(order, seeds):
     assert all(map(reports_absence, nodes))
 
 
+@pytest.mark.slow
 def test_nodes_behind_nat_learn_their_public_addresses_from_their_peers():
     n1, n2 = start(1, "public1", "public2", "n2"), start(2, "public1", "public2")
     n1.reach("public2:1", n2.address)
@@ -111,6 +115,7 @@ def test_nodes_behind_nat_learn_their_public_addresses_from_their_peers():
     settle(n1, n2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("waiter", [0, 1])
 def test_nodes_behind_nat_still_wait_for_a_seed_that_nobody_has_reached(pair, waiter):
     seeds = [["public3", "n4"], ["public3"]]
@@ -132,6 +137,7 @@ def behind_one_router(first: str, second: str) -> list[ManualReplica]:
     return [n1, n2, n3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hosts", [("11.0.0.1", "11.0.0.2"), ("[2600::1]", "[2600::2]")])
 def test_nodes_behind_one_router_learn_each_others_public_addresses_from_a_third(hosts):
     nodes = behind_one_router(*hosts)
@@ -140,6 +146,7 @@ def test_nodes_behind_one_router_learn_each_others_public_addresses_from_a_third
     run_until(lambda: all(map(reports_absence, nodes)), nodes, LONG_MS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["172.17.0.2", "127.0.0.1", "[fd00::2]", "name"])
 def test_a_private_address_of_a_third_node_may_mean_another_host(host):
     n1, _, _ = nodes = behind_one_router("11.0.0.1", host)
@@ -147,6 +154,7 @@ def test_a_private_address_of_a_third_node_may_mean_another_host(host):
     assert f"no response from {host}:1:" in n1.replica.bootstrap.remedy
 
 
+@pytest.mark.slow
 def test_a_node_is_not_told_that_its_former_address_leads_to_it():
     """The seed that has taken over the address may hold data."""
     n1, n2 = start(1, "11.0.0.1", "n2"), start(2, "11.0.0.1")
@@ -157,6 +165,7 @@ def test_a_node_is_not_told_that_its_former_address_leads_to_it():
     check_names_the_remedy(n2)
 
 
+@pytest.mark.slow
 def test_a_peer_does_not_overrule_what_a_node_has_found_behind_a_load_balancer(pair):
     n3, n4 = start(3, "balancer", "n4"), start(4, "balancer")
     n3.reach("balancer:1", pair[0].address)
@@ -199,6 +208,7 @@ def test_new_nodes_do_not_wait_for_the_former_addresses_of_their_peers():
     assert not [event for node in (n1, n2) for event in node.events if event.name == "seeds-silent"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_reachable", [True, False])
 def test_a_peer_that_has_moved_is_awaited_while_it_misses_a_seed(pair, is_reachable):
     n3, n4, n5 = nodes = [start(3, "n1", "n5"), start(4, "n3"), start(5, "n3", "n4")]

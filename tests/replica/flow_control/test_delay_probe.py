@@ -135,6 +135,7 @@ def test_only_a_saturated_link_gets_smaller_pushes(delay_ms: int, age_ms: int, s
     assert allowance.push_bytes_max(1_000 + age_ms) == share * allowance.size(1_000 + age_ms)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster", ["3", "2+2"])
 @pytest.mark.parametrize("bits_per_s", [256_000, 512_000])
 def test_an_import_keeps_a_narrow_link_busy_after_a_probe(
@@ -147,6 +148,7 @@ def test_an_import_keeps_a_narrow_link_busy_after_a_probe(
     assert import_ms(200) < 1.1 * import_ms(2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster", ["3", "2+2"])
 def test_small_writes_overtake_an_import_within_a_second_at_256_kbit_per_s(
     cluster: str, monkeypatch: pytest.MonkeyPatch

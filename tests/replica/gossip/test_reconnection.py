@@ -138,6 +138,7 @@ def test_acknowledged_pushes_are_not_resent() -> None:
     assert harness.count("rumors_sent") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("outage_ms", "limit_ms"), [(0, 200), (3_000, 2_000), (5_000, 2_000)])
 def test_an_announced_backlog_does_not_delay_its_own_delivery(outage_ms: int, limit_ms: int) -> None:
     """After the notice, the receiver refuses anti-entropy while it waits for the lost push.
@@ -166,6 +167,7 @@ def test_an_announced_backlog_does_not_delay_its_own_delivery(outage_ms: int, li
     assert bool(harness.count("entries_by_exchange")) == bool(outage_ms)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("round_trip_ms", "is_pushed"), [(300, True), (600, False)])
 def test_a_backlog_is_left_to_anti_entropy_on_a_long_route(round_trip_ms: int, is_pushed: bool) -> None:
     harness = Harness(2, 1, zones=("a", "b"))
@@ -182,6 +184,7 @@ def test_a_backlog_is_left_to_anti_entropy_on_a_long_route(round_trip_ms: int, i
     assert (harness.count("entries_by_exchange") == 0) == is_pushed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("write_count", "peer_index", "is_withdrawn"), [(500, 1, True), (500, 2, False), (1, 1, False)]
 )
@@ -200,6 +203,7 @@ def test_only_the_notice_of_a_lost_push_is_withdrawn(
     assert (BACKLOG_DELIVERED in sent) == is_withdrawn
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_awaited", [True, False], ids=["other links wait", "no link waits"])
 @pytest.mark.parametrize("zones", [(), ("a", "b", "b")], ids=["one zone", "two zones"])
 def test_the_first_link_repairs_what_gossip_holds_for_the_waiting_ones(zones, is_awaited) -> None:

@@ -82,6 +82,7 @@ def test_writes_reach_all_nodes_quickly_with_few_duplicates(node_count: int, fan
     assert harness.count("rumors_sent") / write_count / (node_count - 1) - 1 <= fanout + 0.7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value_bytes", [10, 5_000], ids=["inline", "offered"])
 def test_dots_of_losing_writes_reach_every_node_clock(value_bytes: int) -> None:
     harness = without_anti_entropy(5)

@@ -51,6 +51,7 @@ class Cluster(Harness):
         return sum(isinstance(codec.decode(frame), EarlyAck) for frame in self.frames)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("zones", ["aaa", "ab"])
 @pytest.mark.parametrize(("count", "size"), [(150, 3_000), (40, 30_000), (8, 500_000)])
 def test_import_takes_the_sync_under_way_and_its_own(zones, count, size):

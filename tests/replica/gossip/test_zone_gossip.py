@@ -222,6 +222,7 @@ def test_lost_writes_reach_every_node_clock_past_a_frozen_node(zones: str, fanou
 # -- the writer's fan-out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mechanism", "own_fanout", "count", "target_count"),
     [

@@ -6,6 +6,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key, make_key
 from kvgossip.replica.writes.operations import Change, DropCollection, Increment, SetPolicy, Touch, Write
 from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, mv, roots, run, with_tuning
+from tests.suites import cases
 
 TUNING = with_tuning(expired_kept_ms=10_000, clock_drift_ms_max=5_000, exchange_interval_ms=1_000)
 SOON_MS = WALL_MS + 26_000
@@ -69,12 +70,12 @@ def lags_after_absence(received: list[Change], missed: list[Change]) -> list[int
     return second.lags_ms
 
 
-@pytest.mark.parametrize("name", EXPIRING)
+@cases("name", EXPIRING, quick=2)
 def test_an_expiry_is_not_replication_lag(name: str) -> None:
     assert lags_after_absence(EXPIRING[name], []) == []
 
 
-@pytest.mark.parametrize("name", MISSED)
+@cases("name", MISSED, quick=2)
 def test_a_late_write_counts_with_its_own_age(name: str) -> None:
     received, missed = MISSED[name]
     (lag_ms,) = lags_after_absence(received, [missed])

@@ -88,6 +88,7 @@ def test_estimate_tracks_anti_entropy_after_a_partition(behind: int, changed: ra
     check_time_remaining(readings)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "changed",
     [range(3_000), slow([*range(3_000)] * 2), slow(Random(1).choices(range(3_000), k=7_000))],

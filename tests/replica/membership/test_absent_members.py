@@ -120,6 +120,7 @@ def test_a_node_that_regains_a_majority_does_not_forget_a_member_that_it_has_yet
     assert "member-forgotten" not in [event.name for node in nodes for event in node.events]
 
 
+@pytest.mark.slow
 def test_ephemeral_nodes_that_each_run_for_less_than_the_wait_still_forget_their_predecessors() -> None:
     nodes: list[ManualReplica] = []
     for number in range(1, 13):
@@ -137,6 +138,7 @@ def test_ephemeral_nodes_that_each_run_for_less_than_the_wait_still_forget_their
     assert not {"w1", "w2", "w3"} & set(states(nodes[0]))
 
 
+@pytest.mark.slow
 def test_a_node_that_is_cut_off_forgets_nobody_while_it_still_lists_a_majority() -> None:
     *nodes, retired = settled_cluster(7, TUNING)
     depart(retired, nodes)
@@ -150,6 +152,7 @@ def forgotten(nodes: list[ManualReplica]) -> list[str]:
     return [peer.member.name for node in nodes for peer in table_of(node).peers.values() if peer.is_forgotten]
 
 
+@pytest.mark.slow
 def test_a_pair_that_is_cut_off_forgets_none_of_the_running_ephemeral_members() -> None:
     nodes = settled_cluster(12)
     for node in nodes:
@@ -159,6 +162,7 @@ def test_a_pair_that_is_cut_off_forgets_none_of_the_running_ephemeral_members() 
     assert forgotten(nodes[:2]) == []
 
 
+@pytest.mark.slow
 def test_a_pair_that_is_cut_off_just_before_a_member_is_due_does_not_forget_it() -> None:
     *nodes, retired = settled_cluster(7, TUNING)
     depart(retired, nodes)
@@ -167,6 +171,7 @@ def test_a_pair_that_is_cut_off_just_before_a_member_is_due_does_not_forget_it()
     assert forgotten(nodes[:2]) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("length", [5, 11])
 def test_a_chain_of_nodes_forgets_a_crashed_member_and_no_other(length: int) -> None:
     """Each node reaches only its neighbors. In the longer chain, not even helpers reach a majority."""
@@ -178,6 +183,7 @@ def test_a_chain_of_nodes_forgets_a_crashed_member_and_no_other(length: int) -> 
     assert set(forgotten(nodes)) == {table_of(crashed).local_member.name}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_the_time_for_which_a_node_was_cut_off_does_not_count_against_a_member(restarts: bool) -> None:
     """The member crashes just before the node returns, and so never refutes that it is down."""

@@ -42,6 +42,7 @@ def is_listed(owner: ManualReplica, nodes: list[ManualReplica]) -> list[bool]:
     return [any(each.member.replica == replica_of(owner) for each in table_of(n).known()) for n in nodes]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "tuning"), [("n3", None), ("other", TUNING)], ids=["replaced", "aged-out"])
 def test_no_node_forgets_a_refused_member_until_it_stops(name: str, tuning: Tuning | None) -> None:
     nodes, owner = displace(name, tuning)

@@ -75,6 +75,7 @@ def test_older_identity_spreads_to_the_entire_younger_cluster() -> None:
     assert cluster_ids([node.crash_and_restart(start=50) for node in all_nodes]) == {surviving_id}
 
 
+@pytest.mark.slow
 def test_merge_of_two_clusters_with_data_is_logged_once_on_each_side() -> None:
     older = [ManualReplica("a1"), ManualReplica("a2", seeds=("a1",), start=2)]
     younger = [ManualReplica(f"b{i}", seeds=("b1",), start=10 + i, wall_ms=WALL_MS + 9_000) for i in (1, 2)]

@@ -63,6 +63,7 @@ def test_the_last_member_does_not_wait_for_its_seed_even_after_a_restart() -> No
     assert acts_alone(node.crash_and_restart(start=3, seeds=["n1"]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_data", [False, True])
 def test_the_last_member_does_not_wait_for_the_node_that_it_once_joined(has_data: bool) -> None:
     assert acts_alone(survivor(by_join=True, has_data=has_data))

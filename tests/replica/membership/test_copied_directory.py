@@ -40,6 +40,7 @@ def shares_writes(writer: ManualReplica, reader: ManualReplica, *others: ManualR
     return reader.replica.rows.get(key) is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_stopped", [False, True])
 def test_a_copy_sends_nothing_even_after_a_restart(is_stopped: bool) -> None:
     n1, n2, n3 = production()
@@ -53,6 +54,7 @@ def test_a_copy_sends_nothing_even_after_a_restart(is_stopped: bool) -> None:
         assert copy.replica.peers.copied_directory.is_marked
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("host", "inode"), [("elsewhere", ORIGINAL), ("n1", COPY)])
 def test_a_directory_with_only_a_new_address_or_only_a_new_inode_rejoins(host: str, inode: int) -> None:
     n1, n2, n3 = production()
@@ -61,6 +63,7 @@ def test_a_directory_with_only_a_new_address_or_only_a_new_inode_rejoins(host: s
     assert shares_writes(moved, n2, n3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_", ["seed", "join", "join at a member", "address of the original"])
 def test_a_copy_joins_on_request_and_for_good(request_: str) -> None:
     n1, n2, n3 = production()
@@ -84,6 +87,7 @@ def test_a_copy_whose_seed_is_the_running_original_becomes_another_member() -> N
     assert shares_writes(start(n1, "staging", COPY, seeds=("n1",)), n2, n1, n3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_stopped", [False, True])
 def test_a_copy_at_the_address_of_an_absent_member_ignores_those_who_look_for_it(is_stopped: bool) -> None:
     n1, n2, n3 = production()
@@ -92,6 +96,7 @@ def test_a_copy_at_the_address_of_an_absent_member_ignores_those_who_look_for_it
     assert not shares_writes(start(n1, "n3", COPY), n2, n1)
 
 
+@pytest.mark.slow
 def test_a_new_node_joins_a_copy_only_once_the_old_members_are_forgotten() -> None:
     """It would otherwise learn their addresses, and connect the two clusters."""
     n1, n2, n3 = production()
@@ -106,6 +111,7 @@ def test_a_new_node_joins_a_copy_only_once_the_old_members_are_forgotten() -> No
     assert not copy.replica.peers.copied_directory.is_marked
 
 
+@pytest.mark.slow
 def test_copies_of_several_members_find_each_other_but_not_the_original_cluster() -> None:
     n1, n2, n3 = production()
     first, second = start(n1, "s1", COPY), start(n2, "s2", COPY, seeds=("s1",))

@@ -130,6 +130,7 @@ def test_member_known_from_gossip_is_expected_but_not_live(old, pair):
     node.replica.check_invariants()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["refusal first", "meeting first", "write first"])
 @pytest.mark.parametrize("remedy", ["upgrade", "declare-complete"])
 def test_nodes_behind_a_waiting_node_wait_with_it(old, order, remedy):

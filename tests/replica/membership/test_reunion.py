@@ -48,6 +48,7 @@ def test_a_majority_finds_a_returning_member_that_knows_only_former_addresses() 
     assert states(n3) == {"n1": "alive", "n2": "alive", "n3": "alive"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 8])
 def test_a_stopped_member_is_contacted_at_the_same_low_rate_in_any_cluster(size: int) -> None:
     *nodes, stopped = settled_cluster(size)

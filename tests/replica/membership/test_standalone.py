@@ -50,6 +50,7 @@ CLUSTERS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("offset_ms", [-60_000, 60_000], ids=["older", "younger"])
 @pytest.mark.parametrize("kind", CLUSTERS)
 def test_leftover_keys_stay_out_of_the_cluster_of_the_seeds_until_a_join(kind, offset_ms) -> None:

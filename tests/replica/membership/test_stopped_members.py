@@ -154,6 +154,7 @@ def test_only_a_majority_forgets_stopped_members_automatically(
     assert counted(nodes[0]) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["n3", "other"])
 @pytest.mark.parametrize("is_crash", [False, True])
 def test_a_member_replaced_by_a_new_disk_counts_until_it_is_forgotten(host: str, is_crash: bool) -> None:

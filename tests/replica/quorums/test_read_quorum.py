@@ -89,6 +89,7 @@ def test_concurrent_reads_share_a_round_but_not_one_that_has_begun() -> None:
     assert n1.bodies(kv("k")) == [b"new"]
 
 
+@pytest.mark.slow
 def test_rounds_do_not_pile_up_in_a_partition_and_short_waits_still_end_on_time() -> None:
     n1 = quiet_cluster()[0]
     for _ in range(2_000):

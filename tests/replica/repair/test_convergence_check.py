@@ -131,6 +131,7 @@ def test_a_member_must_send_its_clock_in_the_deciding_round(cluster):
     assert not cluster.check(starts_writing(cluster), n3).converged
 
 
+@pytest.mark.slow
 def test_the_target_keeps_more_ranges_than_a_node_clock(cluster):
     shared = ((1, 5), *((n, n) for n in range(10, 10 + 4 * (CLOCK_RANGES_MAX - 1), 4)))
     cluster.cover(*shared)

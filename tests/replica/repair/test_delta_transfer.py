@@ -111,6 +111,7 @@ def test_both_nodes_may_be_far_behind() -> None:
     assert sorted(pair.keys_sent(is_delta=True)) == sorted(changed)
 
 
+@pytest.mark.slow
 def test_pull_of_versions_that_lose_is_given_up() -> None:
     pair = Pair()
     write_keys(pair.ahead, KEYS, b"earlier")
@@ -153,6 +154,7 @@ def test_lost_response_is_left_to_the_comparison() -> None:
     assert 0 < len(pair.keys_sent(is_delta=False)) <= TUNING.batch_rows_max
 
 
+@pytest.mark.slow
 @in_both_roles
 @pytest.mark.parametrize("resumes_as_pull", [True, False])
 def test_interrupted_transfer_resumes_after_the_last_committed_key(
@@ -182,6 +184,7 @@ def test_receiver_that_restarts_midway_is_not_sent_its_rows_again() -> None:
     assert sorted(pair.keys_sent(is_delta=True) + pair.keys_sent(is_delta=False)) == missing
 
 
+@pytest.mark.slow
 @in_both_roles
 def test_bandwidth_limit_holds_and_the_lag_shows_what_remains(is_pull: bool) -> None:
     pair, bytes_per_s = Pair(replace(TUNING, repair_bytes_per_s=100_000)), 100_000
@@ -200,6 +203,7 @@ def test_bandwidth_limit_holds_and_the_lag_shows_what_remains(is_pull: bool) -> 
     pair.assert_converged()
 
 
+@pytest.mark.slow
 @in_both_roles
 def test_disk_that_fills_up_ends_the_transfer_and_adopts_no_clock(is_pull: bool) -> None:
     pair = Pair()
@@ -213,6 +217,7 @@ def test_disk_that_fills_up_ends_the_transfer_and_adopts_no_clock(is_pull: bool)
     assert pair.behind.replica.group_commit.committed_clock == clock
 
 
+@pytest.mark.slow
 def test_node_that_has_missed_a_gc_horizon_pulls_a_delta_and_drops_its_deleted_rows() -> None:
     pair = Pair()
     pair.behind.replica.leave(pair.behind.now, will_return=True)

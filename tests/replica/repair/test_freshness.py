@@ -197,6 +197,7 @@ def test_a_frame_that_waited_through_a_pause_proves_nothing(pause: str, frame: s
 # -- disks
 
 
+@pytest.mark.slow
 @cases("fault", ["disk-stalled", "disk-full"], quick=1)
 @cases("is_in_pass", [False, True], quick=1)
 def test_nodes_that_cannot_store_a_write_grow_stale(

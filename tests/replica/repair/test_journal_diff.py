@@ -36,6 +36,7 @@ from tests.replica.stores import (
     true_hash,
     write_numbered,
 )
+from tests.suites import cases
 
 ROW_COUNT = 1_200
 CHILD_COUNT = 12
@@ -80,7 +81,7 @@ def depths(wire):
     return [len(each.sums) // 4 - 1 for compare in compares(wire) for each in compare.sums]
 
 
-@pytest.mark.parametrize(("here", "there"), [(40, 40), (0, 900), (900, 0), (500, 500)])
+@cases(("here", "there"), [(40, 40), (0, 900), (900, 0), (500, 500)], quick=2)
 def test_each_entry_crosses_once_and_only_the_root_is_compared(here, there):
     a, b = equal_pair()
     write_numbered(a, names()[:here], ms=2, body=b"a")
@@ -165,6 +166,7 @@ def test_removed_rows_are_left_to_the_descent():
     assert entry_count(repair(a, b)) == 22
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("fault", ["gaps", "hashes", "sums"])
 def test_one_exchange_repairs_everything_despite_a_wrong_journal(monkeypatch, fault, seed):

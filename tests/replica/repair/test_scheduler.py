@@ -302,6 +302,7 @@ def test_unanswered_open_yields_to_a_requested_peer_after_one_timeout() -> None:
     assert driver.started == [A, B]
 
 
+@pytest.mark.slow
 def test_unreachable_peers_do_not_starve_reachable_ones() -> None:
     """Seed 494: nine of ten members are reported alive, but are unreachable from this node."""
     unreachable = [Address(f"far{i}:1") for i in range(9)]
@@ -354,6 +355,7 @@ def test_constant_requests_do_not_starve_retries() -> None:
     assert A in driver.started[1:]
 
 
+@pytest.mark.slow
 @cases("seed", range(30), quick=3, ci=7)
 def test_random_inputs_keep_the_deadline_in_the_future_and_starve_no_peer(seed: int) -> None:
     rng = Random(seed)

@@ -72,6 +72,7 @@ class Fleet:
         return states
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", CREATE)
 @pytest.mark.parametrize("cause", [HealthProblem.PAUSED, HealthProblem.CATCHING_UP])
 def test_a_follower_keeps_a_live_key_and_loses_a_dead_one(cause, kind):
@@ -194,6 +195,7 @@ def test_in_a_long_catch_up_only_lists_with_expired_keys_wait_until_its_limit():
     assert have_lists_after(1 + GRACE_MS + EXPIRY_POLL_MS) == [True] * 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", CREATE)
 @pytest.mark.parametrize("wait_ms", [0, 1_500, 8_000])
 def test_a_long_list_with_a_deadline_sends_live_keys_at_once_and_renewed_ones_later(kind, wait_ms):
@@ -214,6 +216,7 @@ def test_the_reset_of_a_resumed_client_ignores_its_deadline():
     assert fleet.follow(ALL._replace(scan_wait_ms=0), token).resets == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", CREATE)
 @pytest.mark.parametrize("has_other_watch", [False, True])
 @pytest.mark.parametrize("is_paused", [False, True])

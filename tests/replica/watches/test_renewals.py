@@ -137,6 +137,7 @@ def test_a_new_watch_does_not_inherit_the_renewal_of_a_key_that_it_never_gets():
     assert [client.watch.current_token().expires_ms for client in (early, late)] == [expires_ms, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", CREATE)
 def test_a_client_that_slept_through_a_peers_renewal_learns_of_the_expiry_on_another_node(kind):
     pair, target = TtlPair(), WatchTarget((KEY,))
@@ -158,6 +159,7 @@ def test_a_client_that_slept_through_a_peers_renewal_learns_of_the_expiry_on_ano
     assert steps[0].reset_reason or [change.is_caused_by_expiry for change in changes] == [True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_local", [False, True])
 def test_the_renewal_of_a_set_wakes_no_watch_of_its_members(is_local):
     pair, collection = TtlPair(), make_key(Kind.SET, b"c")

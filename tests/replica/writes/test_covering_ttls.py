@@ -10,6 +10,7 @@ from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key
 from kvgossip.replica.reads.view import read_view
 from kvgossip.replica.writes.operations import Increment, Touch, Write
 from tests.replica.manual_replica import WALL_MS, ManualReplica, kv, roots, run
+from tests.suites import cases
 
 DAY_MS = 86_400_000
 TTL_MS = 2_000
@@ -62,7 +63,7 @@ def after_fast_clock(subject: Subject) -> list[ManualReplica]:
     return nodes
 
 
-@pytest.mark.parametrize("writer", [0, 1])
+@cases("writer", [0, 1], quick=2)
 def test_each_ttl_removes_the_earlier_writes_and_no_later_one(subject: Subject, writer: int) -> None:
     nodes = after_fast_clock(subject)
     for _ in range(7):
@@ -96,6 +97,7 @@ def test_what_has_expired_stays_away_under_later_ttls(subject: Subject) -> None:
         assert subject.read(node) == (1 if subject.key == subject.ttl_key else None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("later_ttl_ms", [0, 60_000, 2 * DAY_MS])
 @pytest.mark.parametrize("is_concurrent", [False, True])
 def test_a_later_ttl_replaces_it(subject: Subject, later_ttl_ms: int, is_concurrent: bool) -> None:

@@ -165,6 +165,7 @@ def test_fast_path_gives_the_same_rows_clock_and_responses(
     assert run(seed) == fast_trace
 
 
+@pytest.mark.slow
 @cases("seed", range(10), quick=2, ci=3)
 def test_derived_summaries_give_the_same_result_as_stored_ones(monkeypatch, seed):
     def find_stored(group_commit, key, _rows):

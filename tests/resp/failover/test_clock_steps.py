@@ -54,6 +54,7 @@ def test_a_clock_step_changes_no_role_and_closes_no_connection(mode, size):
         assert [port.node.replica.peers.membership.table.local_member.redis for port in ports] == offers
 
 
+@pytest.mark.slow
 @cases("command", ["get k", "set k new"], quick=1)
 @cases("mode", ["shared", "self"], quick=1)
 def test_commands_wait_for_the_peers_and_never_run_if_those_stay_silent(monkeypatch, mode, command):

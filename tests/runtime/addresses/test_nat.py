@@ -117,6 +117,7 @@ async def test_hub_never_learns_the_private_address_that_branches_share() -> Non
     assert f'"{FIRST}:7701"' not in hub.lines.getvalue()
 
 
+@pytest.mark.slow
 async def test_neighbors_keep_their_names_and_meet_after_a_restart_without_the_uplink(tmp_path: Path) -> None:
     def make_branch(hub: Address) -> list[BranchNode]:
         lan: Lan = {}
@@ -135,6 +136,7 @@ async def test_neighbors_keep_their_names_and_meet_after_a_restart_without_the_u
         await until_async(lambda: branch[1].read("a") is not None)
 
 
+@pytest.mark.slow
 async def test_node_that_reaches_only_a_neighbor_behind_nat_takes_a_name_at_its_site(
     stack: AsyncExitStack,
 ) -> None:
@@ -155,6 +157,7 @@ async def test_inviter_behind_nat_hands_out_the_address_that_it_has_dialed(stack
     assert server._network._routable_peers() == [f"{BALANCER}:7701", hub.peer]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_direct_at_first", [True, False])
 async def test_load_balancer_is_not_taken_for_nat(stack: AsyncExitStack, is_direct_at_first: bool) -> None:
     await start_nodes(stack, first := BranchNode({}, FIRST, ""))
@@ -168,6 +171,7 @@ async def test_load_balancer_is_not_taken_for_nat(stack: AsyncExitStack, is_dire
     assert second._network._routable_peers() in ([], [first.peer])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("uplink", ["direct", "nat", "down"])
 async def test_moved_node_drops_its_name_only_if_the_hub_sees_its_address(
     stack: AsyncExitStack, tmp_path: Path, uplink: str

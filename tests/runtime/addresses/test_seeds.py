@@ -155,6 +155,7 @@ async def test_peer_is_dialed_by_name_while_other_lookups_hang(
         await until_async(lambda: second.frames == [b"there"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [None, HANGS])
 @pytest.mark.usefixtures("no_timeouts")
 @pytest.mark.usefixtures("quick_redial")

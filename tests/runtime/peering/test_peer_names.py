@@ -68,6 +68,7 @@ def test_text_line_is_completed_only_with_an_unambiguous_member(
     assert stream.getvalue().endswith(f" {name} {expected}\n")
 
 
+@pytest.mark.slow
 def test_embedded_node_names_the_peer_of_a_repair(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

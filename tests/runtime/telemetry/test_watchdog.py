@@ -16,6 +16,7 @@ def hold_the_loop_until_noticed(watchdog: Watchdog, stalls: int) -> None:
     until(lambda: watchdog.stall_count >= stalls, "the watchdog notices the stall")
 
 
+@pytest.mark.slow
 def test_each_stall_is_counted_and_logged_once_with_its_stack(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

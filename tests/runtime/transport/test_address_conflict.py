@@ -10,6 +10,7 @@ from tests.runtime.peers import LoopbackPeer
 from tests.waiting import until_async
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("address", "remedy"),
     [("web:7701", "a unique --advertise-peer"), ("127.0.0.1:7701", "start them with --seeds")],
@@ -64,6 +65,7 @@ def test_an_old_member_whose_address_this_node_has_taken_can_be_forgotten() -> N
     assert "forget" not in self_address_reason("127.0.0.1:7701")
 
 
+@pytest.mark.slow
 async def test_replaced_node_reconnects_under_its_dialed_address() -> None:
     """Hosts behind NAT may share an address until each learns its public one."""
     async with LoopbackPeer() as hub, LoopbackPeer() as first, LoopbackPeer() as second:

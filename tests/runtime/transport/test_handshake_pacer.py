@@ -143,6 +143,7 @@ def test_a_peer_that_fails_each_handshake_does_not_make_the_dead_ones_wait_again
     assert not any(map(pacer.is_excused, PEERS))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_frozen", [True, False], ids=["frozen", "behind a proxy"])
 async def test_a_far_peer_that_only_accepts_connections_can_be_suspected(monkeypatch, is_frozen):
     monkeypatch.setattr(handshake_pacer, "TURN_S", 0.1 if is_frozen else NEVER_S)
@@ -174,6 +175,7 @@ def test_a_peer_that_has_dialed_this_node_needs_no_turn():
     assert dialed == [PEERS[0], *PEERS[2:6]]
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("error::ResourceWarning", "error::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("is_lost", [False, True], ids=["stuck links", "lost links"])
 def test_a_transport_reconnects_to_another_zone_in_turns(monkeypatch, is_lost):

@@ -33,6 +33,7 @@ def quick_silence(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link_module, "PING_AFTER_S", 0.2)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("quick_silence")
 async def test_silent_link_is_aborted_and_reopened_after_the_partition_heals() -> None:
     async with LoopbackPeer() as first, LoopbackPeer() as second:
@@ -233,6 +234,7 @@ async def test_maximum_size_frame_passes_and_a_larger_one_closes_the_link() -> N
         assert len(second.frames) == 2
 
 
+@pytest.mark.slow
 @needs_tcp_counters
 @pytest.mark.usefixtures("quick_silence")
 @pytest.mark.parametrize("is_reply", [True, False])

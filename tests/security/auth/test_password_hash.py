@@ -10,6 +10,7 @@ from kvgossip.security.auth.password_hash import (
 from tests.suites import slow
 
 
+@pytest.mark.slow
 def test_password_hash_verifies_and_is_salted() -> None:
     first = PasswordHash.from_password("open sesame")
     assert first.r << (first.log_n + 7) == 16 << 20, "as much memory as OWASP wants at least"

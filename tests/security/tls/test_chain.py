@@ -16,6 +16,7 @@ from kvgossip.security.tls.certificate import Certificate, CertificateFiles
 from kvgossip.security.tls.certificate_authority import certificate_to_pem, has_issued, key_to_pem
 from kvgossip.security.tls.contexts import ReloadableTls
 from tests.security.chains import Issued, save
+from tests.suites import cases
 from tests.waiting import until_async
 
 SOON, YEAR = (-900, 2), (-1, 365)
@@ -29,7 +30,7 @@ ENDING_ISSUING = Issued("Issuing", POLICY, key=ISSUING.key, days=SOON)
 CROSS_SIGNED = Issued("Root", OLD_ROOT, key=ROOT.key, days=SOON)
 
 
-@pytest.mark.parametrize(
+@cases(
     ("presented", "trusted", "first"),
     [
         ([ISSUING, POLICY], [ROOT], LEAF),
@@ -47,6 +48,7 @@ CROSS_SIGNED = Issued("Root", OLD_ROOT, key=ROOT.key, days=SOON)
         ([ISSUING, POLICY, CROSS_SIGNED], [OLD_ROOT, ROOT], LEAF),
         ([ISSUING, POLICY, CROSS_SIGNED, ROOT], [], LEAF),
     ],
+    quick=2,
 )
 def test_earliest_end_on_the_final_path_is_reported(
     tmp_path: Path, presented: list[Issued], trusted: list[Issued], first: Issued

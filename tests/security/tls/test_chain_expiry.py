@@ -10,6 +10,7 @@ import pytest
 from kvgossip.security.tls.certificate import Certificate, CertificateError, CertificateFiles
 from kvgossip.security.tls.contexts import ReloadableTls
 from tests.security.chains import Issued, is_accepted, save
+from tests.suites import cases
 
 DAY_S = 86_400
 
@@ -59,7 +60,7 @@ def is_accepted_by_openssl(files: CertificateFiles) -> bool:
     return is_accepted(client, files.cert)
 
 
-@pytest.mark.parametrize(
+@cases(
     ("presented", "trusted", "last_day"),
     [
         ("leaf6 issuing", "root", 6),
@@ -86,6 +87,7 @@ def is_accepted_by_openssl(files: CertificateFiles) -> bool:
         ("leaf6 issuing-bound-to-root2", "root root2", 2),
         ("leaf6 issuing", "root2 root-with-new-key-id", 2),
     ],
+    quick=2,
 )
 def test_reported_expiry_is_when_handshakes_begin_to_fail(
     tmp_path: Path, presented: str, trusted: str, last_day: int

@@ -14,6 +14,7 @@ from kvgossip.security.tls.certificate import Certificate, CertificateError, Cer
 from kvgossip.security.tls.certificate_authority import IssuanceError, load_certificate, load_key
 from kvgossip.security.tls.pipes import pipe_path
 from tests.security.certificates import authority, write_authority, write_pair
+from tests.suites import cases
 
 TRUST_BOTH_SIDES = bytes.fromhex("3016301406082b0601050507030106082b06010505070302")
 REJECT_SERVERS = bytes.fromhex("300ca00a06082b06010505070301")
@@ -52,7 +53,7 @@ def connect(files, **trust):
     _test_handshake(Certificate.load(files).server, context, files)
 
 
-@pytest.mark.parametrize("variant", VARIANTS)
+@cases("variant", VARIANTS, quick=2)
 def test_files_that_openssl_accepts_work(tmp_path, variant):
     (cert, key), ca, both = write_pair(tmp_path), write_authority(tmp_path), tmp_path / "both.pem"
     original = load_certificate(cert.read_bytes())

@@ -206,6 +206,7 @@ def test_all_is_missed_while_a_peer_is_down(cluster):
     check_explanations(cells)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("select", [sample, slow(every_cell)])
 def test_a_majority_is_missed_while_both_peers_are_silent(cluster, select):
     cells = start_with_data(cluster, select)

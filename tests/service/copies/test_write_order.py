@@ -11,6 +11,7 @@ from kvgossip.model.causality.hlc import LOGICAL_BITS
 from kvgossip.model.ids import Kind, make_collection_key, make_element_key
 from kvgossip.wire import messages
 from tests.service.copies.cluster import empty_cluster
+from tests.suites import cases
 from tests.waiting import until
 
 MAJORITY = "copies=majority&max-wait=60"
@@ -50,7 +51,7 @@ def send(cluster, node, request, headers=None):
     return cluster.call(node, method, target + separator + MAJORITY, *body, headers=headers)
 
 
-@pytest.mark.parametrize(
+@cases(
     ("earlier", "later", "read", "expected"),
     [
         (["PUT /v1/kv/fast old"], "PUT /v1/kv/fast new", "/v1/kv/fast", b"new"),
@@ -71,6 +72,7 @@ def send(cluster, node, request, headers=None):
         ),
     ],
     ids=["fast-path", "after-delete", "after-increment", "field", "patch", "patch-with-removal"],
+    quick=2,
 )
 def test_the_later_write_wins(cluster, earlier, later, read, expected):
     with missed_by_own(cluster):

@@ -10,9 +10,10 @@ from tests.simulation.mutants import MUTANTS, find_mutant
 from tests.simulation.mutants.runner import MutantResult, mutants_of, table, try_mutant
 from tests.simulation.run import CHECKERS
 from tests.simulation.world.mutant import PACKAGE, Mutant, MutantError
+from tests.suites import cases
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+@cases("mutant", MUTANTS, ids=lambda mutant: mutant.name, quick=2)
 def test_a_mutant_applies_exactly_once_and_compiles(mutant: Mutant) -> None:
     """If a line was changed that a mutant replaces, change the mutant in ``tests/simulation`` too."""
     assert mutant.old != mutant.new
@@ -32,6 +33,7 @@ def test_every_checker_has_a_mutant() -> None:
     } <= targeted
 
 
+@pytest.mark.slow
 def test_mutant_is_caught_by_its_checker() -> None:
     mutant = find_mutant("acknowledged-before-commit")
     result = try_mutant(mutant, seeds=5)

@@ -41,6 +41,7 @@ def test_a_member_that_leaves_just_before_a_week_passes_may_be_forgotten() -> No
     assert counts[Act.LEAVE] == 1
 
 
+@pytest.mark.slow
 def test_a_new_node_that_completes_a_majority_may_forget_at_once() -> None:
     starts = (Step(500, Act.START, (0,)), Step(500, Act.START, (1,)))
     steps = (*starts, Step(8_000, Act.STOP, (1,)), Step(8_000, Act.WEEK))
@@ -60,6 +61,7 @@ def test_nodes_in_contact_must_have_equal_roots() -> None:
         checker.on_recovered([replace(group, conditions=[first, second._replace(root="another")])])
 
 
+@pytest.mark.slow
 def test_a_member_that_stopped_after_the_last_sample_may_be_forgotten() -> None:
     """A week passes while the member stops, so the last sample still shows it running."""
     assert operator_histories.run(1131)["week"] == 2

@@ -21,6 +21,7 @@ PLENTY = 1 << 40
 SECRET = b"password"
 
 
+@pytest.mark.slow
 def test_overwritten_values_are_gone_from_every_file(pair: Pair) -> None:
     store, rng, current = pair.store, Random(1), {}
     for turn in range(30):  # rows that grow and shrink make SQLite rebalance their pages
@@ -45,6 +46,7 @@ def test_overwritten_values_are_gone_from_every_file(pair: Pair) -> None:
     store.check_invariants()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1_000, 100_000])
 def test_the_space_of_shrunken_values_comes_back(pair: Pair, size: int) -> None:
     store, names = pair.store, [f"{name}" for name in range(10_000_000 // size)]
@@ -58,6 +60,7 @@ def test_the_space_of_shrunken_values_comes_back(pair: Pair, size: int) -> None:
     assert not store.needs_compaction(quiet_s=0)
 
 
+@pytest.mark.slow
 def test_space_returns_soon_after_the_quiet_period(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     store, now_s = pair.store, 1_000
     monkeypatch.setattr("kvgossip.store.sqlite.store.time", SimpleNamespace(monotonic=lambda: now_s))
@@ -69,6 +72,7 @@ def test_space_returns_soon_after_the_quiet_period(pair: Pair, monkeypatch: pyte
     assert 1_180 <= now_s <= 1_195
 
 
+@pytest.mark.slow
 def test_churn_does_not_count_more_garbage_than_the_file_holds(pair: Pair) -> None:
     store, names = pair.store, [f"{name}" for name in range(200)]
     for _ in range(5):
@@ -100,6 +104,7 @@ def test_commits_and_a_backup_continue_during_compactions(
     pair.check()
 
 
+@pytest.mark.slow
 def test_a_kill_at_any_step_of_a_compaction_loses_nothing(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -146,6 +151,7 @@ def delete_without_erasing(pair: Pair, monkeypatch: pytest.MonkeyPatch, count: i
     pair.store.fold()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_key", [True, False])
 def test_values_that_no_fold_erased_are_gone_from_reused_pages_too(
     pair: Pair, monkeypatch: pytest.MonkeyPatch, is_key: bool
@@ -167,6 +173,7 @@ def test_values_that_no_fold_erased_are_gone_from_reused_pages_too(
     store.check_invariants()
 
 
+@pytest.mark.slow
 def test_pages_are_cut_off_from_a_short_list_even_after_a_kill(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -40,6 +40,7 @@ def overlap_backups(pair: Pair) -> int:
     return offset
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "state", ["stopped", "killed", "killed in a fold", "killed in a backup", "killed in a second backup"]
 )
@@ -123,6 +124,7 @@ def test_a_row_that_rots_in_an_open_store_is_not_returned(tmp_path: Path) -> Non
         assert store.get(key("b")) == b"other"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["removed", "emptied", "last record", "first record", "middle record"])
 def test_lost_commits_are_reported_until_the_next_commit(pair: Pair, damage: str) -> None:
     for name in "abc":
@@ -147,6 +149,7 @@ def test_lost_commits_are_reported_until_the_next_commit(pair: Pair, damage: str
         store.check_invariants()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mark", [b"", bytes(16), b"\xff" * 40])
 def test_a_torn_record_and_a_garbled_mark_are_no_loss(pair: Pair, mark: bytes) -> None:
     pair.commit(3)

@@ -65,6 +65,7 @@ def test_values_are_rejected_for_a_while_after_a_large_batch_did_not_fit(
     assert pair.store.full_reason is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT, errno.EFBIG])
 def test_a_commit_that_finds_no_space_is_withdrawn(pair: Pair, code: int) -> None:
     pair.commit(3)

@@ -22,6 +22,7 @@ from tests.store.rows import SEED, change, commit, key, put, removal
 from tests.store.sqlite.model import MANY, Pair, everything, opened
 
 
+@pytest.mark.slow
 def test_it_agrees_with_the_model_during_folds(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(commits, "FOLD_BYTES", 12_000)
     snapshot, pinned = pair.store.take_snapshot(), []
@@ -36,6 +37,7 @@ def test_it_agrees_with_the_model_during_folds(pair: Pair, monkeypatch: pytest.M
     assert pair.store._log.folder.folded > 30
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_steps")
 def test_power_loss_at_any_point_of_a_fold_loses_nothing(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     pair.commit(20)
@@ -85,6 +87,7 @@ def test_loss_of_a_partly_folded_journal_leaves_consistent_indexes(
         store.check_invariants()
 
 
+@pytest.mark.slow
 def test_the_wal_stays_bounded_when_large_values_come_and_go(pair: Pair, wal_sizes: list[int]) -> None:
     store, sizes = pair.store, wal_sizes
     put(store, **{f"{name}": bytes(250_000) for name in range(100)})
@@ -180,6 +183,7 @@ def test_a_stopped_store_needs_only_its_database(pair: Pair) -> None:
     pair.check(pair.store.path)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("state", ["idle", "folding", "without a journal"])
 def test_a_close_leaves_a_long_fold_to_the_journal_if_there_is_one(

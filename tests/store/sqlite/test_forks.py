@@ -20,6 +20,7 @@ def is_set_in_child(event: Event) -> bool:
     return bool(os.waitpid(child, 0)[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_stuck", [False, True])
 @pytest.mark.parametrize("activity", ["reading", "writing", "opening"])
 def test_a_fork_waits_for_a_thread_unless_it_is_stuck(

@@ -30,6 +30,7 @@ def check_resumes(pair: Pair) -> None:
     pair.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [DATABASE, WAL, SUMS, *FILES, SYNCED, "*"])
 def test_removed_files_are_saved_again_before_the_next_commit(
     pair: Pair, monkeypatch: pytest.MonkeyPatch, name: str

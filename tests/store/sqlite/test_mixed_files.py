@@ -38,6 +38,7 @@ def fold_beside_a_backup(pair: Pair) -> Path:
     return image
 
 
+@pytest.mark.slow
 def test_files_of_different_moments_and_nodes_are_never_misread(pair: Pair, tmp_path: Path) -> None:
     states, sources = [], []
     for _ in range(2):
@@ -72,6 +73,7 @@ def test_files_of_different_moments_and_nodes_are_never_misread(pair: Pair, tmp_
     assert len(outcomes) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_repaired", [False, True])
 def test_a_later_wal_beside_a_restored_copy_is_discarded(pair: Pair, is_repaired: bool) -> None:
     pair.commit(10)
@@ -133,6 +135,7 @@ def test_a_stale_mark_is_no_loss_while_the_next_record_is_torn(pair: Pair) -> No
         pair.check(image)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keeps_sums", [True, False])
 @pytest.mark.parametrize(
     ("script", "is_usable"),
@@ -172,6 +175,7 @@ def test_a_killed_database_that_the_sqlite_tool_has_checkpointed_is_right(pair: 
     pair.check(image)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [DATABASE, WAL, SUMS, FILES[0]])
 @pytest.mark.parametrize("kind", ["hard", "symbolic"])
 def test_a_linked_file_is_refused_but_a_linked_directory_is_not(pair: Pair, name: str, kind: str) -> None:

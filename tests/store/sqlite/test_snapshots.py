@@ -40,6 +40,7 @@ def content(snapshot: FileSnapshot) -> bytes:
     return b"".join(snapshot.read_bytes(at, 5_000) for at in range(0, snapshot.size + 9_000, 5_000))
 
 
+@pytest.mark.slow
 def test_unread_snapshots_keep_their_rows_beside_a_bounded_wal(pair: Pair) -> None:
     store, rng, sizes, taken = pair.store, Random(1), [], []
     put(store, **{f"{name}": rng.randbytes(5_000) for name in range(400)})
@@ -59,6 +60,7 @@ def test_unread_snapshots_keep_their_rows_beside_a_bounded_wal(pair: Pair) -> No
         snapshot.close()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_steps")
 def test_a_snapshot_from_the_middle_of_a_fold_survives_its_copy(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
@@ -78,6 +80,7 @@ def test_a_snapshot_from_the_middle_of_a_fold_survives_its_copy(
     assert all(snapshot.scan(Key(b""), rows_max=MANY, bytes_max=MANY) == rows for snapshot in taken)
 
 
+@pytest.mark.slow
 def test_a_file_snapshot_is_a_whole_store_whose_bytes_never_change(pair: Pair, tmp_path: Path) -> None:
     taken = []
     with ExitStack() as stack:

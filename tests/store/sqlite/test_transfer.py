@@ -71,6 +71,7 @@ def target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[SqliteSt
         yield store
 
 
+@pytest.mark.slow
 def test_the_copy_equals_its_source_and_takes_commits(pair: Pair, stream: bytes, target: SqliteStore) -> None:
     ingest(target, stream)
     assert not (target.path / INCOMING).exists()
@@ -92,6 +93,7 @@ def test_the_copy_is_locked_against_other_programs(stream: bytes, target: Sqlite
     assert b"locked" in result.stderr
 
 
+@pytest.mark.slow
 def test_neither_local_records_nor_deleted_values_are_copied(pair: Pair, target: SqliteStore) -> None:
     """The free pages need two trunks, and two pages of the pointer map."""
     source = pair.store
@@ -122,6 +124,7 @@ def test_neither_local_records_nor_deleted_values_are_copied(pair: Pair, target:
     target.check_invariants()
 
 
+@pytest.mark.slow
 def test_a_kill_at_any_step_leaves_no_rows_or_all(
     pair: Pair, stream: bytes, target: SqliteStore, tmp_path: Path
 ) -> None:
@@ -149,6 +152,7 @@ def test_a_kill_at_any_step_leaves_no_rows_or_all(
     assert min(outcomes.count(False), outcomes.count(True)) >= 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("offset", [20, 2 * PAGE_BYTES, -1])
 def test_a_damaged_page_or_checksum_is_refused(
     pair: Pair, stream: bytes, target: SqliteStore, offset: int

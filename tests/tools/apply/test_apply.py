@@ -282,6 +282,7 @@ def replace_secrets(make):
     make("config/db/secrets.yaml")
 
 
+@pytest.mark.slow
 @cases(
     ("damage", "flags"),
     [

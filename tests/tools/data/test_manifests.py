@@ -15,7 +15,7 @@ from tests.cli.commands import Captured
 from tests.cli.processes import ROOT
 from tests.formats.reading import assert_values, read
 from tests.node_fixtures import server_per_test
-from tests.suites import slow
+from tests.suites import cases, slow
 from tests.tools.data.contents import import_as, stored_values
 
 server = server_per_test
@@ -63,7 +63,7 @@ NOTICES = {
 }
 
 
-@pytest.mark.parametrize("case", NOTICES)
+@cases("case", NOTICES, quick=2)
 def test_skipped_content_is_reported(case: str) -> None:
     content, message = NOTICES[case]
     file = read("file.yaml", content)
@@ -75,6 +75,7 @@ def config_map(namespace: str, value: str) -> str:
     return f"---\n{HEAD}  namespace: {namespace}\ndata:\n  db: {value}\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("as_json", [False, True])
 @pytest.mark.parametrize(
     ("second", "resource_name", "qualified"),

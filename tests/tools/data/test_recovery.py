@@ -107,6 +107,7 @@ def test_the_manual_recovers_a_lost_cluster(tmp_path, source, days, has_seeds):
         assert run_at(first, "backup", tmp_path / "next") == ExitCode.OK
 
 
+@pytest.mark.slow
 def test_an_old_backup_with_silent_seeds_names_its_remedy_everywhere(tmp_path, capsys):
     with lost_cluster(tmp_path, 8) as seeds:
         restore(tmp_path)

@@ -411,6 +411,7 @@ def test_a_url_can_name_one_database(source: redis.Redis, server: RunningServer,
     assert (code, "DB index is out of range" in err) == (ExitCode.FAILURE, True)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_pages")
 def test_a_dry_run_lists_each_key_once(
     source: redis.Redis, server: RunningServer, run: RunWithOutput

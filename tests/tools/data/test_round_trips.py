@@ -30,6 +30,7 @@ from kvgossip.tools.data.import_convert import as_export_lines, read_file_keys
 from kvgossip.tools.watch.event_stream import follow
 from tests.api.server import RunningServer, memory_node, serving, url_of
 from tests.cli.commands import result_at
+from tests.suites import cases
 
 VALUES = {
     "r/base64": {"value": "milk", "type": "text/plain", "expires_ms": 30_000_000_000_000},
@@ -208,7 +209,7 @@ def forms_of(output: bytes) -> set[bytes]:
     return {output, as_lines(items), json.dumps(items).encode(), *singles}
 
 
-@pytest.mark.parametrize("producer", PRODUCERS)
+@cases("producer", PRODUCERS, quick=2)
 def test_output_is_read_back_unchanged_or_refused(source: RunningServer, capfdbinary, producer: str) -> None:
     stored = read_as_batch(as_lines([*STORED, COUNTER]))
     for key in VALUES if "KEY" in producer else [""]:
@@ -231,6 +232,7 @@ def test_output_is_read_back_unchanged_or_refused(source: RunningServer, capfdbi
         assert accepting == set(() if is_ambiguous else PRODUCERS[producer].split())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "consumer", ["batch", "import", "diff", "put --from-json --mv KEY", "restore --rollback --yes"]
 )

@@ -142,6 +142,7 @@ def test_a_proxy_that_withholds_the_markers_stops_the_mirror_before_any_write(
     assert not contents(sites.destination)
 
 
+@pytest.mark.slow
 def test_a_first_run_deletes_only_if_the_source_is_accepted(sites: Sites, capfd: Captured) -> None:
     write(sites.destination, {"key": "app/mine", "value": "x"})
     before = contents(sites.destination)
@@ -179,6 +180,7 @@ def test_another_cluster_changes_nothing(
         assert contents(sites.destination) == contents(other)
 
 
+@pytest.mark.slow
 def test_an_unreachable_or_incomplete_source_changes_nothing(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:

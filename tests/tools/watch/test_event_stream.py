@@ -133,7 +133,7 @@ def test_a_watch_that_has_worked_resumes_after_any_fault(capsys: Captured, fault
     assert capsys.readouterr().err.count("\n") == 1
 
 
-@pytest.mark.parametrize("fault", FAULTS)
+@cases("fault", FAULTS, quick=2)
 def test_a_fault_at_one_url_leads_to_the_next(fault: str) -> None:
     with (
         scripted(stream(present("1"), END)) as first,

@@ -119,6 +119,7 @@ def test_a_key_that_cannot_be_passed_is_an_error_unless_it_is_overridden(values:
     assert builder.build({"a/": items, "b/": [{"key": f"b/{name}", "value": "ok"}]})[name.encode()] == b"ok"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [[], ["--once"]])
 def test_program_does_not_start_without_one_of_its_keys(server: RunningServer, flags: list[str]) -> None:
     server.put("/v1/kv/django/DJANGO_SETTINGS_MODULE", b"shop.production")
@@ -172,6 +173,7 @@ def test_missing_program_is_reported(server: RunningServer) -> None:
         assert (process.returncode, "no-such-program cannot be run" in errors) == (1, True)
 
 
+@pytest.mark.slow
 def test_prefixes_are_merged_and_the_later_one_wins(server: RunningServer) -> None:
     for key, value in (("z/A_B", b"base"), ("z/C", b"base"), ("y/C", b"own")):
         server.put(f"/v1/kv/merge/{key}", value)

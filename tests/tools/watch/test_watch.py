@@ -27,6 +27,7 @@ def watch(server, *arguments):
             signal_and_wait(process, signal.SIGTERM)
 
 
+@pytest.mark.slow
 def test_each_change_is_a_line(server):
     server.put("/v1/kv/lines/a", b"1\n2")
     with watch(server, "lines/", "-o", "plain") as process:
@@ -63,6 +64,7 @@ def test_files_are_synced_before_the_command_runs(server, tmp_path):
     ]
 
 
+@pytest.mark.slow
 def test_single_key_is_watched_and_mirrored_under_its_base_name(server, tmp_path):
     for name in ("app.conf", "app.conf.bak"):
         server.put(f"/v1/kv/one/{name}", b"1")

@@ -101,6 +101,7 @@ def join(monkeypatch: pytest.MonkeyPatch) -> Join:
     return Join(monkeypatch)
 
 
+@pytest.mark.slow
 @cases("earlier_count", [0, 3, 12, 25, 45, 70, 110, 200], quick=1, ci=2)
 def test_a_replacement_acknowledges_majority_writes_during_its_copy(join: Join, earlier_count: int) -> None:
     join.replace_third()

@@ -81,6 +81,7 @@ def test_a_node_stays_incomplete_on_disk_until_an_exchange_has_followed(copy: Co
     copy.finish()
 
 
+@pytest.mark.slow
 def test_a_transfer_that_takes_long_is_no_stall(copy: Copy) -> None:
     held: list[SnapshotBlock] = []
 
@@ -111,6 +112,7 @@ def test_the_source_sends_no_more_than_it_was_asked_for(copy: Copy) -> None:
     assert sum(isinstance(message, SnapshotBlock) for message in copy.seen) == WINDOW_BLOCKS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_lost", [True, False])
 @pytest.mark.parametrize(("times", "outcome"), [(1, (1, 1)), (2, (0, 2))])
 def test_a_lost_or_corrupt_block_fails_the_transfer(

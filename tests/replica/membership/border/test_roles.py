@@ -26,6 +26,7 @@ from tests.replica.membership.border.zones import (
 BORDERS = {"a1", "a2", "a3", "b1", "b2", "b3"}
 
 
+@pytest.mark.slow
 def test_only_the_borders_send_frames_to_other_zones():
     sites = two_zones(5)
     assert border(sites) == BORDERS
@@ -37,6 +38,7 @@ def test_only_the_borders_send_frames_to_other_zones():
     assert sites.entries == {"a": 5, "b": 5}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [5_000, 100_000, 300_000])
 def test_a_large_value_of_an_inner_node_is_pushed_across(size):
     sites = start("a1 a2 a3 a4 b1", tuning=with_tuning(exchange_interval_ms=600_000))
@@ -57,6 +59,7 @@ def test_a_standby_becomes_a_bridge_when_only_the_border_loses_its_uplink():
     replicate(sites, "b6", 200)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layout", ["a1 a2 a3 b1 b2 b3", "n1 n2 n3 n4 n5", "a1 a2 a3 a4 a5"])
 def test_small_zones_and_single_zones_have_no_inner_nodes(layout):
     sites = start(layout)

@@ -36,6 +36,7 @@ def assert_all_respond(sites, name):
     assert sites[name].bodies(kv("read")) == [name.encode()]
 
 
+@pytest.mark.slow
 def test_an_inner_node_reaches_all_members_without_a_link_of_its_own():
     sites = two_zones(5)
     assert_all_respond(sites, "a5")
