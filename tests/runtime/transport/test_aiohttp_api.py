@@ -6,7 +6,7 @@ import re
 import pytest
 
 from kvgossip.runtime.transport.websocket import AcceptedSocket, DialedSocket
-from tests.test_layers import FILES, imports_of
+from tests.import_graph import PACKAGE, imports_of
 
 PUBLIC = {"aiohttp", "aiohttp.abc", "aiohttp.web"}
 
@@ -26,7 +26,7 @@ def test_subclasses_share_no_private_names_with_aiohttp(kind: type) -> None:
 def test_no_module_imports_aiohttp_internals() -> None:
     imported = {
         name
-        for path in FILES
+        for path in PACKAGE.rglob("*.py")
         if "aiohttp" in path.read_text()
         for module, names in imports_of(path)
         if module.split(".")[0] == "aiohttp"
