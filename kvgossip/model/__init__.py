@@ -15,5 +15,5 @@ performs I/O. In reading order, each with the terms that it defines:
 * ``database_names``, ``pubsub``: Redis databases and published messages.
 * ``version_lineage``: overwritten writes that gossip reports along with an entry.
 
-``store`` persists these values, ``wire`` carries them between nodes, and ``node`` applies them.
+``store`` persists these values, ``wire`` carries them between nodes, and ``replica`` applies them.
 """

@@ -77,9 +77,8 @@ async def _apply(node: Node, change: AccountChange, author: str, origin: WriteOr
     body = rows.body_for(change, author, node.replica.cluster_id)
     caller, write = Caller(node, origin=origin), write_of(body)
     if not change.is_revocation:
-        rejection = (
-            node.replica.admission.put_rejection()
-        )  # the space that a full disk has left is for revocations
+        # the space that a full disk has left is for revocations
+        rejection = node.replica.admission.put_rejection()
         if rejection is None:
             await operations.write(caller, write)
     elif origin is not None and not origin.may_stage():

@@ -5,6 +5,6 @@
 * ``push_kinds``: the mechanisms that share ``RumorPush``, and how to tell them apart.
 * ``codec``: encoding and bounded decoding of frames.
 
-``protocol`` and ``node`` produce and handle the messages, and ``runtime/transport`` carries the frames.
+``replica`` produces and handles the messages, and ``runtime/transport`` carries the frames.
 ``docs/internals/protocol.md`` describes the protocol.
 """

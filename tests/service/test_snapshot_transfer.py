@@ -1,5 +1,7 @@
 """A node that restarts on a snapshot enforces the accounts in it, and keeps what it was configured with."""
 
+import gc
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -24,10 +26,13 @@ def test_a_revoked_account_is_never_accepted(tmp_path: Path, monkeypatch: pytest
         assert call(source, "PUT", "/v1/kv/key", b"value").status < 300
         assert call(source, "DELETE", "/v1/accounts/app").status < 300
         modes: list[AccountMode] = []
+        replaced: list[weakref.ref] = []
         ingest = Engine._ingest_snapshot
 
         def ingest_and_observe(engine: Engine) -> None:
             modes.append(engine._replica.local_member.account_mode)
+            replica = engine._replica
+            replaced.extend(map(weakref.ref, (replica.peers.routes, replica.bootstrap, replica.wall_clock)))
             ingest(engine)
             modes.append(engine._replica.local_member.account_mode)
 
@@ -50,6 +55,8 @@ def test_a_revoked_account_is_never_accepted(tmp_path: Path, monkeypatch: pytest
         local = bare.in_loop(lambda: bare.node.replica.members(bare.node.now()))[0].member
         assert (local.generation, local.tags) == (2, (("rack", "1"),))
         assert local.redis is not None
+        gc.collect()
+        assert [reference() for reference in replaced] == [None] * 6, "the runtime keeps a former component"
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ def unknown_command(word: str, path: Sequence[str], known: Collection[str]) -> s
     advice = f"`{program} --help` lists the commands." if path else "`kvgossip help` lists the commands."
     # Following a mistaken suggestion of `leave` would stop a node.
     if suggestion := _nearest(word.lower(), set(known) - {"leave"}):
-        advice = f"{advice} Did you mean `{program} {suggestion}`?"
+        advice = f"Did you mean `{program} {suggestion}`?"
     return f"unknown command '{escape(word)}'. {advice}"
 
 

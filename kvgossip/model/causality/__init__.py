@@ -9,7 +9,7 @@ that it contains:
   with another, or has *superseded* it.
 * A *node clock* has the writes to all keys whose effects one node has applied. It tells what a node lacks.
 
-A write also has a *timestamp* (``timestamp`` in names) from its node's hybrid logical clock (*HLC*). That
+A write also has a *timestamp* from its node's hybrid logical clock (*HLC*). That
 follows the wall clock, but moves ahead of the timestamps that the node has seen, unless they lie too far in
 the future, so a write is later than the one it replaces. Timestamps decide last-write-wins conflicts, and
 which writes a TTL removes. A peer's fast clock can pull them ahead of the local wall time (``wall_ms``).

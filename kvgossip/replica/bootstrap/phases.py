@@ -153,7 +153,7 @@ class Bootstrap(Component):
         self._is_first_commit_pending = True
         """True until the first commit has succeeded, failed or stalled."""
         self._now_ms = now_ms
-        """The time of the last call to ``advance``."""
+        """The time of the last call to ``react``."""
         self._phase_started_ms = now_ms
         self._hellos_requested_ms = now_ms
         """When peers were last asked which cluster they belong to."""
@@ -433,7 +433,7 @@ class Bootstrap(Component):
         match self.phase:
             case BootstrapPhase.DISCOVERING:
                 # A serving peer has nothing that this node lacks, so discovery can end early.
-                # With a live peer, ``advance`` moves straight on from ``ALONE`` to ``CONFIRMING``.
+                # With a live peer, ``react`` moves straight on from ``ALONE`` to ``CONFIRMING``.
                 if peer_was_complete and not self._seed_wait.must_wait():
                     self._enter(BootstrapPhase.ALONE, self._now_ms)
             case BootstrapPhase.COPYING:

@@ -1,6 +1,6 @@
 """Chooses how each committed update reaches the other nodes: in a batch, by key, or pushed to another zone.
 
-**Within a zone,** a write joins a batch, which spreads as one rumor (``gossip``). It becomes a
+**Within a zone,** a write joins a batch, which spreads as one rumor. It becomes a
 single-key rumor instead if it is large, or if the peers have no room for it (``write_queue.py``). Without a
 ring (``uses_ring``), every write does.
 

@@ -177,7 +177,7 @@ class ReadQuorum(Component):
     def begin(self, ticket: Ticket, goal: AckGoal, wait_ms: int, now_ms: int, keys: tuple[Key, ...]) -> None:
         """``Done`` carries a ``ReadQuorumReport`` when the goal is reached, or after ``wait_ms``.
 
-        An unreachable goal fails at once, as it does for a write. Call ``advance`` afterward.
+        An unreachable goal fails at once, as it does for a write. Call ``react`` afterward.
         """
         if isinstance(goal.count, Quorum) and not self._has_found_cluster():
             self._effects.add(Done(ticket, ReadQuorumReport()))

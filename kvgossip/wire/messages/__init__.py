@@ -9,8 +9,8 @@ For example, a ``Nack`` for probe 7 is ``[5, 7]``. Type numbers are never reused
 has the empty value of its type as its default. Such fields are not sent while they are empty and last, and
 messages from earlier releases, which lack them, still decode.
 
-The class names of messages appear in simulator traces.
-``*Ask`` is a request, and ``*Answer`` or ``*Told`` is its response.
+The class names of messages appear in simulator traces. ``*Ask`` is a request, and ``*Answer`` or ``*Told`` is
+its response.
 
 A response echoes the ``sequence`` or ``number`` of its request. A ``clock`` is an encoded node clock, and a
 ``root`` is a Merkle root. A *frame* is the unit that the transport sends.

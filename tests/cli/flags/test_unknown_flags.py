@@ -31,9 +31,10 @@ def usage_error(capsys: Captured, argv: str) -> str:
         ("get k -ca-file=f", "--ca-file"),
         ("-version", "--version"),
         ("get -http-addr=a k", "kvgossip get --help"),
+        ("-h myhost set k v", "kvgossip set --help"),
     ],
 )
-def test_long_flag_with_one_dash_is_refused(capsys: Captured, argv: str, remedy: str) -> None:
+def test_a_flag_that_argparse_would_misread_is_refused(capsys: Captured, argv: str, remedy: str) -> None:
     assert remedy in usage_error(capsys, argv).splitlines()[-1]
 
 

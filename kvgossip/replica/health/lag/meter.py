@@ -266,7 +266,7 @@ class LagMeter:
     def _announced_count(self) -> int:
         """Return the highest entry count that a peer has announced.
 
-        After the bootstrap, only healthy peers (``is_fit``) count. An unhealthy peer may be unable to collect
+        After the bootstrap, only healthy peers count. An unhealthy peer may be unable to collect
         tombstones, and its surplus rows would look like lag here.
         """
         if self._read_bootstrap_phase() is BootstrapPhase.COPYING:
