@@ -77,7 +77,7 @@ async def _apply(node: Node, change: AccountChange, author: str, origin: WriteOr
     body = rows.body_for(change, author, node.replica.cluster_id)
     caller, write = Caller(node, origin=origin), write_of(body)
     if not change.is_revocation:
-        # the space that a full disk has left is for revocations
+        # The space that a full disk has left is for revocations.
         rejection = node.replica.admission.put_rejection()
         if rejection is None:
             await operations.write(caller, write)
