@@ -119,8 +119,6 @@ class CommitHandler:
         return self._restage_ms
 
     def check_invariants(self) -> None:
-        self._group_commit.check_invariants()
-        self._admission.check_invariants()
         # The records may be missing only after a failed commit: until they are restaged, or for good if the
         # failure was fatal and closed admission.
         if self._restage_ms is None and not self._admission.is_closed:

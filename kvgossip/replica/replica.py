@@ -659,6 +659,8 @@ class Replica(ReplicaQueries):
         return due_ms if restage_ms is None or due_ms is None else min(due_ms, restage_ms)
 
     def check_invariants(self) -> None:
+        self.group_commit.check_invariants()
+        self.admission.check_invariants()
         self._registry.check_invariants()
         self._commit_handler.check_invariants()
         assert not self._outbox.messages, "the outbox was not flushed"

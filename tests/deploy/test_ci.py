@@ -62,4 +62,4 @@ def test_other_suites_wait_for_the_containers_and_report_their_failure(tmp_path:
     result, calls = run_ci(tmp_path, "image", "sweep", failing="test-image")
     assert result.returncode == 3
     assert [call.split()[0] for call in calls] == ["setup", "test-image", "test-sweep"]
-    assert result.stdout.index("== image: FAILED in ") < result.stdout.index("== core: passed in ")
+    assert result.stdout.index("== image: FAILED in ") < result.stdout.index("== sweep: passed in ")
