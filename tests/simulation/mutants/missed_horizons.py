@@ -59,7 +59,7 @@ MISSED_HORIZON_MUTANTS = (
         "exchange-outlives-latest-horizon",
         "replica/repair/anti_entropy.py",
         "if (self._horizon_id, self._latest_id) != current_ids:",
-        "self.latest_id = current_ids[1]\n        if self._horizon_id != current_ids[0]:",
+        "self._latest_id = current_ids[1]\n        if self._horizon_id != current_ids[0]:",
         "HorizonsCoverDeletes",
         "early_push_overtakes_clock",
     ),
