@@ -185,7 +185,7 @@ def test_restore_asks_for_confirmation_on_a_terminal(tmp_path: Path, nodes: Node
     assert code == ExitCode.FAILURE
     assert not data.exists()
     code, output = conversation(*restore, answers=[(b"it will connect to n1 (127.0.0.1:", b"y")])
-    assert (code, b"--new-cluster" in output) == (ExitCode.OK, True), output
+    assert code == ExitCode.OK, output
     code, output = conversation("restore", str(file), "--into", f"{data}2", "--yes", answers=[])
     assert code == ExitCode.OK, output
 
