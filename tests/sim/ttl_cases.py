@@ -13,7 +13,7 @@ MUTANTS = (
         "model/crdt/expiry.py",
         "    if old.has_passed(wall_ms) or old.is_delete:\n",
         "    if old.has_passed(wall_ms):\n"
-        "        return old.merge(Expiry(dot, stamp, at_ms, permanent_cutoff=emptied_at))\n"
+        "        return old.merge(Expiry(dot, timestamp, at_ms, permanent_cutoff=emptied_at))\n"
         "    if old.is_delete:\n",
         rules.RENEWALS_PROTECT_WRITES,
     ),
@@ -35,7 +35,7 @@ MUTANTS = (
         "a-write-outruns-the-expiry",
         "model/crdt/expiry.py",
         "    return last_expiring\n",
-        "    return stamp\n",
+        "    return timestamp\n",
         rules.EXPIRY_IS_ON_TIME,
     ),
 )

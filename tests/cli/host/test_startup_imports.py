@@ -38,7 +38,8 @@ atexit.register(lambda: print(json.dumps([list(sys.modules), sum(ca_counts), os.
 UNNEEDED_MODULES = {
     *("cryptography", "lupa", "redis", "rich", "yaml"),
     *(f"kvgossip.{name}" for name in ("embedded", "formats", "lab", "resp")),
-    *(f"kvgossip.cli.{name}" for name in ("bench", "data", "demo", "keys", "mirror", "remote")),
+    *(f"kvgossip.cli.{name}" for name in ("data", "keys", "lab")),
+    *(f"kvgossip.tools.{name}" for name in ("apply", "data", "mirror", "watch", "remote.client")),
     "kvgossip.client.client",
     "kvgossip.runtime.invitations.client",
 }
