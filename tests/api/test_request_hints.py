@@ -105,3 +105,27 @@ def test_parameter_sent_as_a_header_is_rejected(server: RunningServer, header: s
     response = server.call("PUT", f"/v1/kv/{header}", b"x", headers={header: "2"})
     assert (response.status, server.get(f"/v1/kv/{header}").status) == (400, 404)
     assert hint in response.json()["detail"]
+
+
+@pytest.mark.parametrize(
+    ("method", "target", "status"),
+    [
+        ("GET", "/v1/kv/flags/?recurse", 400),
+        ("GET", "/v1/kv?recurse", 400),
+        ("DELETE", "/v1/kv/?recurse", 400),
+        ("DELETE", "/v1/kv/flags/?recurse", 400),
+        ("DELETE", "/v1/kv/flags/a?cas=7", 400),
+        ("PUT", "/v1/kv/flags/a?acquire=x", 400),
+        ("PUT", "/v1/kv/flags/a?ex=60", 400),
+        ("PUT", "/v1/mv/flags/a?vclock=x", 400),
+        ("GET", "/v1/kv/flags/a?index=7&wait=1m", 400),
+        ("POST", "/v3/kv/deleterange", 404),
+        ("PUT", "/v2/keys/flags/a", 404),
+        ("PUT", "/v1/txn", 404),
+    ],
+)
+def test_a_request_for_another_store_is_refused_and_changes_nothing(
+    server: RunningServer, method: str, target: str, status: int
+) -> None:
+    assert server.call(method, target, b"x").status == status
+    assert (server.get("/v1/kv/flags/a").body, server.get("/v1/mv/flags/a").status) == (b"on", 404)

@@ -43,6 +43,7 @@ def test_a_flag_that_argparse_would_misread_is_refused(capsys: Captured, argv: s
     [
         "-a hunter2 get k",
         "-a hunter2 ping",
+        "-h a -a hunter2 get k",
         "--token hunter2 get k",
         "--pass=hunter2 get k",
         "get k -a hunter2",

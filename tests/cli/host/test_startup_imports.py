@@ -39,7 +39,21 @@ UNNEEDED_MODULES = {
     *("cryptography", "lupa", "redis", "rich", "yaml"),
     *(f"kvgossip.{name}" for name in ("embedded", "formats", "lab", "resp")),
     *(f"kvgossip.cli.{name}" for name in ("data", "keys", "lab")),
-    *(f"kvgossip.tools.{name}" for name in ("apply", "data", "mirror", "watch", "remote.client")),
+    *(f"kvgossip.tools.{name}" for name in ("apply", "data", "mirror", "watch")),
+    *(
+        f"kvgossip.tools.remote.{name}"
+        for name in (
+            "batches",
+            "client",
+            "concurrency",
+            "current_values",
+            "databases",
+            "expiry",
+            "guards",
+            "reply",
+            "single_node",
+        )
+    ),
     "kvgossip.client.client",
     "kvgossip.runtime.invitations.client",
 }
