@@ -11,8 +11,10 @@ from tests.releases.nodes import Code
 class Version:
     """One version of the package, with the module ``harness`` of the tests that were written for it."""
 
-    def __init__(self, code: Code, harness: str, tests_parent: Path) -> None:
+    def __init__(self, code: Code, harness: str, tests_parent: Path, *, drain: str) -> None:
+        """``drain`` names the method with which that harness performs a node's effects."""
         self.harness = _import_apart(code, harness, tests_parent)
+        self.perform_effects = getattr(self.harness.ManualReplica, drain)
 
     def node(self, name: str, **options):
         return self.harness.ManualReplica(name, seeds=["unresolved"], **options)
@@ -24,7 +26,7 @@ class Version:
         node.seeds = names
         for seed in seeds:
             node.replica.handle_connected(seed, node.now)
-        node.pump()
+        self.perform_effects(node)
 
 
 def _import_apart(code: Code, module: str, tests_parent: Path) -> ModuleType:

@@ -98,7 +98,7 @@ def merges(version_a: Version, a: Side, link: str, version_b: Version, b: Side) 
         if link == "shared seed":
             version_a.set_seeds(first, {**first.seeds, "all:1": [first.address]})
         version_a.set_seeds(first, {**first.seeds, "all:1": [target]})
-    first.pump()
+    version_a.perform_effects(first)
     nodes = [*nodes_a, *nodes_b]
     version_a.harness.run(nodes, 200)
     identities = {node.replica.status().cluster_id for node in nodes}
@@ -121,14 +121,16 @@ def describe(cases: list[tuple[Side, Side]]) -> str:
 
 @pytest.fixture(scope="module")
 def current() -> Version:
-    return Version(CURRENT, "tests.replica.manual_replica", CURRENT.directory)
+    return Version(CURRENT, "tests.replica.manual_replica", CURRENT.directory, drain="perform_effects")
 
 
 @pytest.fixture(scope="module")
 def last(shared, tmp_path_factory) -> Version:
     code = LAST.build(shared)
     paths = ("tests/__init__.py", "tests/convergence.py", "tests/node")
-    return Version(code, "tests.node.manual_replica", LAST.export(tmp_path_factory.mktemp("last"), *paths))
+    return Version(
+        code, "tests.node.manual_replica", LAST.export(tmp_path_factory.mktemp("last"), *paths), drain="pump"
+    )
 
 
 @pytest.mark.slow

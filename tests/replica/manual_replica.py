@@ -100,7 +100,7 @@ class ManualReplica(Driver):
             now=self.now,
             lost_rows=lost_rows,
         )
-        self.pump()
+        self.perform_effects()
         if commit_startup:
             self.commit()
 
@@ -108,7 +108,6 @@ class ManualReplica(Driver):
     def now(self) -> Now:
         return Now(self.ms, self.wall_ms + self.ms)
 
-    pump = Driver.perform_effects
     """Move the replica's new effects into ``commits``, ``sends``, ``results`` and ``events``."""
 
     def send(self, send: Send) -> None:
@@ -141,11 +140,11 @@ class ManualReplica(Driver):
                 self.store.prepare(batch)
             self.store.write(batch)
             self.replica.handle_committed(batch, self.now)
-            self.pump()
+            self.perform_effects()
 
     def fail_commit(self, error: StoreError) -> None:
         self.replica.handle_commit_failed(self.commits.pop(0), error, self.now)
-        self.pump()
+        self.perform_effects()
 
     def put(self, key: Key, body: bytes, **kwargs: object) -> Ticket:
         return self.begin(Write(key, Value(body), **kwargs))  # type: ignore[arg-type]
@@ -157,13 +156,13 @@ class ManualReplica(Driver):
         """Submit a change without committing it."""
         ticket = self.replica.write([change], self.now)
         self._single_write_tickets.add(ticket)
-        self.pump()
+        self.perform_effects()
         return ticket
 
     def submit(self, changes: Sequence[Change]) -> Ticket:
         """Submit the changes as one request, without committing them."""
         ticket = self.replica.write(changes, self.now)
-        self.pump()
+        self.perform_effects()
         return ticket
 
     def apply(self, change: Change) -> Result | RowError:
@@ -187,7 +186,7 @@ class ManualReplica(Driver):
 
     def receive_bytes(self, sender: ManualReplica, data: bytes) -> None:
         self.replica.receive(sender.address, data, self.now)
-        self.pump()
+        self.perform_effects()
 
     def deliver_to(self, receiver: ManualReplica) -> None:
         """Deliver the pending frames for ``receiver``, and lose the others."""
@@ -198,12 +197,12 @@ class ManualReplica(Driver):
 
     def leave(self, **options: bool) -> Ticket:
         ticket = self.replica.leave(self.now, **options)
-        self.pump()
+        self.perform_effects()
         return ticket
 
     def request_anti_entropy(self) -> None:
         self.replica.request_anti_entropy(self.now)
-        self.pump()
+        self.perform_effects()
 
     def announce(self, **changes: object) -> None:
         """Change fields of this node's own member record."""
@@ -245,7 +244,7 @@ class ManualReplica(Driver):
         while (due := self.replica.next_deadline_ms()) is not None and due <= end:
             self.ms = max(self.ms, due)
             self.replica.handle_timer(self.now)
-            self.pump()
+            self.perform_effects()
         self.ms = end
 
     def idle_ms(self) -> int:

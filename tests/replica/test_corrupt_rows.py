@@ -131,7 +131,7 @@ def test_corrupt_row_aborts_the_exchange_but_not_client_writes() -> None:
     scheduler = node.replica.exchanges.scheduler
     scheduler.request(peer.address, node.ms)
     node.replica.handle_timer(node.now)
-    node.pump()
+    node.perform_effects()
     while not node.commits:
         for message in node.take_messages():
             peer.receive(node, message)

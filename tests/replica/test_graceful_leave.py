@@ -161,7 +161,7 @@ def test_a_node_that_has_never_reached_its_seed_counts_its_writes(is_rejected: b
     n2.leave()
     if is_rejected:
         n2.replica.handle_send_failed(ManualReplica("n1").address, n2.now)
-        n2.pump()
+        n2.perform_effects()
     assert (unreplicated_count(n2) is not None) is is_rejected
     run([n2], LEAVE_TIMEOUT_MS)
     assert unreplicated_count(n2) == 20

@@ -440,7 +440,7 @@ def test_a_new_cluster_whose_rows_were_all_garbage_collected_serves_after_a_rest
     ]
     for node, other in permutations(restarted, 2):
         node.replica.handle_connected(other.address, node.now)
-        node.pump()
+        node.perform_effects()
     run_until(lambda: all(map(is_ready, restarted)) and all(map(is_complete, restarted)), restarted, 3_000)
 
 

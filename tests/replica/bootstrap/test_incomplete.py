@@ -92,7 +92,7 @@ def test_declaring_a_copy_complete_is_durable_and_completes_its_peers() -> None:
     run([new, other], 3_000)
     assert other.replica.bootstrap.is_incomplete
     ticket = new.replica.declare_complete(new.now)
-    new.pump()
+    new.perform_effects()
     assert ticket not in new.results
     new.commit()
     assert new.results[ticket] == NoChange()

@@ -41,8 +41,8 @@ def move(node: ManualReplica, host: str, peers: list[ManualReplica]) -> None:
     for peer in peers:
         peer.replica.handle_connected(node.address, peer.now)
         node.replica.handle_connected(peer.address, node.now)
-        peer.pump()
-    node.pump()
+        peer.perform_effects()
+    node.perform_effects()
 
 
 def reports_absence(node: ManualReplica) -> bool:
@@ -320,7 +320,7 @@ def test_a_member_on_a_full_disk_can_be_told_to_serve(pair):
     node.fail_commit(StoreFullError("no space"))
     assert node.replica.bootstrap.may_skip_wait
     ticket = node.replica.declare_complete(node.now)
-    node.pump()
+    node.perform_effects()
     assert node.results[ticket] == NoChange()
     while not node.commits:
         node.advance(100)

@@ -235,7 +235,7 @@ def test_correction_is_restaged_after_a_failed_commit() -> None:
         if not failed and skewed.commits and META_CORRECTION in skewed.commits[0].meta:
             failed.append(skewed.commits.pop(0))
             skewed.replica.handle_commit_failed(failed[0], CommitRefusedError("simulated"), skewed.now)
-            skewed.pump()
+            skewed.perform_effects()
         commit()
 
     skewed.commit = fail_once  # type: ignore[method-assign]

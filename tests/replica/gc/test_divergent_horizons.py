@@ -26,7 +26,7 @@ def test_late_node_of_the_side_with_the_later_horizon_resurrects_nothing(
     run_apart(sides, 40_000)
     for node, gone in ((early, deleter), (deleter, early), (deleter, late)):
         assert node.replica.forget(gone.replica.status().replica, node.now)
-        node.pump()
+        node.perform_effects()
     deleter.write(key, None, context=context)
     run_apart(sides, 5_000)
     assert is_collected(deleter, key)

@@ -46,7 +46,7 @@ def cluster_with_forgotten_member(key: Key) -> list[ManualReplica]:
     run([n1, n2], 30_000)
     for node in (n1, n2):
         assert node.replica.forget(isolated.replica.status().replica, node.now)
-        node.pump()
+        node.perform_effects()
     assert isolated.bodies(key) == [b"1"]
     return nodes
 
@@ -165,6 +165,6 @@ def test_member_left_alone_while_dropping_stale_rows_serves_sessions_again() -> 
     run([isolated], 20_000)
     for other in others:
         assert isolated.replica.forget(other.replica.status().replica, isolated.now)
-        isolated.pump()
+        isolated.perform_effects()
     run([isolated], 5_000)
     assert reader.read(isolated, key) == []

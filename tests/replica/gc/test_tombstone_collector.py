@@ -148,7 +148,7 @@ def test_returning_member_resurrects_nothing_and_keeps_its_own_writes(key: Key) 
     assert member.member.name == "n3"
     for node in (n1, n2):
         assert node.replica.forget(isolated.replica.status().replica, node.now)
-        node.pump()
+        node.perform_effects()
     run([n1, n2], 10_000)
     assert is_collected(n1, key)
     assert is_collected(n2, key)
@@ -251,7 +251,7 @@ def test_partitions_that_forgot_each_other_resurrect_nothing(
     for local_side, remote_side in (sides, sides[::-1]):
         for gone in remote_side:
             assert local_side[0].replica.forget(gone.replica.status().replica, local_side[0].now)
-        local_side[0].pump()
+        local_side[0].perform_effects()
     run_partitioned(3_000)
     sides[deleting][0].write(key, None, context=context)
     run_partitioned(5_000)
@@ -413,7 +413,7 @@ def test_gc_completes_despite_failed_commits() -> None:
             else:
                 node.store.write(batch)
                 node.replica.handle_committed(batch, node.now)
-            node.pump()
+            node.perform_effects()
     assert is_collected(node, kv("a"))
     node.store.check_invariants()
     node.replica.check_invariants()
@@ -436,7 +436,7 @@ def test_tombstone_is_collected_only_after_the_horizon_is_durable() -> None:
             else:
                 node.store.write(batch)
                 node.replica.handle_committed(batch, node.now)
-            node.pump()
+            node.perform_effects()
     assert failure_count
     assert (
         node.crash_and_restart(start=2).replica.horizon_state.effective

@@ -19,7 +19,7 @@ def probe(nodes: list[ManualReplica], goal: AckGoal, **options):
 def write(nodes: list[ManualReplica], goal: AckGoal, *, wait_ms: int = 1_000):
     node = nodes[0]
     ticket = node.replica.find_copies(node.write(kv("k"), b"v").dot, node.now, goal=goal, wait_ms=wait_ms)
-    node.pump()
+    node.perform_effects()
     return run_until_done(nodes, node, ticket)
 
 
@@ -89,7 +89,7 @@ def test_an_acknowledged_write_spares_the_probe_for_a_moment() -> None:
 def test_so_does_one_that_is_acknowledged_just_before_its_retry() -> None:
     node, *_ = nodes = quiet_cluster()
     ticket = node.replica.find_copies(node.write(kv("k"), b"v").dot, node.now, goal=MAJORITY, wait_ms=1_000)
-    node.pump()
+    node.perform_effects()
     for each in nodes:
         each.advance(PUSH_WAIT_MS - 10)
     assert run_until_done(nodes, node, ticket).is_goal_reached

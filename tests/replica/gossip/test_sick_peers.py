@@ -35,7 +35,7 @@ def make_sick(sites: Sites, name: str, sync_ms: int | None) -> Callable[[], None
                 node.store.prepare(batch)
             node.store.write(batch)
             node.replica.handle_committed(batch, node.now)
-            node.pump()
+            node.perform_effects()
         if node.commits and not started_ms:
             started_ms.append(node.ms)
 
@@ -77,7 +77,7 @@ def test_sick_peer_does_not_delay_a_second_copy(sync_ms: int) -> None:
         replica = writer.replica.status().replica
         dot = Dot(replica, writer.replica.group_commit.committed_clock.max_counter(replica))
         ticket = writer.replica.find_copies(dot, writer.now, goal=AckGoal(2), wait_ms=50)
-        writer.pump()
+        writer.perform_effects()
         sites.run(50)
         report = writer.results[ticket]
         assert isinstance(report, WriteAckReport)

@@ -141,7 +141,7 @@ def test_all_copies_are_reported_in_a_zone_with_two_hops() -> None:
     nodes = cluster("aaaa", 2)
     dot = nodes[0].write(kv("a"), b"1").dot
     ticket = nodes[0].replica.find_copies(dot, nodes[0].now, goal=AckGoal(Quorum.ALL), wait_ms=1_000)
-    nodes[0].pump()
+    nodes[0].perform_effects()
     run(nodes, 10)
     assert nodes[0].results[ticket].count == 4
 

@@ -44,7 +44,7 @@ class SampledPair:
         for node in self.nodes:
             if node.ms % Tuning().vitals_interval_ms == 0:
                 node.replica.handle_vitals(Vitals(0, 0, 0), node.now)
-                node.pump()
+                node.perform_effects()
             if self._samples and node.ms % SAMPLE_INTERVAL_MS == 0:
                 node.replica.lag.sample(node.now)
             node.advance(self.step_ms)
@@ -73,7 +73,7 @@ class SampledPair:
         self.is_partitioned, self.bytes_per_ms = False, bytes_per_ms
         for node, other in (self.nodes, self.nodes[::-1]):
             node.replica.handle_connected(other.address, node.now)
-            node.pump()
+            node.perform_effects()
 
     def record_catch_up(self, behind: ManualReplica, keys: Iterable[Key]) -> list[Reading]:
         """Read the lag once a second until the nodes converge, and check that it is gone soon after."""

@@ -101,7 +101,7 @@ def test_a_check_at_the_sender_reports_the_stall_of_the_receiver() -> None:
     pair, _ = with_overwritten_value()
     n1, _ = pair.nodes
     ticket = n1.replica.check_convergence(n1.now)
-    n1.pump()
+    n1.perform_effects()
     pair.run(STALL_MS + 500)
     report = n1.results[ticket]
     assert isinstance(report, ConvergenceReport)

@@ -213,7 +213,7 @@ def test_a_delete_that_gc_records_in_a_pending_commit_is_the_parent_of_the_next_
         node.commit()
         node.ms = max(node.ms + 1, node.replica.next_deadline_ms())
         node.replica.handle_timer(node.now)
-        node.pump()
+        node.perform_effects()
     assert staging.find(KEY) is None
     node.apply_all([operation])
     newest = read_history(node, KEY)[0].record

@@ -60,7 +60,7 @@ def test_a_suspicion_costs_no_commit() -> None:
     n1, n2 = settled_cluster(2)
     table_of(n1).suspect(n2.replica.status().replica, n1.ms)
     n1.replica.flush(n1.now)
-    n1.pump()
+    n1.perform_effects()
     assert (states(n1)["n2"], n1.commits) == ("suspect", [])
 
 

@@ -28,7 +28,7 @@ def redial(nodes: list[ManualReplica], ms: int) -> list[bool]:
     reports = []
     for _ in range(ms // 1_000):
         nodes[0].replica.handle_address_refused(nodes[2].address, SOURCE_IP, nodes[0].now)
-        nodes[0].pump()
+        nodes[0].perform_effects()
         run(nodes, 1_000)
         reports.append(bool(nodes[0].replica.peers.membership.conflicts.lasting(nodes[0].now.monotonic_ms)))
     return reports
@@ -80,6 +80,6 @@ def test_the_conflict_ends_when_the_refused_process_gets_the_address_back() -> N
     nodes, owner = displace()
     assert redial(nodes, OVERLAP_MS_MAX + 1_000)[-1]
     owner.replica.handle_connected(nodes[0].address, owner.now)
-    owner.pump()
+    owner.perform_effects()
     run([*nodes[:2], owner], 1_000)
     assert not nodes[0].replica.peers.membership.conflicts.lasting(nodes[0].now.monotonic_ms)

@@ -35,7 +35,7 @@ def test_cluster_does_not_merge_with_a_foreign_node_at_a_former_address() -> Non
     assert logged == [foreign.address], "once"
 
     foreign.replica.join(Address("n2:1"), foreign.now)
-    foreign.pump()
+    foreign.perform_effects()
     run(both, 30_000)
     assert len(roots(both)) == len(cluster_ids(both)) == 1
     assert cluster[0].bodies(kv("theirs")) == [b"2"]
@@ -105,7 +105,7 @@ def test_lost_hello_to_a_seed_with_another_advertised_address_is_retried() -> No
     seed, node = ManualReplica("n1"), ManualReplica("n2", seeds=("elsewhere",), start=2)
     node.replica.handle_advertised(Address("elsewhere:1"), seed.address)
     node.replica.handle_connected(Address("elsewhere:1"), node.now)
-    node.pump()
+    node.perform_effects()
     node.sends = []  # lost
     for _ in range(200):
         for sender, other in ((seed, node), (node, seed)):
@@ -124,7 +124,7 @@ def test_seed_with_another_advertised_address_is_not_logged_as_foreign() -> None
     node.replica.handle_connected(Address("elsewhere:1"), node.now)
     seed.replica.handle_connected(node.address, seed.now)
     for member in (seed, node):
-        member.pump()
+        member.perform_effects()
     for _ in range(200):
         for sender, other in ((seed, node), (node, seed)):
             sends, sender.sends = sender.sends, []

@@ -48,13 +48,13 @@ def survivor(**options: bool) -> ManualReplica:
 
 def join(node: ManualReplica, target: Address) -> None:
     node.replica.join(target, node.now)
-    node.pump()
+    node.perform_effects()
 
 
 def fail_to_reach(node: ManualReplica, *addresses: Address) -> None:
     for address in addresses:
         node.replica.handle_send_failed(address, node.now)
-    node.pump()
+    node.perform_effects()
 
 
 def test_the_last_member_does_not_wait_for_its_seed_even_after_a_restart() -> None:

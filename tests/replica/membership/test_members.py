@@ -111,7 +111,7 @@ def test_load_is_gossiped_but_not_persisted() -> None:
     n1, n2 = settled_cluster(2)
     vitals = Vitals(cpu_permille=900, memory_bytes=1 << 30, disk_free_bytes=1 << 40)
     n1.replica.handle_vitals(vitals, n1.now)
-    n1.pump()
+    n1.perform_effects()
     assert n1.commits == []
     run([n1, n2], 3_000)
     found = table_of(n2).find(table_of(n1).local_member.replica)
@@ -151,7 +151,7 @@ def test_member_announces_its_entry_count_and_staleness() -> None:
 def test_unhealthy_member_stays_alive_but_is_not_chosen_for_anti_entropy() -> None:
     n1, n2, n3 = nodes = settled_cluster(3)
     n3.replica.handle_vitals(Vitals(0, 0, 0, ("disk-full",)), n3.now)
-    n3.pump()
+    n3.perform_effects()
     run(nodes, 3_000)
     for node in (n1, n2):
         found = table_of(node).find(table_of(n3).local_member.replica)
@@ -278,7 +278,7 @@ def test_frozen_node_suspects_no_peer_and_is_alive_everywhere_within_5_s() -> No
     frozen.events.clear()
     frozen.ms += 60_000
     frozen.replica.handle_timer(frozen.now)
-    frozen.pump()
+    frozen.perform_effects()
     run(nodes, 5_000)
     assert not [event for event in frozen.events if event.name in ("member-suspect", "member-down")]
     assert {states(node)["n1"] for node in nodes} == {"alive"}

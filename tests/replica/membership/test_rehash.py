@@ -20,7 +20,7 @@ def join(row_count: int = INLINE_REHASH_ROWS_MAX + 1) -> tuple[ManualReplica, Ma
     young = ManualReplica("young", store=MemoryStore(OTHER_SEED), start=2, wall_ms=WALL_MS + 1_000)
     young.apply_all([Write(kv(f"k{n}"), Value(b"v")) for n in range(row_count)])
     young.replica.join(old.address, young.now)
-    young.pump()
+    young.perform_effects()
     for _ in range(10):
         for sender, receiver in ((young, old), (old, young)):
             sender.commit()

@@ -56,7 +56,7 @@ def test_new_nodes_that_know_each_other_do_not_connect_two_clusters_that_they_fi
     (cluster_a,), (cluster_b,) = named_cluster("a1", start=1), named_cluster("b1", start=40)
     for caller, other in zip(new, (cluster_a, cluster_b), strict=True):
         caller.replica.handle_connected(other.address, caller.now)
-        caller.pump()
+        caller.perform_effects()
     all_nodes = [cluster_a, cluster_b, *new]
     run(all_nodes, 15_000)
     assert len(cluster_ids(all_nodes)) == 2
@@ -170,7 +170,7 @@ def test_no_node_settles_in_the_cluster_that_a_new_node_is_leaving() -> None:
         caller.replica.handle_connected(other.address, caller.now)
         for _ in range(4):
             for sender, receiver in ((caller, other), (other, caller)):
-                sender.pump()
+                sender.perform_effects()
                 for message in sender.take_messages():
                     receiver.receive(sender, message)
         late.commit()

@@ -17,7 +17,7 @@ def start(name: str, names: dict[str, list[str]], **options) -> ManualReplica:
     node.replica.handle_pending_seeds(seeds, node.now)
     for seed in seeds:
         node.replica.handle_connected(seed, node.now)
-    node.pump()
+    node.perform_effects()
     return node
 
 
@@ -163,6 +163,6 @@ def test_only_an_unsettled_node_reports_aliases(has_data: bool) -> None:
     run([n1, n2], 3_000)
     assert is_settled(n2) == has_data
     n2.replica.handle_connected(n1.address, n2.now)
-    n2.pump()
+    n2.perform_effects()
     (hello,) = (message for message in n2.take_messages() if isinstance(message, Hello))
     assert hello.aliases == (() if has_data else (AddressAlias("public1:1", n1.address),))

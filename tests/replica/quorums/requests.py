@@ -21,7 +21,7 @@ def quiet_cluster(count: int = 3, zones: str = "") -> list[ManualReplica]:
 
 def begin_read(node: ManualReplica, goal: AckGoal = MAJORITY, wait_ms: int = 1_000):
     ticket = node.replica.catch_up_with(goal, node.now, wait_ms=wait_ms)
-    node.pump()
+    node.perform_effects()
     return ticket
 
 
@@ -35,7 +35,7 @@ def run_until_done(nodes, reader, ticket, **options):
 
 def query_acks(node: ManualReplica, dot: Dot, goal: AckGoal | None = None, wait_ms: int = 1_000) -> int:
     ticket = node.replica.find_copies(dot, node.now, goal=goal, wait_ms=wait_ms)
-    node.pump()
+    node.perform_effects()
     return ticket
 
 

@@ -29,7 +29,7 @@ def read(nodes, key=KEY, drops=carries_data):
     """Return the report, and all messages that were sent for it."""
     reader, sent = nodes[0], []
     ticket = reader.replica.catch_up_with(MAJORITY, reader.now, wait_ms=1_000, keys=(key,))
-    reader.pump()
+    reader.perform_effects()
     report = run_until_done(
         nodes, reader, ticket, drops=lambda s: sent.append(codec.decode(s.data)) or drops(s)
     )
@@ -67,7 +67,7 @@ def test_large_row_overtakes_queued_transfers():
     nodes[0].receive(nodes[1], messages.RumorPush(1, (), offers))
     held, nodes[0].sends = nodes[0].sends, []
     ticket = nodes[0].replica.catch_up_with(MAJORITY, nodes[0].now, wait_ms=1_000, keys=(KEY,))
-    nodes[0].pump()
+    nodes[0].perform_effects()
     run(nodes, 30, drops=carries_data)
     nodes[0].sends += held
     asked = []

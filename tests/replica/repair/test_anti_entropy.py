@@ -149,7 +149,7 @@ def test_node_that_cannot_commit_does_not_block_convergence_of_the_others() -> N
                 else:
                     node.store.write(batch)
                     node.replica.handle_committed(batch, node.now)
-                node.pump()
+                node.perform_effects()
         for node in nodes:
             sends, node.sends = node.sends, []
             for send in sends:

@@ -12,7 +12,7 @@ from tests.replica.repair.exchanges import two_nodes
 
 def begin_read(node: ManualReplica, wait_ms: int = 100) -> int:
     ticket = node.replica.catch_up_with(AckGoal(Quorum.ALL), node.now, wait_ms=wait_ms)
-    node.pump()
+    node.perform_effects()
     return ticket
 
 

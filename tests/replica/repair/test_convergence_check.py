@@ -29,7 +29,7 @@ class ScriptedPeers:
 
     def cover(self, *ranges):
         self.node.replica.group_commit.stage_clock(NodeClock({OLD: ranges}))
-        self.node.pump()
+        self.node.perform_effects()
         self.node.commit()
 
     def state(self, name, *, old=((1, 5),), is_writing=False, **fields):
@@ -43,7 +43,7 @@ class ScriptedPeers:
         """``n2`` and ``n3`` return the arguments of ``state``, or None to stay silent."""
         node = self.node
         ticket, deadline_ms = node.replica.check_convergence(node.now, **options), node.ms + 10_000
-        node.pump()
+        node.perform_effects()
         while ticket not in node.results:
             assert node.ms <= deadline_ms
             sends, node.sends = node.sends, []
@@ -183,7 +183,7 @@ def test_an_incomplete_node_does_not_prolong_its_check(cluster):
 def test_a_restarted_node_does_not_reuse_the_number_of_a_round(cluster):
     def first_requests(node):
         node.replica.check_convergence(node.now)
-        node.pump()
+        node.perform_effects()
         return {message for message in node.take_messages() if isinstance(message, RootAsk)}
 
     (before,) = first_requests(cluster.node)

@@ -66,7 +66,7 @@ def finish_scan(node: ManualReplica) -> None:
     while scans.has_scans:
         scans.step(0, node.now)
     node.replica.handle_timer(node.now)
-    node.pump()
+    node.perform_effects()
 
 
 # -- housekeeping
@@ -137,7 +137,7 @@ def test_repair_waits_for_elements_whose_ttl_the_peers_may_have_removed() -> Non
         replace(state.latest, number=state.latest.number + 1, expired_ms=wall_ms, cleared_ms=wall_ms)
     )
     assert not collector.allows_repair(n1.ms)
-    n1.pump()
+    n1.perform_effects()
     n1.commit()
     n1.advance(1_000)
     assert collector._scanner.has_collection_scans

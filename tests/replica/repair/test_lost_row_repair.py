@@ -11,7 +11,7 @@ def test_lost_row_is_repaired_and_not_taken_for_a_collected_delete(is_pushed: bo
     holder, damaged = two_nodes()
     dot = holder.write(kv("k"), b"v").dot
     damaged.replica.group_commit.stage_clock(holder.replica.group_commit.committed_clock)
-    damaged.pump()
+    damaged.perform_effects()
     damaged.commit()
     assert damaged.replica.group_commit.committed_clock.covers(dot)
     assert damaged.bodies(kv("k")) == []

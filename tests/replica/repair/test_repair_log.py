@@ -34,7 +34,7 @@ def take_repairs(node):
 def sync(nodes, drops=lambda _: False, ms=50):
     run(nodes, REFRESH_MS)
     nodes[0].replica.request_anti_entropy(nodes[0].now)
-    nodes[0].pump()
+    nodes[0].perform_effects()
     for _ in range(ms):
         run(nodes, 1, drops=lambda send: drops(codec.decode(send.data)))
 

@@ -65,7 +65,7 @@ def test_a_collection_that_expires_while_its_touch_is_being_committed_comes_back
     commit_each(node, [Write(element, Value(b"", "")), Touch(collection, expires_ms)])
     if not has_ttl_history:
         stage_in_old_format(node.replica, collection)
-        node.pump()
+        node.perform_effects()
         node.commit()
     assert bool(node.replica.rows.get(collection).expiry.ttl_history) == has_ttl_history
     of_all = WatchClient(node, WatchTarget((Key(bytes([kind])),), spans_collections=True))

@@ -22,7 +22,7 @@ class WatchClient:
         self.watch: Watch = node.replica.watch(
             target, self.wake, token=position, reset_reason=reset_reason, now=node.now
         )
-        node.pump()
+        node.perform_effects()
         self.resets, self.token, self.is_caught_up = [], token, False
 
     def wake(self) -> None:

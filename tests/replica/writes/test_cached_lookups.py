@@ -77,7 +77,7 @@ def play(seed):
         transaction.savepoints.release_savepoint()
         check(transaction, events)
         node.replica.end_transaction(transaction, node.now)
-        node.pump()
+        node.perform_effects()
         if event == "failure" and node.commits:
             node.fail_commit(CommitRefusedError("no"))
         elif event == "restart":

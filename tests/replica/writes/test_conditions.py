@@ -36,7 +36,7 @@ def test_create_only_works_on_a_new_a_deleted_and_an_expired_key() -> None:
     node.write(kv("deleted"), b"1")
     node.write(kv("deleted"), None)
     node.begin(Write(kv("expired"), Value(b"1", expires_ms=node.now.wall_ms + 10)))
-    node.pump()
+    node.perform_effects()
     node.commit()
     node.advance(20)
     for name in ("new", "deleted", "expired"):
@@ -73,7 +73,7 @@ def test_rejected_conditional_delete_returns_the_request_context() -> None:
     node = ManualReplica()
     written = node.write(mv("a"), b"1")
     ticket = node.delete(mv("a"), context=written.context, condition=Condition(if_match=("other",)))
-    node.pump()
+    node.perform_effects()
     node.commit()
     rejected = node.results[ticket]
     assert isinstance(rejected, Rejected)

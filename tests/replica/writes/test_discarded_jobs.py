@@ -25,7 +25,7 @@ def test_message_is_not_acknowledged_if_its_inline_entries_were_discarded_during
     assert len(requests) == 1
     batch = node.commits.pop()
     node.replica.handle_commit_failed(batch, CommitRefusedError("simulated"), node.now)
-    node.pump()
+    node.perform_effects()
 
     peer.meet(node)
     peer.receive(node, requests[0])

@@ -17,7 +17,7 @@ def test_nothing_is_sent_before_the_generation_is_durable() -> None:
     node = ManualReplica(seeds=["n2"], commit_startup=False)
     assert node.replica.next_deadline_ms() is None
     node.replica.handle_timer(node.now)
-    node.pump()
+    node.perform_effects()
     assert node.sends == []
     node.commit()
     node.advance(1)
@@ -44,7 +44,7 @@ def test_writes_are_batched_while_a_commit_is_in_flight() -> None:
     batch = node.commits.pop()
     node.store.write(batch)
     node.replica.handle_committed(batch, node.now)
-    node.pump()
+    node.perform_effects()
     assert list(node.results) == tickets[:1]
     assert [len(b.changes) for b in node.commits] == [10]
     node.commit()
@@ -119,7 +119,7 @@ def test_rejected_commit_stores_nothing_and_its_dots_are_reused(
 def test_backup_time_survives_a_rejected_commit() -> None:
     node = ManualReplica()
     node.replica.record_backup(5_000, node.now)
-    node.pump()
+    node.perform_effects()
     node.replica.handle_commit_failed(node.commits.pop(), CommitRefusedError("I/O"), node.now)
     node.advance(RESTAGE_MS)
     node.commit()
@@ -211,7 +211,7 @@ def test_node_whose_first_commit_fails_serves_reads_and_sends_nothing() -> None:
     assert "full" in str(node.replica.admission.read_only_reason)
     check_ticket, leave_ticket = node.replica.check_convergence(node.now), node.replica.leave(node.now)
     node.replica.handle_connected(Address("n2"), node.now)
-    node.pump()
+    node.perform_effects()
     assert node.results[check_ticket] == ConvergenceReport(())
     assert node.results[leave_ticket] == LeaveResult(0, 0)
     assert node.sends == []

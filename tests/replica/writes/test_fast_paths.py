@@ -60,7 +60,7 @@ def commit_one_batch(node: ManualReplica) -> list[object]:
     meta = dict(batch.meta)
     node.store.write(batch)
     node.replica.handle_committed(batch, node.now)
-    node.pump()
+    node.perform_effects()
     return [*changes, meta]
 
 

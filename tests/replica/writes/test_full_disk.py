@@ -59,7 +59,7 @@ def test_remote_deletes_are_merged_and_values_follow_once_there_is_space() -> No
 
 def announce(node: ManualReplica, *health_problems: str) -> None:
     node.replica.handle_vitals(Vitals(0, 0, 0, health_problems), node.now)
-    node.pump()
+    node.perform_effects()
 
 
 def pair_with_full_second(*, holds_old_values: bool = False) -> tuple[ManualReplica, ManualReplica]:

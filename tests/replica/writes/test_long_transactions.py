@@ -83,14 +83,14 @@ class Scenario:
             self.write_and_roll_back(transaction)
         self.events["deferred"] += replica._inbound.has_deferred_messages
         ticket = replica.end_transaction(transaction, node.now)
-        node.pump()
+        node.perform_effects()
         if fault == "own commit":
             self.fail_commit()
         while ticket not in node.results:
             node.commit()
             self.check()
             replica.handle_timer(node.now)
-            node.pump()
+            node.perform_effects()
         if not isinstance(node.results[ticket].per_change[0], Rejected):
             self.acknowledged = [body]
 
@@ -149,7 +149,7 @@ def test_a_rollback_keeps_exactly_the_dots_from_before_the_savepoint(kept_count)
     assert transaction.savepoints.roll_back_some()
     transaction.savepoints.release_savepoint()
     node.replica.end_transaction(transaction, node.now)
-    node.pump()
+    node.perform_effects()
     node.commit()
     writer, counter = undone.dot
     assert (

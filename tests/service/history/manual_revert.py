@@ -31,7 +31,7 @@ class ManualNode:
 
     def begin_writes(self, changes, finish, _origin):
         ticket = self.replica.write(changes, self.now())
-        self._manual.pump()
+        self._manual.perform_effects()
         self._manual.commit()
         finish(self._manual.results[ticket])
 

@@ -178,7 +178,7 @@ class Sites:
             self.chunk_bytes[receiver[0]] += len(message.data) if isinstance(message, messages.Chunk) else 0
         node.advance(self.ms - node.ms)
         node.replica.receive(Address(f"{sender}:1"), data, node.now)
-        node.pump()
+        node.perform_effects()
 
 
 def numbered_keys(prefix: str, key_count: int) -> list[str]:

@@ -107,8 +107,8 @@ def test_a_zone_without_a_healthy_node_does_not_depend_on_its_gateway() -> None:
     broken.replica.handle_commit_failed(broken.commits.pop(0), OutcomeUnknownError("io"), broken.now)
     broken.replica.handle_vitals(Vitals(0, 0, 0), broken.now)
     stalled.replica.handle_vitals(Vitals(0, 0, 0, ("loop-stalled",)), stalled.now)
-    broken.pump()
-    stalled.pump()
+    broken.perform_effects()
+    stalled.perform_effects()
     sites.run(3_000)
     sites.drops = lambda sender, receiver, name: name == "RumorPush"
     [key] = sites.write("b1", ["k"])
@@ -169,7 +169,7 @@ def test_cross_zone_acks_take_one_round_trip_even_for_an_overwritten_write(
     writer.write(kv("k"), b"final")
     assert dot is not None
     ticket = writer.replica.find_copies(dot, writer.now, goal=goal, wait_ms=5_000)
-    writer.pump()
+    writer.perform_effects()
     sites.wait(lambda: ticket in writer.results, 200)
     copies = writer.results[ticket]
     assert isinstance(copies, WriteAckReport)
@@ -226,5 +226,5 @@ def test_a_node_that_reaches_neither_its_gateway_nor_another_zone_does_not_retry
         attempts += sum(isinstance(codec.decode(send.data), ExchangeOpen) for send in sends)
         for address in sorted({send.to for send in sends}):
             node.replica.handle_send_failed(address, node.now)
-            node.pump()
+            node.perform_effects()
     assert 0 < attempts < 100

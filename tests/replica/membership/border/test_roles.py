@@ -112,7 +112,7 @@ def test_a_border_that_is_stopped_does_not_take_its_zone_along():
     sites = two_zones()
     for name in ("a1", "a2", "a3"):
         sites[name].replica.leave(sites[name].now, will_return=True)
-        sites[name].pump()
+        sites[name].perform_effects()
     sites.run(300)
     for name in ("a1", "a2", "a3"):
         sites.stop(name)

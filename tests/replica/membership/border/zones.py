@@ -60,7 +60,7 @@ def request(sites, name, begin, limit_ms=6_000):
     """Return the result of ``begin(replica, now)``."""
     node = sites[name]
     ticket = begin(node.replica, node.now)
-    node.pump()
+    node.perform_effects()
     sites.wait(lambda: ticket in node.results, limit_ms)
     return node.results[ticket]
 
@@ -74,4 +74,4 @@ def write_copies(sites, name, count=Quorum.ALL):
 def report_vitals(sites, memory_bytes=1_000):
     for node in sites.nodes.values():
         node.replica.handle_vitals(Vitals(0, memory_bytes, 0), node.now)
-        node.pump()
+        node.perform_effects()
